@@ -14,6 +14,7 @@ use crate::compression::Packing;
 use crate::config::{Config, Limits};
 use crate::eviction::{AgeWalk, Policy, PolicyState, Pool, Victim};
 use crate::expiry::{FieldHints, Wheel};
+use crate::forecast::Forecaster;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
 use crate::limits::{ADDRESS_SPACE_BYTES_MAX, SPARE_SEGMENTS};
@@ -51,6 +52,7 @@ pub struct Engine<E: Effects> {
     pub(crate) age_walk: Option<AgeWalk>,
     pub(crate) hot_keys: Sketches,
     pub(crate) big_keys: BigKeys,
+    pub(crate) forecaster: Forecaster,
     pub(crate) packing: Packing,
     pub(crate) rng: SmallRng,
     pub(crate) counters: Stats,
@@ -97,6 +99,7 @@ impl<E: Effects> Engine<E> {
             age_walk: None,
             hot_keys: Sketches::new(config.seed),
             big_keys: BigKeys::default(),
+            forecaster: Forecaster::default(),
             packing: Packing::new(config.compression, config.clock_ns),
             rng: SmallRng::seed_from_u64(config.seed),
             counters: Stats::default(),
@@ -297,6 +300,7 @@ impl<E: Effects> Engine<E> {
     /// Sets the counters to zero. Current totals are not affected.
     pub fn reset_stats(&mut self) {
         self.counters = Stats::default();
+        self.forecaster.reset();
         self.packing.unpacking.count.set(0);
         self.packing.unpacking.took_ns.set(0);
         self.index.footprint.longest = Work::default();

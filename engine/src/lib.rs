@@ -13,6 +13,7 @@
 //! | `eviction/` | removes items when memory is needed |
 //! | `compression/` | values that are stored packed |
 //! | `top_keys/` | hot keys and big keys |
+//! | `forecast/` | how many reads would hit with more or less memory |
 //! | `log.rs` | the bytes of files that survive a restart |
 //!
 //! `engine.rs` joins these parts. `upkeep.rs` does a little background work on every turn.
@@ -23,6 +24,7 @@ mod config;
 mod engine;
 mod eviction;
 mod expiry;
+mod forecast;
 mod index;
 mod key;
 pub mod limits;
@@ -40,6 +42,7 @@ pub use config::{Config, Limits};
 pub use engine::Engine;
 pub use eviction::{Outlook, Policy};
 pub use expiry::FIELDS_EXPIRED;
+pub use forecast::{Curve, Forecast, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{Collected, LargeValue, SegmentUse};

@@ -22,6 +22,7 @@ impl<E: Effects> Engine<E> {
         self.policy.advance(now_ms);
         self.segments.now_ms = now_ms;
         self.check_big_keys(now_ms);
+        self.tend_forecast(now_ms);
         self.victim.is_stuck = false;
         let mut more = true;
         for _ in 0..steps_max {

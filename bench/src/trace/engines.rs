@@ -1,7 +1,7 @@
 //! The engines of a node, run in this process. Each has its own keys and its part of the memory.
 
 use anyhow::{Context, Result};
-use velodrome_engine::{Config, Engine, Key, KeyHasher, Limits, Policy, Write};
+use velodrome_engine::{Config, Engine, Forecast, Key, KeyHasher, Limits, Policy, Write};
 
 use super::Objects;
 use crate::workload::slot_of;
@@ -36,8 +36,8 @@ impl<'a> Engines<'a> {
         policy: Policy,
         bound: Bound,
         shards: u64,
+        hasher: KeyHasher,
     ) -> Result<Engines<'a>> {
-        let hasher = KeyHasher::new([1, 2]);
         let engine = |shard: u64| {
             let (memory, items_max) = match bound {
                 Bound::Bytes(bytes) => (bytes / shards, None),
@@ -72,6 +72,10 @@ impl<'a> Engines<'a> {
             engine.maintain(NOW_MS, UPKEEP_STEPS);
         }
         false
+    }
+
+    pub(super) fn forecasts(&mut self) -> impl Iterator<Item = Forecast> {
+        self.engines.iter_mut().map(Engine::forecast)
     }
 
     /// The engine and the key of an object.

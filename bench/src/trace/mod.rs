@@ -11,6 +11,7 @@ mod engines;
 #[allow(dead_code, unreachable_pub)]
 mod exact;
 mod file;
+mod forecast;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::Policy;
+use velodrome_engine::{KeyHasher, Policy};
 
 pub use file::{Format, Trace};
 
@@ -61,6 +62,9 @@ pub struct Replay {
     /// Also run exact simulations of the policies
     #[arg(long)]
     exact: bool,
+    /// Instead, compare what caches of these sizes forecast for other sizes with exact LRU
+    #[arg(long, conflicts_with_all = ["exact", "policies", "shards"])]
+    forecast: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -161,6 +165,12 @@ impl Replay {
         let names = self.columns();
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let name = name.split('.').next().unwrap_or_default();
+        let bound = if by_bytes { Bound::Bytes } else { Bound::Items };
+        let sizes = self.items.iter().chain(&self.bytes);
+        if self.forecast {
+            let tables = sizes.map(|size| forecast::compare(name, objects, bound(*size)));
+            return Ok(Record { tables: tables.collect::<Result<_>>()?, ..Record::new() });
+        }
         let (requests, keys) = (objects.trace.requests.len(), objects.count());
         let title = |what: &str| {
             format!("{name}, {requests} requests for {keys} objects: {what} missed, %")
@@ -171,10 +181,9 @@ impl Replay {
         let mut of_bytes = Table::new(&title("bytes"), columns());
         let mut lines: Vec<Line> =
             names.iter().map(|name| Line { name: name.clone(), points: Vec::new() }).collect();
-        for &size in self.items.iter().chain(&self.bytes) {
-            let bound = if by_bytes { Bound::Bytes(size) } else { Bound::Items(size) };
+        for &size in sizes {
             let shown = if by_bytes { size as f64 / f64::from(1 << 20) } else { size as f64 };
-            let missed = self.at(objects, bound)?;
+            let missed = self.at(objects, bound(size))?;
             let row = |of: fn(&Missed) -> f64| {
                 [shown].into_iter().chain(missed.iter().map(of)).map(Cell::from).collect::<Vec<_>>()
             };
@@ -206,7 +215,8 @@ impl Replay {
     fn at(&self, objects: &Objects, bound: Bound) -> Result<Vec<Missed>> {
         let mut found = Vec::new();
         for policy in &self.policies {
-            let mut engines = Engines::new(objects, *policy, bound, self.shards)?;
+            let mut engines =
+                Engines::new(objects, *policy, bound, self.shards, KeyHasher::new([1, 2]))?;
             found.push(objects.replay(|object| engines.access(object))?);
             let (size, overhead) = match bound {
                 Bound::Items(items) => (items, None),

@@ -322,6 +322,7 @@ impl<E: Effects> Engine<E> {
         cause: Cause,
         given: Option<Version>,
     ) -> Version {
+        self.note_removal(hash, at, cause);
         let record = self.segments.record(at);
         let version = self.versions.advance(hash.slot, given);
         self.index.count_deadline(hash, record.watched().is_some(), false);
@@ -374,6 +375,7 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn flush_db(&mut self, db: u8) {
         let store = self.hasher.store(db);
         let Some(directory) = self.index.directory(store) else { return };
+        self.forecaster.flushed(store);
         if self.policy.has_copies {
             let own: Vec<u16> = directory.slots(0).collect();
             return own.into_iter().for_each(|slot| self.flush_slot(db, slot, None));

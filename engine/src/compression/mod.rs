@@ -250,6 +250,16 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(crate) fn store(
         &mut self,
+        item: NewItem<'_>,
+        given: Option<Version>,
+        now_ms: u64,
+    ) -> Result<Version, Refused> {
+        let key = item.key;
+        self.pack_and_put(item, given, now_ms).inspect(|_| self.note_use(key, now_ms))
+    }
+
+    fn pack_and_put(
+        &mut self,
         mut item: NewItem<'_>,
         given: Option<Version>,
         now_ms: u64,

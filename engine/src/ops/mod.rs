@@ -80,7 +80,12 @@ impl<E: Effects> Engine<E> {
     /// Returns the item of `key`. Counts as a hit or a miss, and as a use of the item.
     #[inline(always)]
     pub fn get(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Item<'_>> {
-        self.hot_keys.access(key, now_ms);
+        if self.hot_keys.is_sample() {
+            self.sample_read(key.hash(), key.bytes, now_ms);
+        }
+        if self.forecaster.follows(key) {
+            self.follow(key.hash(), key.bytes, true, now_ms);
+        }
         // Use the parts of the key: without a borrow of the whole, it need not be written to
         // memory.
         let (segments, bytes) = (&self.segments, key.bytes);
@@ -137,6 +142,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(crate) fn find_live(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Address> {
         self.hot_keys.access(key, now_ms);
+        self.note_use(key, now_ms);
         self.find_live_here(key, now_ms)
     }
 
@@ -224,6 +230,7 @@ impl<E: Effects> Engine<E> {
     /// Counts as a use of the item. Returns whether the key exists.
     pub fn touch(&mut self, key: &Key<'_>, now_ms: u64) -> bool {
         self.hot_keys.access(key, now_ms);
+        self.note_use(key, now_ms);
         let found = self.find(key).filter(|at| !self.segments.record(*at).is_expired(now_ms));
         found.into_iter().for_each(|at| self.mark_used(at));
         found.is_some()

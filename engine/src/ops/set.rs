@@ -103,7 +103,8 @@ impl<E: Effects> Engine<E> {
             return self.set_sampled(key, write, now_ms);
         }
         let (key_len, len) = (key.bytes.len(), write.value.len());
-        if key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX || len > self.packing.longer_than {
+        let is_long = key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX;
+        if is_long || len > self.packing.longer_than || self.forecaster.follows(key) {
             return self.set_long(key, write, now_ms);
         }
         self.set_checked::<false>(key, write, now_ms)
@@ -122,7 +123,8 @@ impl<E: Effects> Engine<E> {
         self.set_long(key, write, now_ms)
     }
 
-    /// Writes a value that may have to be packed, get its own mapping, or be refused as too long.
+    /// Writes a value that may have to be packed, get its own mapping, be refused as too long, or be noted for the
+    /// forecast.
     #[cold]
     #[inline(never)]
     pub(crate) fn set_long(

@@ -124,6 +124,11 @@ impl Sketches {
         self.countdown == 0
     }
 
+    /// For how many accesses the next sample stands.
+    pub(crate) fn weight(&self) -> u32 {
+        self.weight
+    }
+
     /// Samples an access. Takes the parts of the key, because passing its address would force it
     /// into memory.
     #[cold]

@@ -79,7 +79,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The address of a live item with this hash.
-    fn live_at(&self, hash: KeyHash, now_ms: u64) -> Option<Address> {
+    pub(crate) fn live_at(&self, hash: KeyHash, now_ms: u64) -> Option<Address> {
         self.index.find(hash, |at| !self.segments.record(at).is_expired(now_ms))
     }
 

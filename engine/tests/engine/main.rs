@@ -5,6 +5,7 @@ mod collections;
 mod copies;
 mod density;
 mod fields;
+mod forecast;
 mod growth;
 mod large;
 mod lru;

@@ -1,0 +1,44 @@
+//! Holds the forecast of an engine against exact LRU caches of other sizes.
+
+use anyhow::{Context, Result};
+use velodrome_engine::{KeyHasher, Policy};
+
+use super::engines::{Bound, Engines};
+use super::{Objects, exact};
+use crate::report::{Cell, Table};
+
+/// The sizes that are compared, as shares of all objects.
+const SHARES: [f64; 6] = [0.1, 0.2, 0.3, 0.5, 0.7, 1.0];
+/// Each run has other secrets, and so samples other keys.
+const RUNS: u64 = 10;
+
+/// What an engine with this bound forecasts, and by how much it errs in its worst run.
+pub(super) fn compare(name: &str, objects: &Objects, bound: Bound) -> Result<Table> {
+    let (mut forecasts, mut overhead) = (Vec::new(), 0);
+    for run in 0..RUNS {
+        let mut engines = Engines::new(objects, Policy::Lru, bound, 1, KeyHasher::new([run, 2]))?;
+        objects.replay(|object| engines.access(object))?;
+        overhead = engines.overhead_bytes();
+        forecasts.extend(engines.forecasts());
+    }
+    let (by_bytes, size) = match bound {
+        Bound::Items(items) => (false, format!("{items} items")),
+        Bound::Bytes(bytes) => (true, format!("{} MiB", bytes >> 20)),
+    };
+    let weight = |object| if by_bytes { objects.bytes(object) + overhead } else { 1 };
+    let all: u64 = (0..objects.count()).map(weight).sum();
+    let title = format!("{name}: hits that a cache of {size} forecasts in {RUNS} runs, %");
+    let mut table = Table::new(&title, ["size, % of all", "exact", "mean", "largest error"]);
+    for share in SHARES {
+        let size = all as f64 * share;
+        let mut lru = exact::exact("lru", size as u64).context("LRU can be simulated")?;
+        let real = 100.0 - objects.replay(|it| lru.access(it.into(), weight(it)))?.objects;
+        let found = forecasts.iter().map(|forecast| {
+            let curve = if by_bytes { &forecast.by_bytes } else { &forecast.by_items };
+            f64::from(curve.at(size as f32) / forecast.reads) * 100.0
+        });
+        let error = found.clone().map(|it| (it - real).abs()).fold(0.0, f64::max);
+        table.row([share * 100.0, real, found.sum::<f64>() / RUNS as f64, error].map(Cell::from));
+    }
+    Ok(table)
+}

@@ -1,0 +1,99 @@
+//! Memory and reads by the beginnings of keys, up to their first colon.
+
+use serde::{Deserialize, Serialize};
+
+use super::curve::Reads;
+use super::stack::{Size, Stack};
+
+const PREFIXES_MAX: usize = 40;
+const NAME_LEN_MAX: usize = 32;
+/// The number of keys without a prefix, or with one that has found no room. Their name is empty.
+const OTHERS: u8 = 0;
+/// When there is no room, prefixes go that have less than this share of both items and reads.
+const SHARE_MIN: f32 = 0.01;
+
+/// The memory of [`Prefixes`].
+pub(super) const BYTES: usize = PREFIXES_MAX * (size_of::<(Box<[u8]>, Reads)>() + NAME_LEN_MAX);
+
+/// Estimates about the keys that begin alike.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Prefix {
+    /// With its colon; empty for all other keys.
+    pub name: String,
+    /// How many there are.
+    pub items: u64,
+    /// What they take.
+    pub bytes: u64,
+    /// Recent reads of them.
+    pub reads: f32,
+    /// Those that have hit.
+    pub hits: f32,
+}
+
+#[derive(Debug)]
+pub(super) struct Prefixes(Vec<(Box<[u8]>, Reads)>);
+
+impl Default for Prefixes {
+    fn default() -> Self {
+        let mut all = Vec::with_capacity(PREFIXES_MAX);
+        all.push(Default::default());
+        Self(all)
+    }
+}
+
+impl Prefixes {
+    pub(super) fn number_of(&mut self, key: &[u8]) -> u8 {
+        let colon = key.iter().take(NAME_LEN_MAX).position(|byte| *byte == b':');
+        let name = &key[..colon.map_or(0, |at| at + 1)];
+        match self.0.iter().position(|(known, _)| **known == *name) {
+            Some(number) => number as u8,
+            None if self.0.len() == PREFIXES_MAX => OTHERS,
+            None => {
+                self.0.push((name.into(), Reads::default()));
+                self.0.len() as u8 - 1
+            }
+        }
+    }
+
+    pub(super) fn count(&mut self, key: &[u8], is_hit: bool, weight: f32) {
+        let number = self.number_of(key);
+        self.0[usize::from(number)].1.add(is_hit, weight);
+    }
+
+    pub(super) fn reads_mut(&mut self) -> impl Iterator<Item = &mut Reads> {
+        self.0.iter_mut().map(|(_, reads)| reads)
+    }
+
+    /// All prefixes, by their numbers.
+    pub(super) fn report(&self, stack: &Stack) -> Vec<Prefix> {
+        let mut sizes = [Size::default(); PREFIXES_MAX];
+        for (number, size) in stack.items() {
+            sizes[usize::from(number)] = sizes[usize::from(number)].plus(size);
+        }
+        let prefixes = self.0.iter().zip(sizes).map(|((name, reads), size)| {
+            let Size { items, bytes } = size.times(stack.weight());
+            let name = String::from_utf8_lossy(name).into_owned();
+            Prefix { name, items, bytes, reads: reads.all(), hits: reads.hits }
+        });
+        prefixes.collect()
+    }
+
+    /// Makes room for new prefixes if there is none.
+    pub(super) fn tidy(&mut self, stack: &mut Stack) {
+        if self.0.len() < PREFIXES_MAX {
+            return;
+        }
+        let report = self.report(stack);
+        let items_min = report.iter().map(|it| it.items).sum::<u64>() as f32 * SHARE_MIN;
+        let reads_min = report.iter().map(|it| it.reads).sum::<f32>() * SHARE_MIN;
+        let mut numbers = Vec::new();
+        for ((name, reads), prefix) in core::mem::take(self).0.into_iter().zip(report) {
+            let stays = prefix.items as f32 > items_min || prefix.reads > reads_min;
+            let name = if stays { &*name } else { b"" };
+            self.count(name, true, reads.hits);
+            self.count(name, false, reads.misses);
+            numbers.push(self.number_of(name));
+        }
+        stack.renumber_prefixes(&numbers);
+    }
+}
