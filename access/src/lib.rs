@@ -6,10 +6,12 @@
 //! | `users` | all users of the node |
 //! | `audit` | what was denied, and what operators did |
 //! | `keys` | roles, and keys for programs |
+//! | `rate` | limits of requests a second |
 //! | `sessions` | the sessions of browsers |
 
 pub mod audit;
 mod keys;
+mod rate;
 mod sessions;
 pub mod user;
 pub mod users;
@@ -20,6 +22,7 @@ use self::audit::DenialLog;
 use self::users::Users;
 
 pub use keys::{Role, SECRET_DIGITS, is_key, new_key, new_secret};
+pub use rate::Rate;
 pub use sessions::Sessions;
 
 /// What one shard knows of users.

@@ -17,6 +17,8 @@ use velodrome_protocol::command::{
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
 
+use crate::Rate;
+
 /// Longest name and rules of a user together, bytes.
 const USER_BYTES_MAX: usize = 16 << 10;
 /// The name of the user that every connection begins with.
@@ -34,6 +36,8 @@ pub struct User {
     pub is_on: bool,
     /// Any password is right.
     pub is_open: bool,
+    /// How many requests all its connections to this node may send.
+    pub rate: Option<Rate>,
     passwords: Vec<Hash>,
     commands: Commands,
     /// Patterns of keys. One that covers all keys stands alone.
@@ -102,6 +106,7 @@ impl User {
             name: name.into(),
             is_on: false,
             is_open: false,
+            rate: None,
             passwords: Vec::new(),
             commands: Commands::none(),
             keys: Vec::new(),
@@ -157,6 +162,11 @@ impl User {
         let lower = rule.to_ascii_lowercase();
         if let Some(numbers) = lower.strip_prefix("db=") {
             return self.add_databases(numbers).ok_or(SYNTAX);
+        }
+        if let Some(number) = lower.strip_prefix("rate=") {
+            let expected = "Expected requests a second, as in rate=1000, or rate=0 for no limit";
+            self.rate = Rate::new(number.trim_end_matches("/s").parse().map_err(|_| expected)?);
+            return Ok(());
         }
         match &*lower {
             "on" => self.is_on = true,
@@ -279,6 +289,7 @@ impl User {
             .into_iter()
             .filter(|text| !text.is_empty())
             .for_each(&mut add);
+        self.rate.iter().for_each(|rate| add(&format!("rate={}", rate.per_s)));
         text
     }
 

@@ -90,6 +90,17 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
     Ok(Done::Text(told))
 }
 
+/// Refuses what some member may not know.
+fn require(local: &Local, seat: &Seat, feature: Features, what: &str) -> Result<(), String> {
+    let cluster = seat.machine.cluster();
+    let is_known = local.all_know(cluster.nodes.values().map(|node| node.info.member), feature);
+    is_known.then_some(()).ok_or_else(|| {
+        format!(
+            "some nodes know no {what} yet: update them, and wait until all nodes are connected"
+        )
+    })
+}
+
 /// Changes the users of all nodes. This node has them when the answer leaves.
 async fn change_users(local: &Arc<Local>, seat: &Seat, edit: Edit) -> Result<Done, String> {
     let store = local.setup.users.clone();
@@ -105,6 +116,11 @@ async fn change_users(local: &Arc<Local>, seat: &Seat, edit: Edit) -> Result<Don
         store.follow(&seat.machine.cluster().users);
         let mut users = Users::clone(&store.get());
         let done = users.edit(&edit, &file)?;
+        // Whoever does not know the rule would take all rights from its user.
+        let has_rates = |users: &Users| users.iter().any(|user| user.rate.is_some());
+        if has_rates(&users) && !has_rates(&store.get()) {
+            require(local, seat, Features::RATES, "rule rate=")?;
+        }
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
         let heard = changes.wait_for(|_| seat.machine.cluster().users.revision >= list.revision);
@@ -126,12 +142,7 @@ async fn teach(local: &Arc<Local>, seat: &Seat, lesson: Lesson) -> Result<(), St
     let cluster = seat.machine.cluster();
     if !cluster.programs.know(&lesson) {
         cluster.programs.clone().learn(lesson.clone())?;
-        let members = cluster.nodes.values().map(|node| node.info.member);
-        if !local.all_know(members, Features::PROGRAMS) {
-            return Err("some nodes know no functions yet: update them, and wait until all nodes \
-                        are connected"
-                .to_owned());
-        }
+        require(local, seat, Features::PROGRAMS, "functions")?;
         local.commit(vec![Change::Teach(lesson.clone())]).await?;
         let heard = changes.wait_for(|_| seat.machine.cluster().programs.know(&lesson));
         if !matches!(timeout(HEAR_WITHIN, heard).await, Ok(Ok(_))) {

@@ -35,6 +35,10 @@ export type BigKeys = Schemas["BigKeys"];
 export type Segment = Schemas["Segment"];
 export type MemoryMap = Schemas["MemoryMap"];
 
+export type Sizes = Schemas["Sizes"];
+export type SizePoint = Schemas["SizePoint"];
+export type PrefixWorth = Schemas["PrefixWorth"];
+
 export type Client = Schemas["Client"];
 export type SlowEntry = Schemas["SlowCommand"];
 export type Setting = Schemas["Setting"];

@@ -1,5 +1,6 @@
 //! Counters and timings.
 
+pub mod activity;
 pub mod buckets;
 pub mod calls;
 pub mod command_times;

@@ -1,12 +1,14 @@
-//! Tests what the node measures: how long commands wait and run, and where.
+//! Tests what the node measures: how long commands wait and run, what clients do, what more memory would bring.
 
 mod node;
 
-use node::{Node, Shape, eventually, info, on_every_shape, say};
+use node::{Node, Shape, binary, eventually, info, info_number, on_every_shape, say};
 
 on_every_shape! {
     commands_are_timed_with_their_wait,
     a_client_learns_where_its_commands_ran,
+    a_busy_client_is_found_and_slowed_down,
+    the_advised_memory_brings_the_promised_hits,
 }
 
 /// What `CLIENT COST GET` answers for each core: its number, and the queued and executed time.
@@ -50,4 +52,54 @@ fn a_client_learns_where_its_commands_ran(shape: Shape) {
     assert_eq!(say(&mut client, "CLIENT COST OFF"), "+OK");
     say(&mut client, "GET 1");
     eventually("nothing is recorded any more", || costs(&mut client).is_empty());
+}
+
+fn a_busy_client_is_found_and_slowed_down(shape: Shape) {
+    let node = Node::start(shape, &[]);
+    let (mut admin, mut busy) = (node.connect(), node.connect());
+    let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut busy).expect("an id");
+    eventually("the client stands out", || {
+        (0..50).for_each(|_| _ = say(&mut busy, "GET a,b=c"));
+        let line = say(&mut admin, &format!("CLIENT LIST ID {id}"));
+        let has_all = [" top-cmds=get:", " top-keys=a%2Cb%3Dc:100 "].map(|it| line.contains(it));
+        has_all == [true; 2] && !line.contains("per-s=0 ")
+    });
+    assert_eq!(say(&mut admin, &format!("CLIENT THROTTLE {id} 1")), ":1");
+    assert_eq!(say(&mut admin, "CLIENT THROTTLE 999999 1"), ":0");
+    busy.send_packed_command(&b"INCR n\r\n".repeat(500)).expect("the node reads");
+    let mut next = || busy.recv_response().expect("a reply");
+    assert_eq!([next(), next()], [1, 2].map(redis::Value::Int));
+    let done: u64 = redis::cmd("GET").arg("n").query(&mut admin).expect("a number");
+    assert!(done < 100, "{done}");
+    assert_eq!(say(&mut admin, &format!("CLIENT THROTTLE {id} 0")), ":1");
+    (3..=500).for_each(|count| assert_eq!(next(), redis::Value::Int(count)));
+}
+
+fn the_advised_memory_brings_the_promised_hits(shape: Shape) {
+    let node = Node::start(shape, &[]);
+    let mut client = node.connect();
+    // Two rounds over 30 MB, of which the second one counts.
+    let mut hits_with = |limit: u64| {
+        assert_eq!(say(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+        for first in (0..30_000).step_by(500) {
+            if first == 15_000 {
+                say(&mut client, "CONFIG RESETSTAT");
+            }
+            let mut pipe = redis::pipe();
+            for key in (first..first + 500).map(|number| format!("page:{}", number % 15_000)) {
+                pipe.cmd("GET").arg(&key).cmd("SET").arg(&key).arg(&[7_u8; 2000][..]);
+            }
+            pipe.exec(&mut client).expect("replies");
+        }
+        info_number(&mut client, "keyspace_hits")
+    };
+    assert!(hits_with(16 << 20) < 1500);
+    let words = ["top", "--sizes", "--json", "--connect", &node.address().to_string()];
+    let told = binary().args(words).output().expect("it runs");
+    let sizes: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
+    let advised = sizes["goals"][2]["bytes"].as_u64().expect("a size for 99 %");
+    assert!((28 << 20..=44 << 20).contains(&advised), "{sizes}");
+    assert_eq!(sizes["prefixes"][0]["prefix"], "page:");
+    // The sample may err by some percent, and this load hits all or nothing.
+    assert!(hits_with(advised + advised / 4) > 14_850);
 }

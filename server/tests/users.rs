@@ -206,6 +206,39 @@ fn http_clients_have_users() {
 }
 
 #[test]
+fn a_rate_holds_in_every_protocol() {
+    const WORDS: &str = "User 'ann' may send 1 requests a second";
+    let (http, memcached) = (free_port(), free_port());
+    let ports = [format!("--http-port={http}"), format!("--memcached-port={memcached}")];
+    let args = ["--requirepass=secret", &ports[0], &ports[1]];
+    let node = Node::start(Shape { shards: 2, driver: "epoll" }, &args);
+    let mut admin = connect(&format!("redis://:secret@{}/", node.address()));
+    assert!(say(&mut admin, "ACL SETUSER ann rate=many").contains("as in rate=1000"));
+    assert_eq!(say(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all RATE=1/s"), "+OK");
+    assert!(say(&mut admin, "ACL LIST").contains("+@all rate=1"));
+
+    let mut ann = Peer::connect(node.address());
+    check(&mut ann, &[("AUTH ann pw", "+OK"), ("INCR a", ":1")]);
+    let mut old = Peer::connect(SocketAddr::from(([127, 0, 0, 1], memcached)));
+    check(&mut old, &[("set x 0 0 6\r\nann pw", "STORED")]);
+    for (peer, code) in [(&mut ann, "-LIMITED"), (&mut old, "SERVER_ERROR LIMITED")] {
+        eventually(code, || {
+            peer.send(b"get nothing\r\n");
+            peer.line().starts_with(&format!("{code} {WORDS}"))
+        });
+    }
+    for (request, body) in [("GET /cache/a", ""), ("PUT /cache/b", r#"{"value": 2}"#)] {
+        eventually(request, || {
+            let (status, answer) = ask(http, request, "Bearer ann:pw", body);
+            status == 429 && answer.contains(WORDS)
+        });
+    }
+    let spared = ["SELECT 0", "MULTI", "DISCARD", "ACL SETUSER ann rate=0"];
+    check(&mut ann, &spared.map(|request| (request, "+OK")));
+    check(&mut ann, &[("INCR a", ":2"), ("INCR a", ":3"), ("INCR a", ":4")]);
+}
+
+#[test]
 fn a_file_keeps_users() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");

@@ -1,24 +1,20 @@
+import { useState } from "react";
 import type { Client } from "../api";
-import { bytes, span } from "../format";
-import { send } from "../http";
-import { Action } from "../parts/Action";
+import { byteRate, bytes, rate, span } from "../format";
 import { Filter, matches } from "../parts/Filter";
 import { Notice } from "../parts/Notice";
 import { Table } from "../parts/Table";
-import { refresh, useResource } from "../resource";
+import { useResource } from "../resource";
 import { useView } from "../view";
-
-const PATH = "/clients";
+import { Details, Favourites } from "./clients/Details";
 
 export default function Clients() {
   const [view] = useView();
-  const { data, error } = useResource<{ clients: Client[] }>(PATH, 2000);
+  const [openId, open] = useState<number>();
+  const { data, error } = useResource<{ clients: Client[] }>("/clients", 2000);
   const all = data?.clients;
-  const rows = all?.filter((c) => matches(view.filter, [c.address, c.name, c.command, c.library]));
-  const disconnect = async ({ id }: Client) => {
-    await send("DELETE", `${PATH}/${id}`);
-    await refresh(PATH);
-  };
+  const rows = all?.filter((c) => matches(view.filter, wordsOf(c)));
+  const opened = all?.find(({ id }) => id === openId);
   return (
     <>
       <Filter shown={rows?.length ?? 0} all={all?.length} what="clients" />
@@ -27,30 +23,54 @@ export default function Clients() {
         label="Clients"
         rows={rows}
         id={({ id }) => id}
-        sort="-memory"
+        sort="-commands"
         empty={all?.length ? "No client matches the filter." : "No client is connected."}
         columns={[
           { name: "address", value: (c) => c.address, show: (c) => <code>{c.address}</code> },
-          { name: "name", value: (c) => c.name },
+          { name: "name", value: (c) => c.name, minor: true },
+          { name: "user", value: (c) => c.user, minor: true },
           { name: "library", value: (c) => c.library, minor: true },
           {
-            name: "last command",
-            value: (c) => c.command,
-            show: (c) => <code>{c.command}</code>,
+            name: "commands",
+            value: (c) => c.commandsPerS,
+            show: (c) => (
+              <>
+                {c.commandsPerSMax > 0 && <span className="warn">slowed </span>}
+                {rate(c.commandsPerS)}
+              </>
+            ),
+          },
+          { name: "in", value: (c) => c.inputBytesPerS, show: (c) => byteRate(c.inputBytesPerS), minor: true },
+          { name: "out", value: (c) => c.outputBytesPerS, show: (c) => byteRate(c.outputBytesPerS), minor: true },
+          {
+            name: "mostly",
+            value: (c) => c.topCommands[0]?.name ?? "",
+            show: (c) => <Favourites list={c.topCommands.slice(0, 1)} />,
             minor: true,
           },
-          { name: "core", value: (c) => c.core, minor: true },
-          { name: "db", value: (c) => c.db, minor: true },
-          { name: "connected", value: (c) => c.ageMs, show: (c) => span(c.ageMs), minor: true },
+          {
+            name: "hottest key",
+            value: (c) => c.topKeys[0]?.name ?? "",
+            show: (c) => <Favourites list={c.topKeys.slice(0, 1)} />,
+            minor: true,
+            wide: true,
+          },
           { name: "idle", value: (c) => c.idleMs, show: (c) => span(c.idleMs), minor: true },
-          { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes) },
+          { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes), minor: true },
         ]}
-        actions={(client) => (
-          <Action needs="admin" run={() => disconnect(client)} label={`Disconnect ${client.address}`}>
-            Disconnect
-          </Action>
+        // Rows change places every two seconds, so nothing here may harm a client.
+        actions={({ id, address }) => (
+          <button type="button" aria-label={`Inspect ${address}`} onClick={() => open(id)}>
+            Inspect
+          </button>
         )}
       />
+      {opened && <Details client={opened} close={() => open(undefined)} />}
     </>
   );
+}
+
+function wordsOf(c: Client): string[] {
+  const favourites = [...c.topCommands, ...c.topKeys].map(({ name }) => name);
+  return [c.address, c.name, c.user, c.command, c.library, ...favourites];
 }

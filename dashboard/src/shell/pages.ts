@@ -8,4 +8,5 @@ export const PAGES = [
   { path: "/clients", name: "Clients", letter: "l" },
   { path: "/slow-log", name: "Slow log", letter: "s" },
   { path: "/configuration", name: "Configuration", letter: "f" },
+  { path: "/sizes", name: "Sizes", letter: "z" },
 ] as const;

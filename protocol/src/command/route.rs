@@ -102,6 +102,7 @@ impl<'a> Command<'a> {
             Self::Memory(
                 MemoryCommand::Stats
                 | MemoryCommand::Map
+                | MemoryCommand::Forecast
                 | MemoryCommand::Doctor
                 | MemoryCommand::MallocStats
                 | MemoryCommand::Purge,
@@ -113,6 +114,7 @@ impl<'a> Command<'a> {
                 | ClientCommand::Pause { .. }
                 | ClientCommand::Unpause
                 | ClientCommand::Unblock { .. }
+                | ClientCommand::Throttle { .. }
                 | ClientCommand::CostGet,
             )
             | Self::Acl(AclCommand::Log { .. } | AclCommand::ResetLog)

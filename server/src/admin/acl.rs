@@ -65,7 +65,7 @@ fn user<'a>(users: &'a Users, name: &[u8]) -> Option<&'a User> {
 
 fn describe(user: &User, out: &mut Encoder<'_>) {
     let databases = user.databases_text();
-    out.map(6 + usize::from(databases.is_some()));
+    out.map(6 + usize::from(databases.is_some()) + usize::from(user.rate.is_some()));
     out.bulk_str("flags");
     out.set(user.flags().count());
     user.flags().for_each(|flag| out.bulk_str(flag));
@@ -81,6 +81,10 @@ fn describe(user: &User, out: &mut Encoder<'_>) {
     if let Some(databases) = databases {
         out.bulk_str("databases");
         out.bulk_str(&databases);
+    }
+    if let Some(rate) = &user.rate {
+        out.bulk_str("rate");
+        out.integer(rate.per_s.get().into());
     }
     out.bulk_str("selectors");
     out.array(0);

@@ -1,5 +1,6 @@
 //! CLIENT: what a connection may read and change about itself and about other connections.
 
+use velodrome_access::Rate;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{
     ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientList, ReplyMode as Mode,
@@ -123,6 +124,12 @@ pub(crate) fn everybody(
         },
         ClientCommand::Unblock { id, is_refused } => {
             out.integer(shard.unblock(*id, *is_refused).into());
+        }
+        ClientCommand::Throttle { id, per_s } => {
+            let mut sessions = shard.sessions.places.iter_mut().flatten();
+            let found = sessions.find(|session| session.id == *id && !session.profile.is_http);
+            out.integer(found.is_some().into());
+            found.into_iter().for_each(|session| session.throttle(Rate::new(*per_s)));
         }
         ClientCommand::KillAddress { address } => {
             kill(shard, caller, out, |session| session.profile.peer.as_bytes() == *address);

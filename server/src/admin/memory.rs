@@ -1,6 +1,6 @@
-//! MEMORY sub-commands about the node: STATS, MAP, DOCTOR, MALLOC-STATS, PURGE.
+//! MEMORY sub-commands about the node: STATS, MAP, FORECAST, DOCTOR, MALLOC-STATS, PURGE.
 //!
-//! They report the figures that each shard last published; only MAP looks into the shard.
+//! They report the figures that each shard last published; only MAP and FORECAST look into the shard.
 
 use std::sync::atomic::Ordering;
 
@@ -10,6 +10,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
 use crate::limits::{MAINTENANCE_STEPS_PER_TURN_MAX, SEGMENTS_TOLD_MAX};
+use crate::monitoring::sizes::Part;
 use crate::process::usage::Process;
 use crate::shard::Shard;
 
@@ -27,6 +28,10 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
     match command {
         MemoryCommand::Stats => stats(shard, out),
         MemoryCommand::Map => out.bulk_str(&map(shard)),
+        MemoryCommand::Forecast => {
+            let part = Part { limit_bytes: limits(shard).0, forecast: shard.engine.forecast() };
+            out.bulk_str(&serde_json::to_string(&part).expect("figures are JSON"));
+        }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);
             let text = diagnosis(&sum(shard), &Process::read(), limit, limit_clients);

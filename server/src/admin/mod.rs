@@ -348,7 +348,9 @@ pub(crate) fn on_every_shard(
 pub(crate) fn combine_of(command: &Command<'_>) -> Combine {
     match command {
         Command::DbSize
-        | Command::Client(ClientCommand::Kill(_) | ClientCommand::Unblock { .. })
+        | Command::Client(
+            ClientCommand::Kill(_) | ClientCommand::Unblock { .. } | ClientCommand::Throttle { .. },
+        )
         | Command::Slowlog(SlowlogCommand::Len)
         | Command::Latency(LatencyCommand::Reset { .. }) => Combine::Sum,
         Command::Wait { .. } => Combine::Least,
@@ -389,7 +391,7 @@ pub(crate) fn combine_of(command: &Command<'_>) -> Combine {
         Command::Client(ClientCommand::List(_)) => Combine::Text,
         Command::Client(ClientCommand::KillAddress { .. }) => Combine::OkOr("ERR No such client"),
         Command::Cluster(ClusterCommand::Stats) => Combine::ClusterStats,
-        Command::Memory(MemoryCommand::Map) => Combine::Array,
+        Command::Memory(MemoryCommand::Map | MemoryCommand::Forecast) => Combine::Array,
         Command::Memory(MemoryCommand::Stats) => Combine::Memory(MemoryCommand::Stats),
         Command::Memory(MemoryCommand::Doctor) => Combine::Memory(MemoryCommand::Doctor),
         Command::Memory(MemoryCommand::MallocStats) => Combine::Memory(MemoryCommand::MallocStats),

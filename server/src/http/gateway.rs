@@ -230,7 +230,7 @@ impl Gateway {
         let _ = SENDER.try_with(|(user, address)| {
             let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
             audited.for_each(|spec| audit::report(spec, &user.name, address));
-            if !user.may_everything() {
+            if !user.may_everything() || user.rate.is_some() {
                 batch.act_as(&user.name);
             }
         });

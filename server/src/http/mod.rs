@@ -9,6 +9,7 @@
 //! | `problem`, `body`, `lifetime` | errors; what requests and answers carry |
 //! | `cache`, `keyspace` | single keys; many |
 //! | `cluster`, `node` | this node and the others; what operators see and change |
+//! | `clients` | who is connected, and what they do |
 //! | `invitation` | brings nodes that know of no other into the cluster |
 //! | `console`, `upstash` | any command, for people and for programs |
 //! | `snapshots`, `json_snapshot` | saving and loading; files of older caches |
@@ -22,6 +23,7 @@
 
 mod body;
 mod cache;
+mod clients;
 mod cluster;
 mod console;
 mod gateway;
@@ -226,6 +228,7 @@ fn api(web: &Web) -> (Router<Web>, OpenApi) {
         .merge(keyspace::routes())
         .merge(cluster::routes())
         .merge(node::routes())
+        .merge(clients::routes())
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())

@@ -1,4 +1,4 @@
-//! This node: its health, its clients, its slow commands and its settings.
+//! This node: its health, its memory, its slow commands and its settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use velodrome_protocol::resp::Value;
 use velodrome_ring::replication::Member;
 
 use crate::admin::cluster_stats::Figures;
-use crate::http::body::{Body, Name};
+use crate::http::body::Body;
 use crate::http::gateway::{integer, text};
 use crate::http::guard::Sender;
 use crate::http::problem::Problem;
 use crate::http::{Web, cluster, guard};
 use crate::monitoring::by_command::{CommandLatency, by_command};
+use crate::monitoring::sizes::Sizes;
 use crate::process::clock::wall_ms;
-use crate::shard::clients::HTTP_ADDRESS;
 
 pub(super) fn everybody() -> OpenApiRouter<Web> {
     OpenApiRouter::new()
@@ -43,8 +43,7 @@ pub(super) fn routes() -> OpenApiRouter<Web> {
         .routes(routes!(stats))
         .routes(routes!(slow_log))
         .routes(routes!(memory_map))
-        .routes(routes!(clients))
-        .routes(routes!(disconnect))
+        .routes(routes!(memory_sizes))
         .routes(routes!(show_settings, change_settings))
 }
 
@@ -288,66 +287,6 @@ async fn stats(State(web): State<Web>) -> Result<Json<Stats>, Problem> {
 }
 
 #[derive(Serialize, ToSchema)]
-struct Clients {
-    clients: Vec<Client>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct Client {
-    id: u64,
-    address: String,
-    name: String,
-    core: u64,
-    db: u64,
-    /// The latest one.
-    command: String,
-    age_ms: u64,
-    idle_ms: u64,
-    memory_bytes: u64,
-    library: String,
-}
-
-/// Lists the connections of Redis clients to this node.
-#[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
-async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
-    let lines = web.gateway.ask_text(&[b"CLIENT", b"LIST"]).await?;
-    let clients = lines.lines().map(|line| {
-        let fields: HashMap<&str, &str> =
-            line.split(' ').filter_map(|field| field.split_once('=')).collect();
-        let text = |name| fields.get(name).copied().unwrap_or_default().to_owned();
-        let number = |name| fields.get(name).and_then(|it| it.parse().ok()).unwrap_or(0);
-        Client {
-            id: number("id"),
-            address: text("addr"),
-            name: text("name"),
-            core: number("core"),
-            db: number("db"),
-            command: text("cmd"),
-            age_ms: number("age") * 1000,
-            idle_ms: number("idle") * 1000,
-            memory_bytes: number("tot-mem"),
-            library: [text("lib-name"), text("lib-ver")].join(" ").trim().to_owned(),
-        }
-    });
-    // The connections of this very thread say nothing to anybody.
-    let clients = clients.filter(|client| client.address != HTTP_ADDRESS);
-    Ok(Json(Clients { clients: clients.collect() }))
-}
-
-/// Closes a connection.
-#[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
-    responses((status = 204), (status = 404, body = Problem)))]
-async fn disconnect(State(web): State<Web>, Name(id): Name<u64>) -> Result<StatusCode, Problem> {
-    let id = id.to_string();
-    let reply = web.gateway.ask(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?;
-    match reply.value() {
-        Value::Integer(1..) => Ok(StatusCode::NO_CONTENT),
-        _ => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),
-    }
-}
-
-#[derive(Serialize, ToSchema)]
 struct SlowLog {
     /// The latest first.
     entries: Vec<SlowCommand>,
@@ -432,6 +371,17 @@ async fn memory_map(State(web): State<Web>) -> Result<Json<MemoryMap>, Problem> 
     let value = reply.value();
     let cores = value.items().iter().map(|core| cluster::read(&text(Some(core))));
     Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
+}
+
+/// Estimates the hit ratio with more or less memory, and which keys are worth theirs.
+#[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = Sizes)))]
+async fn memory_sizes(State(web): State<Web>) -> Result<Json<Sizes>, Problem> {
+    sizes(&web).await.map(Json)
+}
+
+pub(super) async fn sizes(web: &Web) -> Result<Sizes, Problem> {
+    let reply = web.gateway.ask(&[b"MEMORY", b"FORECAST"]).await?;
+    Sizes::of_reply(&reply.value()).ok_or_else(Problem::unanswered)
 }
 
 #[derive(Serialize, ToSchema)]

@@ -82,6 +82,7 @@ impl Problem {
         match code {
             "ERR" => Self::bad(text),
             "NOPERM" | "NOAUTH" => Self::new(StatusCode::FORBIDDEN, text),
+            "LIMITED" => Self::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(1),
             "WRONGTYPE" => Self::new(StatusCode::CONFLICT, text),
             "OOM" | "MISCONF" => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
             "NOQUORUM" | "ISOLATED" | "UNCERTAIN" => Self::new(

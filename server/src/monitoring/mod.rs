@@ -5,3 +5,4 @@ pub(crate) mod by_command;
 pub(crate) mod history;
 pub(crate) mod prometheus;
 pub(crate) mod sample;
+pub(crate) mod sizes;

@@ -16,6 +16,7 @@ use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::monitoring::by_command::CommandLatency;
+use crate::monitoring::sizes::Sizes;
 use crate::operator::connection::{Connection, Failure, NO_RIGHT, Node, text_of};
 use crate::operator::table::{bytes, has_colour, number};
 use crate::operator::{NOT_UNDERSTOOD, Stop, judge, tune};
@@ -112,6 +113,8 @@ struct Patient {
     commands: Vec<CommandLatency>,
     /// The lines of MEMORY DOCTOR.
     memory: String,
+    /// `None` if the node does not tell, as those of earlier releases.
+    sizes: Option<Sizes>,
     /// Commands that the user has no right to.
     unasked: Vec<&'static str>,
 }
@@ -148,6 +151,7 @@ impl Patient {
             is_waiting,
             commands: commands.map_or(Ok(Vec::new()), |text| serde_json::from_str(&text))?,
             memory: permitted(memory, "MEMORY DOCTOR", &mut unasked)?.unwrap_or_default(),
+            sizes: connection.read(&["MEMORY", "FORECAST"], Sizes::of_reply).ok(),
             unasked,
         })
     }
@@ -325,11 +329,12 @@ fn hit_ratio(patient: &Patient) -> Option<Finding> {
     let wanted: f64 = patient.setting("alert-hit-ratio").parse().unwrap_or(0.0);
     let ratio = hits as f64 / reads.max(1) as f64;
     (reads >= CALLS_MIN && ratio < wanted).then(|| {
-        let cure = match patient.figure("evicted_keys") {
-            0 => {
+        let cure = match (patient.figure("evicted_keys"), &patient.sizes) {
+            (0, _) => {
                 "Nothing was evicted: look whether clients store what they miss, and for how long."
             }
-            _ => "Items were evicted: more memory would keep more. CONFIG SET maxmemory.",
+            (_, Some(sizes)) => &format!("{} See velodrome top --sizes.", sizes.advice),
+            (_, None) => "Items were evicted: more memory would keep more. CONFIG SET maxmemory.",
         };
         finding(Harm::Slight, format!("Only {:.1} % of reads find their key.", ratio * 100.0), cure)
     })

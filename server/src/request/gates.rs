@@ -4,6 +4,7 @@
 //! the disk, unless [`Shard::restrict`] has found that nobody needs that. On the shard that has its keys,
 //! transactions may hold their slots, and then [`Shard::may_run`] asks the copies.
 
+use velodrome_access::Rate;
 use velodrome_access::audit::Denial;
 use velodrome_access::user::Denied;
 use velodrome_config::Consistency;
@@ -119,8 +120,11 @@ impl Shard {
             refused(data::NO_ROOM)
         } else if self.pausing() && self.holds_back(spec, does)
             || self.pace == Pace::Behind && does.contains(flags::WRITE)
+            || session.profile.throttle.as_ref().is_some_and(|it| !it.admits(self.moment.now_ms))
         {
             Verdict::Waits
+        } else if let Some(excess) = self.excess(session, spec) {
+            Verdict::Refused(excess)
         } else if self.pace == Pace::Stuck && does.contains(flags::WRITE) {
             refused(UNLOGGED)
         } else if queues {
@@ -236,6 +240,19 @@ impl Shard {
             Denied::Database(db) => Refused::Quoting(
                 format!("NOPERM this user has no permissions to access database {db}").into(),
             ),
+        })
+    }
+
+    /// Counts a request against its user's limit, and says so if it is one too many.
+    fn excess(&self, session: &Session, spec: &Spec) -> Option<Refused> {
+        let user = session.user.as_ref()?;
+        let rate = user.rate.as_ref().filter(|_| Rate::concerns(spec))?;
+        (!rate.admits(self.moment.now_ms)).then(|| {
+            let (name, per_s) = (&user.name, rate.per_s);
+            let text = format!(
+                "LIMITED User '{name}' may send {per_s} requests a second; this one has not run, try again later"
+            );
+            Refused::Quoting(text.into())
         })
     }
 

@@ -2,6 +2,9 @@
 
 use std::fmt::Write;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use velodrome_metrics::activity::Favourites;
+
 use crate::session::Session;
 
 /// Unread output that CLIENT LIST shows as `obl`; `omem` is the rest.
@@ -9,7 +12,7 @@ const FIRST_OUTPUT_BYTES: usize = 16 << 10;
 
 /// Appends a session's line, including the line feed.
 pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms: u64) {
-    let profile = &session.profile;
+    let (profile, activity) = (&session.profile, &session.profile.activity);
     let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
     let idle_s = now_ms.saturating_sub(session.active_ms) / 1000;
     let queued = session.queued.as_ref();
@@ -36,7 +39,8 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
          psub={patterns} ssub={shard_channels} multi={multi} watch={} qbuf={} qbuf-free={} argv-mem=0 \
          multi-mem={multi_bytes} rbs=0 rbp=0 obl={first_bytes} oll={output_len} omem={output_bytes} tot-mem={total} \
          events={} cmd={} user={} redir={redirect} resp={resp} lib-name={} lib-ver={} \
-         tot-net-in={} core={core}",
+         tot-net-in={} tot-net-out={} tot-cmds={} cmds-per-s={} net-in-per-s={} net-out-per-s={} throttle={} \
+         top-cmds={} top-keys={} core={core}",
         session.id,
         profile.peer,
         profile.local,
@@ -53,8 +57,23 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         user_of(session),
         profile.lib_name,
         profile.lib_version,
-        profile.input_bytes,
+        activity.total.input_bytes,
+        activity.total.output_bytes,
+        activity.total.commands,
+        activity.per_s.commands,
+        activity.per_s.input_bytes,
+        activity.per_s.output_bytes,
+        profile.throttle.as_ref().map_or(0, |rate| rate.per_s.get()),
+        list(&activity.commands),
+        list(&activity.keys),
     );
+}
+
+/// Names with their percentages: `get:80,set:20`.
+fn list(favourites: &Favourites) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'=').add(b'%');
+    let entry = |(name, percent)| format!("{}:{percent}", percent_encode(name, ESCAPED));
+    favourites.shares().into_iter().map(entry).collect::<Vec<_>>().join(",")
 }
 
 /// The name of a connection's user; empty before the client has said who it is.

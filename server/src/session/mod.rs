@@ -13,8 +13,10 @@ pub(crate) mod wire;
 
 use std::sync::Arc;
 
+use velodrome_access::Rate;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
+use velodrome_metrics::activity::Activity;
 use velodrome_metrics::command_times::Timed;
 use velodrome_metrics::waits::Leftover;
 use velodrome_net::ConnId;
@@ -125,7 +127,9 @@ pub(crate) struct Profile {
     pub(crate) expects_cluster: Option<bool>,
     /// It has called CLIENT TRACKING ON, so shards may remember what it has read.
     pub(crate) has_tracked: bool,
-    pub(crate) input_bytes: u64,
+    pub(crate) activity: Activity,
+    /// CLIENT THROTTLE.
+    pub(crate) throttle: Option<Rate>,
     /// Output that the peer had not read at the last tick.
     pub(crate) unread_bytes: usize,
     /// The command in progress on several shards.
@@ -163,7 +167,7 @@ pub(crate) struct Session {
     pub(crate) db: u8,
     /// `None` until the client has said who it is.
     pub(crate) user: Option<Arc<User>>,
-    /// The user may do everything, so its requests need no check.
+    /// The user may do everything at any rate, so its requests need no check.
     pub(crate) is_free: bool,
     pub(crate) no_touch: bool,
     /// CLIENT CONSISTENCY.
@@ -185,7 +189,7 @@ pub(crate) struct Session {
     pub(crate) told_unread: bool,
     /// The client runs MONITOR.
     pub(crate) monitors: bool,
-    /// CLIENT PAUSE delays its next command, or nobody serves its keys at the moment.
+    /// CLIENT PAUSE or THROTTLE delays its next command, or nobody serves its keys at the moment.
     pub(crate) held: bool,
     pub(crate) postponed: Postponed,
     /// How long the next command waits for its keys to be served.
@@ -273,15 +277,37 @@ impl Session {
 
     /// Gives the connection the rights of a user; `None` takes all away.
     pub(crate) fn log_in(&mut self, user: Option<Arc<User>>) {
-        self.is_free = user.as_ref().is_some_and(|user| user.may_everything());
+        self.is_free = user.as_ref().is_some_and(|it| it.may_everything() && !self.is_limited(it));
         self.user = user;
     }
 
-    /// Whether a request may run. The caller looks at `is_free` first.
+    /// Slows the connection down, or ends that.
+    pub(crate) fn throttle(&mut self, rate: Option<Rate>) {
+        self.profile.throttle = rate;
+        self.log_in(self.user.clone());
+    }
+
+    fn is_limited(&self, user: &User) -> bool {
+        user.rate.is_some() || self.profile.throttle.is_some()
+    }
+
+    /// Whether a request may run without a further look. The caller looks at `is_free` first.
     #[inline(never)]
     pub(crate) fn may_run(&self, spec: Option<&'static Spec>, args: Args<'_>) -> bool {
         let (Some(user), Some(spec)) = (&self.user, spec) else { return false };
-        user.check(spec, args, self.db).is_ok()
+        !self.is_limited(user) && user.check(spec, args, self.db).is_ok()
+    }
+
+    /// Counts the current command and its first key, which stand for `weight` of them.
+    #[inline(never)]
+    pub(crate) fn count_sample(&mut self, args: Args<'_>, weight: u32) {
+        let (Some(spec), activity) = (self.last_command, &mut self.profile.activity) else {
+            return;
+        };
+        activity.commands.add(spec.full_name.as_bytes(), weight);
+        if let Some((key, _)) = spec.keys_in(args).next() {
+            activity.keys.add(key, weight);
+        }
     }
 
     /// Takes over how a memcached client wants the current request to be answered.

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{SendFlags, send};
 use socket2::{SockAddr, SockRef};
+use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
 use crate::mail::entrance::{Entrance, Serves};
@@ -58,6 +59,7 @@ impl Shard {
     /// A client has connected.
     pub(crate) fn open(&mut self, conn: ConnId, mut profile: Profile, scope: Scope) {
         profile.connected_ms = self.moment.now_ms;
+        profile.activity = Activity::new(self.moment.now_ms);
         let user = self.first_user(&profile);
         let mut session = Session::new(conn, self.facts.next_client_id(self.id), profile);
         session.log_in(user);

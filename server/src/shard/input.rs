@@ -139,7 +139,7 @@ impl Shard {
         self.sessions.input_bytes += chunk.len() as u64;
         let Some(session) = self.session(conn) else { return };
         session.active_ms = now_ms;
-        session.profile.input_bytes += chunk.len() as u64;
+        session.profile.activity.total.input_bytes += chunk.len() as u64;
         let received = session.input.map_or(&session.pending, |input| &inputs[input].bytes).len();
         if session.awaits_bytes && received > INPUT_BYTES_ALWAYS {
             self.received_long(conn, received, wire);
@@ -359,10 +359,11 @@ impl Shard {
                 break;
             }
             input.done.set(job.end);
-            last_done = Some(job);
+            last_done = Some(index);
         }
-        if let Some(job) = last_done {
-            input.framing.set(job.framing);
+        if let Some(index) = last_done {
+            input.framing.set(jobs[index].framing);
+            session.profile.activity.total.commands += index as u64 + 1;
         }
         self.put_session(session);
     }
@@ -407,6 +408,7 @@ impl Shard {
             let extent = if away { Extent::Nothing } else { Extent::Whole };
             let client = (&*session.profile.peer, &*session.profile.name);
             self.end_timing(timed, extent, item.args, client, wire);
+            session.count_sample(item.args, timed.weight);
         }
         true
     }

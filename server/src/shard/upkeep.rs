@@ -196,6 +196,10 @@ impl Shard {
             })
             .collect();
         overdue.into_iter().for_each(|conn| wire.abort(conn));
+        for session in self.sessions.places.iter_mut().flatten() {
+            session.profile.activity.total.output_bytes = session.sent_total;
+            session.profile.activity.tick(self.moment.now_ms);
+        }
         self.tell_unread(wire);
         self.wake_unstalled(wire);
         self.admit(wire);

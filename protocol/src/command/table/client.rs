@@ -46,6 +46,8 @@ pub enum ClientCommand<'a> {
     CostGet,
     /// `UNBLOCK id [TIMEOUT|ERROR]`
     Unblock { id: u64, is_refused: bool },
+    /// `THROTTLE id commands-per-second`, which is Velodrome's own.
+    Throttle { id: u64, per_s: u32 },
     /// `TRACKING ON|OFF …`
     Tracking(Tracking<'a>),
     /// `CACHING YES|NO`; `None` for another word.
@@ -303,6 +305,9 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
             Arg::integer("client-id"),
             Arg::one_of("timeout_error", &[Arg::word("TIMEOUT"), Arg::word("ERROR")]).optional(),
         ]),
+    Spec::new("client|throttle", 4, ANYTIME.and(ADMIN), throttle)
+        .about("7.2.4", "Slows a connection down to so many commands a second; 0 lifts the limit")
+        .args(&[Arg::integer("client-id"), Arg::integer("commands-per-second")]),
     Spec::new("client|tracking", -3, ANYTIME, tracking)
         .about("6.0.0", "Tells this connection when keys change that it has read")
         .args(&[
@@ -440,6 +445,13 @@ fn unblock(args: Args<'_>) -> Decoded<'_> {
     }
     let id = integer(args.get(2))?.cast_unsigned();
     Ok(Command::Client(ClientCommand::Unblock { id, is_refused }))
+}
+
+fn throttle(args: Args<'_>) -> Decoded<'_> {
+    let expected = Refused::Text("ERR expected commands a second, or 0 to lift the limit");
+    let per_s = u32::try_from(integer(args.get(3))?).map_err(|_| expected)?;
+    let id = integer(args.get(2))?.cast_unsigned();
+    Ok(Command::Client(ClientCommand::Throttle { id, per_s }))
 }
 
 fn tracking(args: Args<'_>) -> Decoded<'_> {

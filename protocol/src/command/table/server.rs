@@ -63,6 +63,8 @@ pub enum MemoryCommand<'a> {
     Stats,
     /// `MAP`: ours.
     Map,
+    /// `FORECAST`: ours.
+    Forecast,
     /// `DOCTOR`
     Doctor,
     /// `MALLOC-STATS`
@@ -240,6 +242,9 @@ const MEMORY: &[Spec] = &[
     Spec::new("memory|map", 2, ADMIN.and(READONLY), |_| Ok(Command::Memory(MemoryCommand::Map)))
         .about("7.2.4", "Describes the segments in which each core keeps its items, as JSON")
         .costs("O(N) with N the number of segments")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    Spec::new("memory|forecast", 2, READONLY, |_| Ok(Command::Memory(MemoryCommand::Forecast)))
+        .about("7.2.4", "Tells how many reads of each core would hit at other sizes, as JSON")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|doctor", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Doctor)))
         .about("4.0.0", "Says what about the node's memory deserves attention")

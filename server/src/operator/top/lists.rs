@@ -52,6 +52,9 @@ impl Tab {
             ],
             Self::HotKeys => &[("uses/min", 12), ("share", 8), ("db", 3), ("key", 15)],
             Self::Clients => &[
+                ("calls/s", 10),
+                ("bytes/s", 9),
+                ("user", 12),
                 ("memory", 9),
                 ("idle", 8),
                 ("command", 18),
@@ -186,7 +189,11 @@ fn client(line: &str) -> Vec<Cell> {
     let figure = |name: &str| text(name).parse::<u64>().unwrap_or(0);
     let time = |name: &str| Cell::number(figure(name) as f64, duration(figure(name) * 1000));
     let memory = figure("tot-mem");
+    let traffic = figure("net-in-per-s") + figure("net-out-per-s");
     vec![
+        Cell::count(figure("cmds-per-s")),
+        Cell::number(traffic as f64, bytes(traffic)),
+        Cell::text(text("user")),
         Cell::number(memory as f64, bytes(memory)),
         time("idle"),
         Cell::text(&text("cmd").replace('|', " ")),
@@ -225,9 +232,10 @@ mod tests {
     #[test]
     fn answers_become_rows() {
         let line = "id=7 addr=10.0.0.1:5 name=web age=90 idle=3 db=2 cmd=client|list tot-mem=2048 \
-                    lib-name=redis-py";
+                    lib-name=redis-py user=shop cmds-per-s=1200 net-in-per-s=24 net-out-per-s=1000";
         let expected = ["2.0 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];
-        assert_eq!(texts(&client(line)), expected);
+        assert_eq!(texts(&client(line))[..3], ["1,200", "1.0 KiB", "shop"]);
+        assert_eq!(texts(&client(line))[3..], expected);
         let mut lists = Lists::default();
         let told = |calls| {
             let p99_us = 12;

@@ -8,6 +8,7 @@
 mod feed;
 mod lists;
 mod screen;
+mod sizes;
 mod view;
 
 use std::io::{self, IsTerminal, Write};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use crate::monitoring::sample::Sample;
+use crate::monitoring::sizes::Sizes;
 use crate::operator::connection::Node;
 use crate::operator::table::{bytes, number};
 use crate::operator::top::feed::Feed;
@@ -42,6 +44,9 @@ pub(super) struct Top {
     /// Print the figures of one second, and end
     #[arg(long)]
     once: bool,
+    /// Print the hit ratio that more or less memory would give, and which keys are worth theirs
+    #[arg(long)]
+    sizes: bool,
     /// Print JSON, one object a line
     #[arg(long)]
     json: bool,
@@ -54,7 +59,12 @@ pub(super) struct Top {
 
 /// Runs the sub-command.
 pub(super) fn run(top: &Top) -> ExitCode {
-    finish("top", carry_out(top).map(|()| String::new()))
+    finish("top", if top.sizes { tell_sizes(top) } else { carry_out(top).map(|()| String::new()) })
+}
+
+fn tell_sizes(top: &Top) -> Result<String, Stop> {
+    let sizes = top.node.open()?.read(&["MEMORY", "FORECAST"], Sizes::of_reply)?;
+    Ok(if top.json { serde_json::to_string(&sizes)? + "\n" } else { sizes::report(&sizes) })
 }
 
 fn carry_out(top: &Top) -> Result<(), Stop> {
