@@ -17,6 +17,8 @@ const REMOVE: u8 = 2;
 const INSERT: u8 = 3;
 const CUT: u8 = 4;
 const DATE: u8 = 5;
+/// Room for the changes of most commands.
+const USUAL_LEN: usize = 128;
 
 /// Changes of one collection, in their order.
 #[derive(Clone, Debug)]
@@ -30,7 +32,7 @@ impl Edits {
     /// No changes.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
-        Self { kind, bytes: Vec::new(), adds: false }
+        Self { kind, bytes: Vec::with_capacity(USUAL_LEN), adds: false }
     }
 
     /// What is changed.

@@ -6,8 +6,8 @@
 use core::ops::Range;
 use std::sync::Arc;
 
-use crate::row::{Layout, Row, Rows, is_same};
-use crate::tree::{Order, PAGE_LEN_MAX, Rules, compare};
+use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, is_same};
+use crate::tree::{Order, PAGE_LEN_MAX, Rules, compare, hash_in};
 
 /// A page that is shorter than one part in this many of the longest one joins its neighbour.
 const LEAST_SHARE: usize = 4;
@@ -49,9 +49,18 @@ pub(crate) enum Side {
 
 impl Page {
     pub(crate) fn of(rows: &[u8]) -> Self {
-        let mut page = Self { used: 0, room: Arc::new([]) };
-        page.splice(0..0, rows);
-        page
+        Self::of_parts(&[rows])
+    }
+
+    fn of_parts(parts: &[&[u8]]) -> Self {
+        let len = parts.iter().map(|part| part.len()).sum();
+        let mut room: Arc<[u8]> = core::iter::repeat_n(0, room_for(len)).collect();
+        let (bytes, mut used) = (Arc::make_mut(&mut room), 0);
+        for part in parts {
+            bytes[used..used + part.len()].copy_from_slice(part);
+            used += part.len();
+        }
+        Self { used, room }
     }
 
     #[inline]
@@ -72,15 +81,12 @@ impl Page {
             && len <= room.len()
             && room.len() <= 2 * wanted
         {
-            room.copy_within(part.end..used, end);
+            if end != part.end {
+                room.copy_within(part.end..used, end);
+            }
             room[part.start..end].copy_from_slice(with);
         } else {
-            let mut room = Vec::with_capacity(wanted);
-            room.extend_from_slice(&self.room[..part.start]);
-            room.extend_from_slice(with);
-            room.extend_from_slice(&self.room[part.end..used]);
-            room.resize(wanted, 0);
-            self.room = room.into();
+            *self = Self::of_parts(&[&self.room[..part.start], with, &self.room[part.end..used]]);
         }
         self.used = len;
     }
@@ -144,17 +150,7 @@ impl Page {
 /// Cuts rows into pages, each with its number of rows. If they are too long for one page because something was
 /// added at one side, the pages at the other side are full.
 pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64)> {
-    // In a single page, rows stay in the order in which they were added.
-    let is_hashed = rules.order == Order::Hash && bytes.len() > PAGE_LEN_MAX;
-    cut(rules, bytes, side, is_hashed)
-}
-
-/// The same for a part of a tree that has more pages.
-pub(crate) fn pages_of_part(rules: Rules, bytes: &[u8]) -> Vec<(Page, u64)> {
-    cut(rules, bytes, Side::End, rules.order == Order::Hash)
-}
-
-fn cut(rules: Rules, bytes: &[u8], side: Side, is_hashed: bool) -> Vec<(Page, u64)> {
+    let is_hashed = rules.order == Order::Hash;
     let (mut rows, mut rest) = (Vec::new(), Rows { layout: rules.layout, rest: bytes });
     while let before = rest.rest
         && let Some(row) = rest.next()
@@ -203,45 +199,78 @@ fn room_for(len: usize) -> usize {
 
 /// Where a row belongs, and whether the place is that of an older row with its name.
 fn place_for(rules: Rules, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
-    let part = match rules.layout {
-        Layout::Scores | Layout::Scored => None,
-        Layout::Named | Layout::Pairs => find(rules.layout, rows, new),
-    };
-    match part {
-        Some(part) => (part, true),
-        None if matches!(rules.order, Order::Name | Order::Score) => {
-            let at = first_from(rules, rows, new).0;
-            (at..at, false)
+    let end = rows.len()..rows.len();
+    match (rules.order, rules.layout) {
+        (Order::Name | Order::Score, layout) => {
+            let is_from = |other: &Row<'_>| compare(rules.order, other, new).is_ge();
+            match seek(layout, rows, is_from) {
+                Some((old, part)) if layout == Layout::Pairs && old.name == new.name => {
+                    (part, true)
+                }
+                Some((_, part)) => (part.start..part.start, false),
+                None => (end, false),
+            }
         }
-        None => (rows.len()..rows.len(), false),
+        (_, Layout::Scores) => (end, false),
+        (_, layout) => find(layout, rows, new).map_or((end, false), |part| (part, true)),
     }
 }
 
-/// Where the first row of a sorted set or a stream is that is not before `row`: its offset, and how many come before
-/// it.
-pub(crate) fn first_from(rules: Rules, bytes: &[u8], row: &Row<'_>) -> (usize, u64) {
-    let (mut rows, mut before) = (Rows { layout: rules.layout, rest: bytes }, 0);
-    loop {
-        let at = bytes.len() - rows.rest.len();
-        match rows.next() {
-            Some(other) if compare(rules.order, &other, row).is_lt() => before += 1,
-            _ => return (at, before),
-        }
-    }
+/// How many rows of a sorted set or a stream come before `row`.
+pub(crate) fn count_before(rules: Rules, bytes: &[u8], row: &Row<'_>) -> u64 {
+    let mut before = 0;
+    seek(rules.layout, bytes, |other| {
+        let is_before = compare(rules.order, other, row).is_lt();
+        before += u64::from(is_before);
+        !is_before
+    });
+    before
 }
 
 /// Where the row is that is the same as `row`: in a set or a hash the one with its name, otherwise the one that
 /// has its score as well.
 pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<usize>> {
-    let scored = matches!(layout, Layout::Scored | Layout::Scores);
-    let mut rows = Rows { layout, rest: bytes };
+    let is_named = |other: &Row<'_>| is_same(other.name, row.name);
+    let found = match layout {
+        Layout::Named | Layout::Pairs => seek(layout, bytes, is_named),
+        Layout::Scored => seek(layout, bytes, |it| it.score == row.score && is_named(it)),
+        Layout::Scores => scores_of(hash_in(row), bytes).find(|(it, _)| it.score == row.score),
+    };
+    found.map(|(_, part)| part)
+}
+
+/// The rows of an index that have this hash. They are equally long, which is quicker to search than any rows.
+pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_>, Range<usize>)> {
+    let rows = fetched(bytes).as_chunks::<SCORES_ROW_LEN>().0.iter().enumerate();
+    rows.filter(move |(_, row)| row[..4] == hash.to_le_bytes()).filter_map(|(at, row)| {
+        Some((Row::take(Layout::Scores, row)?.0, at * SCORES_ROW_LEN..(at + 1) * SCORES_ROW_LEN))
+    })
+}
+
+/// The first row that is wanted, and where it is.
+#[inline(always)]
+fn seek<'a>(
+    layout: Layout,
+    bytes: &'a [u8],
+    mut is_wanted: impl FnMut(&Row<'a>) -> bool,
+) -> Option<(Row<'a>, Range<usize>)> {
+    let mut rows = Rows { layout, rest: fetched(bytes) };
     loop {
         let at = bytes.len() - rows.rest.len();
-        let other = rows.next()?;
-        if (!scored || other.score == row.score) && is_same(other.name, row.name) {
-            return Some(at..bytes.len() - rows.rest.len());
+        let row = rows.next()?;
+        if is_wanted(&row) {
+            return Some((row, at..bytes.len() - rows.rest.len()));
         }
     }
+}
+
+/// Reads a byte of each cache line. A search learns from each row where the next one is, so it would wait for the lines one
+/// by one.
+#[inline(always)]
+fn fetched(bytes: &[u8]) -> &[u8] {
+    let lines = bytes[..bytes.len().min(PAGE_LEN_MAX)].as_chunks::<64>().0;
+    core::hint::black_box(lines.iter().fold(0, |all, line| all | line[63]));
+    bytes
 }
 
 /// The offset of the row at this place.

@@ -125,6 +125,7 @@ impl<'a> Row<'a> {
     }
 
     pub(crate) fn push(&self, layout: Layout, out: &mut Vec<u8>) {
+        out.reserve(self.name.len() + self.value.len() + SCORES_ROW_LEN);
         match layout {
             Layout::Named => push_number(self.name.len() as u64, out),
             Layout::Pairs => {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::collection::{Collection, rules_of, scores_rules};
-use crate::page::pages_of_part;
+use crate::page::{Side, pages_of};
 use crate::row::Kind;
 use crate::tree::{CHILDREN_MAX, Child, Rules, Tree};
 
@@ -91,7 +91,7 @@ impl Trunk {
     }
 
     fn push(&mut self, rows: &[u8]) {
-        for page in pages_of_part(self.rules, rows) {
+        for page in pages_of(self.rules, rows, Side::End) {
             self.bytes += page.0.rows().len() as u64;
             self.add(0, Child::of(self.rules, page));
         }

@@ -166,15 +166,25 @@ pub(crate) struct Tree {
 impl Tree {
     /// The tree of these rows. Rows of a list or a sorted set must be in their order.
     pub(crate) fn of(rules: Rules, rows: &[u8]) -> Self {
+        if rows.len() <= PAGE_LEN_MAX {
+            // In a single page, rows stay in the order in which they were added.
+            let mut read = Rows { layout: rules.layout, rest: rows };
+            let count = read.by_ref().count() as u64;
+            let page = Page::of(&rows[..rows.len() - read.rest.len()]);
+            return Self::below(Child { mark: (0, 0), rows: count, node: Node::Page(page) });
+        }
         let pages = pages_of(rules, rows, Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(rules, page)).collect();
         if children.is_empty() {
-            children.push(Child { mark: (0, 0), rows: 0, node: Node::Page(Page::of(b"")) });
+            return Self::of(rules, b"");
         }
         while children.len() > 1 {
             children = Child::branches(children, CHILDREN_MAX);
         }
-        let root = children.remove(0);
+        Self::below(children.remove(0))
+    }
+
+    fn below(root: Child) -> Self {
         let (bytes, memory) = root.sizes();
         Self { root, bytes, memory }
     }
@@ -433,8 +443,10 @@ impl Child {
                 let (chosen, way) = Self::choose(rules, self.rows, children, way);
                 let children = Arc::make_mut(children);
                 let more = children[chosen].change(rules, way, step, tally);
-                tally.memory += own_memory(&more);
-                children.splice(chosen + 1..chosen + 1, more);
+                if !more.is_empty() {
+                    tally.memory += own_memory(&more);
+                    children.splice(chosen + 1..chosen + 1, more);
+                }
                 Self::tidy(children, chosen, tally);
                 if children.len() > CHILDREN_MAX {
                     let kept = match tally.side {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::collection::{DATED, encoding, rules_of, scores_rules};
-use crate::page::{find, first_from};
-use crate::row::{Kind, Layout, Row, Rows, SCORES_ROW_LEN, is_same};
+use crate::page::{count_before, find, scores_of};
+use crate::row::{Kind, Layout, Row, Rows, is_same};
 use crate::tree::{Child, Found, Order, Rules, Way, hash, hash_in, ordered};
 
 /// A collection, read where it is stored.
@@ -70,7 +70,7 @@ impl<'a> View<'a> {
             Some(scores) => {
                 let (row, rules) = (Row::scored(b"", self.now + 1.0), self.scores_rules());
                 let found = scores.page(rules, Way::Row(row)).0;
-                found.before + first_from(rules, found.rows, &row).1
+                found.before + count_before(rules, found.rows, &row)
             }
             None => self.rows_from(0).filter(|row| !self.shows(row)).count() as u64,
         }
@@ -177,20 +177,8 @@ impl<'a> View<'a> {
     #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<Row<'a>> {
-        if self.rules.order == Order::Hash {
-            // A flat collection needs no hash.
-            let rows = match self.place {
-                Place::Flat(rows) => rows,
-                Place::Tree(root) => {
-                    root.rows_at(self.rules, Way::Hash(hash(self.rules.seed, name)))
-                }
-            };
-            let found = self.read(rows).find(|row| is_same(row.name, name));
-            return found.filter(|row| self.shows(row));
-        }
-        if self.rules.order == Order::Name {
-            let rows = self.page(Way::Row(Row::named(name))).0.rows;
-            return self.read(rows).find(|row| is_same(row.name, name));
+        if matches!(self.rules.order, Order::Hash | Order::Name) {
+            return self.find(Row::named(name)).filter(|row| self.shows(row));
         }
         let Some(scores) = self.scores else {
             return self
@@ -198,16 +186,20 @@ impl<'a> View<'a> {
                 .flat_map(|rows| self.read(rows))
                 .find(|row| is_same(row.name, name));
         };
-        let (hash, rules) = (hash(self.rules.seed, name), self.scores_rules());
-        let candidates = scores.rows_at(rules, Way::Hash(hash));
-        // These rows are equally long, which is quicker to search than any rows. Other members may have the same hash.
-        let candidates = candidates.chunks_exact(SCORES_ROW_LEN);
-        candidates.filter(|row| row[..4] == hash.to_le_bytes()).find_map(|row| {
-            let row = Row { name, ..Row::take(rules.layout, row)?.0 };
-            let rows = self.page(Way::Row(row)).0.rows;
-            let part = find(self.rules.layout, rows, &row)?;
-            self.read(&rows[part]).next()
-        })
+        let hash = hash(self.rules.seed, name);
+        // Other members may have the same hash.
+        scores_of(hash, scores.rows_at(self.scores_rules(), Way::Hash(hash)))
+            .find_map(|(row, _)| self.find(Row { name, ..row }))
+    }
+
+    /// The stored row that is the same as this one.
+    #[inline]
+    fn find(&self, row: Row<'_>) -> Option<Row<'a>> {
+        let rows = match self.place {
+            Place::Flat(rows) => rows,
+            Place::Tree(root) => root.rows_at(self.rules, self.rules.way_to(row)),
+        };
+        self.read(&rows[find(self.rules.layout, rows, &row)?]).next()
     }
 
     /// How many rows of a sorted set come before a member with this score, which need not be there. In a stream, how many
@@ -216,7 +208,7 @@ impl<'a> View<'a> {
     pub fn rank(&self, score: f64, member: &[u8]) -> u64 {
         let row = Row { name: member, value: b"", score };
         let found = self.page(Way::Row(row)).0;
-        found.before + first_from(self.rules, found.rows, &row).1
+        found.before + count_before(self.rules, found.rows, &row)
     }
 
     /// All rows in their order.

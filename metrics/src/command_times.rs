@@ -23,59 +23,16 @@ pub const TIMED_PER_TICK: u64 = 400;
 /// that every position in a batch has its turn.
 const PERIODS: [u32; 8] = [1, 3, 7, 17, 37, 79, 149, 251];
 
-/// Commands that are fast if their requests are short.
-const LIGHT: [&[u8]; 48] = [
-    b"get",
-    b"set",
-    b"setex",
-    b"psetex",
-    b"setnx",
-    b"incr",
-    b"decr",
-    b"incrby",
-    b"decrby",
-    b"ping",
-    b"expire",
-    b"pexpire",
-    b"ttl",
-    b"pttl",
-    b"persist",
-    b"strlen",
-    b"type",
-    b"del",
-    b"unlink",
-    b"exists",
-    b"touch",
-    b"getbit",
-    b"mcget",
-    b"mcset",
-    b"mctouch",
-    b"mccount",
-    b"mcdelete",
-    b"hget",
-    b"hset",
-    b"hsetnx",
-    b"hexists",
-    b"hdel",
-    b"hincrby",
-    b"hstrlen",
-    b"hlen",
-    b"lpush",
-    b"rpush",
-    b"llen",
-    b"sadd",
-    b"sismember",
-    b"srem",
-    b"scard",
-    b"zadd",
-    b"zscore",
-    b"zincrby",
-    b"zrank",
-    b"zrem",
-    b"zcard",
+/// Commands that are fast if their requests have at most so many words.
+const LIGHT: [(u8, &str); 2] = [
+    (
+        8,
+        "get set setex psetex setnx incr decr incrby decrby ping expire pexpire ttl pttl persist strlen type \
+         del unlink exists touch getbit mcget mcset mctouch mccount mcdelete hget hset hsetnx hexists hdel \
+         hincrby hstrlen hlen lpush rpush llen sadd sismember srem scard zadd zscore zincrby zrank zrem zcard",
+    ),
+    (2, "lpop rpop spop zpopmin zpopmax"),
 ];
-/// Most arguments of a short request.
-const LIGHT_ARGS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 struct Times {
@@ -119,17 +76,20 @@ pub struct CommandTimes {
     /// Whether every request is timed: always, or only at the moment.
     always_all: bool,
     all: bool,
-    /// Whether short requests of a command are fast, by `Spec::id`.
-    light: Box<[bool]>,
+    /// Up to how many words the requests of a command are fast, by `Spec::id`.
+    light: Box<[u8]>,
     /// The same, but only for commands that have been timed once.
-    sampled: Box<[bool]>,
+    sampled: Box<[u8]>,
 }
 
 impl CommandTimes {
     /// `slow_us` is the threshold of the slow log.
     pub fn new(slow_us: i64) -> Self {
-        let mut light = vec![false; SPEC_COUNT].into_boxed_slice();
-        LIGHT.iter().filter_map(|name| find(name)).for_each(|it| light[usize::from(it.id)] = true);
+        let mut light = vec![0; SPEC_COUNT].into_boxed_slice();
+        for (words_max, names) in LIGHT {
+            let specs = names.split(' ').filter_map(|name| find(name.as_bytes()));
+            specs.for_each(|spec| light[usize::from(spec.id)] = words_max);
+        }
         let mut times = Self {
             by_id: Vec::new(),
             spread: Spread::default(),
@@ -142,7 +102,7 @@ impl CommandTimes {
             always_all: false,
             all: false,
             light,
-            sampled: vec![false; SPEC_COUNT].into_boxed_slice(),
+            sampled: vec![0; SPEC_COUNT].into_boxed_slice(),
         };
         times.slow_from(slow_us);
         times
@@ -179,8 +139,9 @@ impl CommandTimes {
     #[inline]
     pub fn weight_of(&mut self, spec: &Spec, args: Args<'_>, request_len: usize) -> u32 {
         let id = usize::from(spec.id);
-        let short = request_len <= HEAVY_VALUE_BYTES && args.len() <= LIGHT_ARGS_MAX;
-        if self.all || !self.sampled[id] || !short {
+        let short =
+            request_len <= HEAVY_VALUE_BYTES && args.len().max(1) <= self.sampled[id].into();
+        if self.all || !short {
             self.sampled[id] = self.light[id];
             return 1;
         }
@@ -210,7 +171,7 @@ impl CommandTimes {
         self.by_id = Vec::new();
         self.spread = Spread::default();
         self.queued_ns = 0;
-        self.sampled.fill(false);
+        self.sampled.fill(0);
     }
 
     /// The total time of all calls of each command in microseconds, by `Spec::id`.

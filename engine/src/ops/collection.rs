@@ -119,6 +119,8 @@ impl<E: Effects> Engine<E> {
                 if edit.adds && len > max {
                     return Err(Refused::CollectionTooLong { len, max });
                 }
+                // So that it is not evicted to make room for itself.
+                found.into_iter().for_each(|at| self.mark_used(at));
                 return self.edit_beside(key, edit, now_ms);
             }
             Some(value) => value.as_bytes(),
@@ -171,8 +173,6 @@ impl<E: Effects> Engine<E> {
     }
 
     fn edit_beside(&mut self, key: &Key<'_>, edit: &Edit<'_>, now_ms: u64) -> Result<(), Refused> {
-        // So that it is not evicted to make room for itself.
-        self.find(key).into_iter().for_each(|at| self.mark_used(at));
         let growth = Collection::growth_max(edit.bytes.len());
         if edit.adds {
             self.reserve_beside(growth, now_ms)?;
@@ -186,7 +186,7 @@ impl<E: Effects> Engine<E> {
                 limit: self.limits.memory_bytes_max,
             });
         };
-        let before_ms = self.next_field_ms(at);
+        let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
         let is_empty = self.large.edit(number, edit.bytes).is_none_or(Collection::is_empty);
         self.watch_fields_from(key.hash(), before_ms, self.next_field_ms(at));
         if is_empty {
@@ -198,7 +198,10 @@ impl<E: Effects> Engine<E> {
             (self.segments.record(at).version(), self.segments.record(at).shape());
         let version = self.versions.advance(key.slot, edit.given);
         self.segments.record_mut(at).set_version(version);
-        self.big_keys.written(key.hash(), shape.len() + self.large.get(number).memory() as usize);
+        let memory = self.large.get(number).memory();
+        if memory != memory_before {
+            self.big_keys.written(key.hash(), shape.len() + memory as usize);
+        }
         let (tag, edits) = (edit.kind.tag(), edit.bytes);
         let change = Change::Edited { key: key.bytes, before, tag, edits };
         self.tell_edited(key, at, version, change);

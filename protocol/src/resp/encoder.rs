@@ -374,7 +374,11 @@ impl<'a> Encoder<'a> {
 /// back as the same number, and an exponent where Redis writes one.
 fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
     let mut rest = &mut text[..];
-    let written = if number.is_nan() {
+    let whole = number as i64;
+    // Most scores are whole. With eight zeroes at their end they get an exponent.
+    let written = if whole as f64 == number && number.abs() < 1e15 && whole % 100_000_000 != 0 {
+        rest.write_all(itoa::Buffer::new().format(whole).as_bytes())
+    } else if number.is_nan() {
         write!(rest, "nan")
     } else if number.is_infinite() {
         write!(rest, "{}", if number > 0.0 { "inf" } else { "-inf" })
@@ -461,6 +465,8 @@ mod tests {
             (1e300, "1e+300"),
             (1e17, "1e+17"),
             (12e6, "12000000"),
+            (-12e7, "-120000000"),
+            (12e8, "1.2e+9"),
             (1e-7, "1e-7"),
             (0.00012, "0.00012"),
             (f64::INFINITY, "inf"),

@@ -70,7 +70,7 @@ fn with_id(mut name: Vec<u8>, id: StreamId) -> Vec<u8> {
 }
 
 fn entry(id: StreamId) -> Vec<u8> {
-    with_id(vec![ENTRY], id)
+    [&[ENTRY][..], &id.ms.to_be_bytes(), &id.seq.to_be_bytes()].concat()
 }
 
 /// The number at the start of `bytes`; 0 if they end before.
