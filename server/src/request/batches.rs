@@ -25,6 +25,9 @@ use crate::transaction::work::{Running, Work};
 pub(crate) const CROWDED: &str =
     "TRYAGAIN Too many commands wait for a transaction on this key; try again";
 
+/// Pieces whose cache misses overlap.
+const PIECES_PREFETCHED: usize = 32;
+
 impl Shard {
     /// Handles a transaction's request for slots.
     pub(crate) fn enter(&mut self, from: u16, enter: Enter) {
@@ -114,6 +117,9 @@ impl Shard {
             if running.next > first && self.flow.spent() {
                 break;
             }
+            if (running.next - first).is_multiple_of(PIECES_PREFETCHED) && running.next + 1 < end {
+                self.prefetch_pieces(&running.batch, running.next);
+            }
             let Piece { request, deed } = &mut running.batch.pieces[running.next];
             let args = running.batch.args.get(request.args);
             let has_room = match deed {
@@ -157,6 +163,15 @@ impl Shard {
             self.transactions.unfinished.push(running.transaction);
         }
         pieces
+    }
+
+    /// Prefetches for the next pieces. Nearly all have a key behind their name, and a wrong guess does no harm.
+    fn prefetch_pieces(&self, batch: &Batch, first: usize) {
+        let keys = batch.pieces[first..].iter().take(PIECES_PREFETCHED).filter_map(|piece| {
+            let Request { caller, slot, args, .. } = piece.request;
+            Some(self.engine.hasher().key(caller.db, slot, batch.args.get(args).try_get(1)?))
+        });
+        self.engine.prefetch(keys.collect::<Vec<_>>().iter());
     }
 
     /// Fetches an item that goes to another key, stores it there, or removes it from its old key.

@@ -4,6 +4,8 @@
 //! ascending order, and the answers are combined when all have arrived. Every command that starts
 //! also ends, with exactly one reply.
 
+use std::collections::BTreeMap;
+
 use velodrome_data::limits::{LCS_LEN_BYTES_MAX, MGET_REPLY_BYTES_MAX};
 use velodrome_data::{self as data, Carried, Event, Listener as _, Tail};
 use velodrome_protocol::command::{
@@ -14,7 +16,7 @@ use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, Reply};
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::UNPACKED_IN_ONE_PIECE_BYTES_MAX;
+use crate::limits::{KEYS_IN_ONE_PIECE_MAX, UNPACKED_IN_ONE_PIECE_BYTES_MAX};
 use crate::mail::parcel::{Batch, Caller, Enter, Note, Scope, SlotSet, TransactionId};
 use crate::request::batches::CROWDED;
 use crate::session::outlet::settle;
@@ -517,7 +519,7 @@ impl Shard {
         unpacked > UNPACKED_IN_ONE_PIECE_BYTES_MAX && all <= MGET_REPLY_BYTES_MAX
     }
 
-    /// Adds one piece per key and the step that combines them.
+    /// Adds the pieces for these keys and the step that combines them.
     pub(crate) fn plan_keys(
         &self,
         caller: Caller,
@@ -552,6 +554,10 @@ impl Shard {
             }
             _ => unreachable!("no other command has keys on several shards"),
         };
+        // In a cluster a key may be refused while others are served.
+        if how == Combine::Sum && !self.copies.are_kept() {
+            return self.plan_count(caller, name, keys, planner);
+        }
         for (key, value) in keys.iter() {
             let slot = velodrome_ring::slot(key);
             let core = self.routes.core(slot);
@@ -561,6 +567,25 @@ impl Shard {
             planner.piece(core, slot, caller, args);
         }
         planner.step_of_last(keys.len() as u32, how);
+    }
+
+    /// Adds the pieces of a command that counts keys. Each has as many as its shard takes in one step.
+    fn plan_count(&self, caller: Caller, name: &[u8], keys: Keys<'_>, planner: &mut Planner) {
+        let mut by_shard = BTreeMap::<u16, Vec<&[u8]>>::new();
+        for (key, _) in keys.iter() {
+            let slot = velodrome_ring::slot(key);
+            planner.touch(self.routes.core(slot), slot);
+            by_shard.entry(self.routes.core(slot)).or_default().push(key);
+        }
+        let mut count = 0;
+        for (shard, keys) in by_shard {
+            for keys in keys.chunks(KEYS_IN_ONE_PIECE_MAX) {
+                let args = [name].into_iter().chain(keys.iter().copied());
+                planner.piece(shard, velodrome_ring::slot(keys[0]), caller, args);
+                count += 1;
+            }
+        }
+        planner.step_of_last(count, Combine::Sum);
     }
 
     /// Splits a command that concerns every shard.
