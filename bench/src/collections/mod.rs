@@ -1,6 +1,9 @@
-//! Measures what commands on collections and scripts cost, beside another server: processor time, by redis-benchmark.
+//! Measures what commands on collections and scripts cost, beside another server: processor time, by redis-benchmark,
+//! and memory.
 //!
 //! Each collection has a million elements, so most commands meet memory that is not in the processor's caches.
+
+mod weights;
 
 use std::path::{Path, PathBuf};
 
@@ -85,10 +88,8 @@ impl Collections {
             !commands.is_empty() && self.rounds > 0,
             "nothing to compare; see --only and --rounds"
         );
-        let servers = [
-            self.start("velodrome", Kind::Velodrome, &self.velodrome)?,
-            self.start("peer", self.peer, Path::new(self.peer.program()))?,
-        ];
+        let servers = self.start()?;
+        servers.iter().try_for_each(|server| self.fill(server))?;
         let peer = format!("{:?}", self.peer).to_lowercase();
         let title =
             format!("ns/op of commands on {} elements, {} at once", self.elements, self.pipeline);
@@ -112,15 +113,28 @@ impl Collections {
             eprintln!("{command}: {}", cells[0]);
             table.row(name.into_iter().chain(medians).chain(cells));
         }
-        self.output.write(&Record { tables: vec![table], ..Record::new() })
+        let mut tables = vec![table];
+        if self.only.is_empty() {
+            tables.push(weights::table(&peer, || self.start())?);
+        }
+        self.output.write(&Record { tables, ..Record::new() })
     }
 
     fn is_wanted(&self, command: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|start| command.starts_with(start.as_str()))
     }
 
-    fn start(&self, name: &str, kind: Kind, program: &Path) -> Result<Server> {
-        let server = Server::start(name, kind, program, &[self.cores.server_core], &[])?;
+    /// Our server and the peer, both empty.
+    fn start(&self) -> Result<[Server; 2]> {
+        let start = |name, kind, program| {
+            Server::start(name, kind, program, &[self.cores.server_core], &[])
+        };
+        let own = start("velodrome", Kind::Velodrome, &self.velodrome)?;
+        Ok([own, start("peer", self.peer, Path::new(self.peer.program()))?])
+    }
+
+    fn fill(&self, server: &Server) -> Result<()> {
+        let name = &server.name;
         // Only what the wanted commands use.
         let key = |command: &str| command.split(' ').nth(1).unwrap_or_default().to_owned();
         let is_used = |fill: &&&str| {
@@ -130,10 +144,10 @@ impl Collections {
             let requests = self.elements * FILLS_EACH;
             eprintln!("filling {name}: {command}");
             let flags = self.flags(command, 64, requests);
-            run(&server, self.cores.load_core, &flags)
+            run(server, self.cores.load_core, &flags)
                 .with_context(|| format!("{name}: {command}"))?;
         }
-        Ok(server)
+        Ok(())
     }
 
     fn measure(&self, server: &Server, command: &str) -> Result<f64> {

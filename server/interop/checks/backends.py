@@ -1,14 +1,15 @@
 """Frameworks that need more than strings: job queues, caches with tags, messages between servers, sessions by user.
 
-Owns what their users do with them, in one node.js and one PHP process. Cost: two seconds.
+Owns what their users do with them, with a process each for node.js, PHP and a worker of RQ. Cost: two seconds.
 """
 
 import os
 import pathlib
 import shutil
 import subprocess
+import sys
 
-from harness import Skipped, check
+from harness import Skipped, check, equal
 
 HERE = pathlib.Path(__file__).parent
 NODE_PACKAGES = (
@@ -46,3 +47,20 @@ def node_backends(node):
 @check
 def tagged_caches_of_laravel_and_symfony(node):
     run(node, "php", "tags.php")
+
+
+@check
+def rq_jobs(node):
+    from rq import Queue, Retry
+
+    with node.client() as client:
+        queue = Queue(connection=client)
+        first = queue.enqueue("math.sqrt", 49)
+        second = queue.enqueue("math.factorial", 5, depends_on=first)
+        hopeless = queue.enqueue("math.sqrt", -1, retry=Retry(max=1))
+        rq = pathlib.Path(sys.executable).parent / "rq"
+        url = f"redis://{node.host}:{node.port}"
+        done = subprocess.run([rq, "worker", "--burst", "--url", url], capture_output=True, text=True, timeout=90)
+        assert done.returncode == 0, done.stdout + done.stderr
+        equal((first.return_value(), second.return_value(), len(queue)), (7.0, 120, 0))
+        equal(queue.failed_job_registry.get_job_ids(), [hopeless.id])

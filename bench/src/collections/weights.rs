@@ -1,0 +1,70 @@
+//! What an element of a collection takes beside its own bytes.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use velodrome_protocol::resp::encode_command;
+
+use crate::report::{Cell, Table};
+use crate::server::{Server, ask};
+use crate::signals;
+
+const ELEMENTS: u64 = 1_000_000;
+const AT_ONCE: u64 = 1000;
+
+/// A name, the command that adds an element, the number of keys, and the most bytes that we want. `E` is an element of 16
+/// bytes, `S` a score, which counts as 8.
+const CASES: [(&str, &str, u64, f64); 6] = [
+    ("set", "SADD K E", 1, 5.5),
+    ("hash, 16 + 16", "HSET K E E", 1, 8.5),
+    ("sorted set", "ZADD K S E", 1, 17.0),
+    ("list", "RPUSH K E", 1, 1.5),
+    ("100,000 sorted sets of 10", "ZADD K S E", ELEMENTS / 10, 5.0),
+    ("100,000 sets of 10", "SADD K E", ELEMENTS / 10, 5.0),
+];
+
+/// Weighs each case in servers of its own: ours and the peer.
+pub(super) fn table(peer: &str, start: impl Fn() -> Result<[Server; 2]>) -> Result<Table> {
+    let title = "Bytes of used_memory for an element beside its own, with a million of 16 bytes";
+    let mut table = Table::new(title, ["collection", "velodrome", peer, "goal"]);
+    for (name, command, keys, goal) in CASES {
+        let [own, other] = start()?.map(|server| weigh(&server, command, keys));
+        table.row([Cell::from(name)].into_iter().chain([own?, other?, goal].map(Cell::from)));
+    }
+    Ok(table)
+}
+
+fn weigh(server: &Server, command: &str, keys: u64) -> Result<f64> {
+    let before = used_bytes(server)?;
+    let mut stream = BufReader::new(TcpStream::connect(server.address())?);
+    for first in (0..ELEMENTS).step_by(AT_ONCE as usize) {
+        signals::check()?;
+        let mut requests = Vec::new();
+        for number in first..first + AT_ONCE {
+            let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let mixed = (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            let words = command.split(' ').map(|word| match word {
+                "K" => format!("k{}", number * keys / ELEMENTS),
+                "E" => format!("{mixed:016x}"),
+                "S" => (mixed >> 20).to_string(),
+                name => name.to_owned(),
+            });
+            let words: Vec<String> = words.collect();
+            encode_command(&mut requests, &words.iter().map(String::as_bytes).collect::<Vec<_>>());
+        }
+        stream.get_mut().write_all(&requests)?;
+        for line in (&mut stream).lines().take(AT_ONCE as usize) {
+            let line = line?;
+            ensure!(line.starts_with(':'), "{} answered {line}", server.name);
+        }
+    }
+    let own = 16 * command.matches(" E").count() + 8 * command.matches(" S").count();
+    Ok((used_bytes(server)? - before) / ELEMENTS as f64 - own as f64)
+}
+
+fn used_bytes(server: &Server) -> Result<f64> {
+    let info = ask(server.address(), &[b"INFO", b"memory"])?;
+    let figure = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
+    Ok(figure.context("INFO has no used_memory")?.parse()?)
+}
