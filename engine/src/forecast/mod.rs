@@ -53,6 +53,10 @@ pub struct Forecast {
     pub items: u64,
     /// Those that are copies of another node's. The curves leave them out.
     pub copies: u64,
+    /// What the keys that were used would take if none had been evicted.
+    pub wanted_bytes: u64,
+    /// How many these are.
+    pub wanted_items: u64,
     /// Memory and reads by the beginnings of keys.
     pub prefixes: Vec<Prefix>,
 }
@@ -123,6 +127,8 @@ impl<E: Effects> Engine<E> {
             bytes: live_bytes + index_bytes + large_bytes,
             items,
             copies,
+            wanted_bytes: stack.total().bytes,
+            wanted_items: stack.total().items,
             prefixes: prefixes.report(stack),
         }
     }

@@ -75,6 +75,11 @@ impl Stack {
         ALL_HASHES as f32 / self.bound as f32
     }
 
+    /// A cache that would have all keys.
+    pub(super) fn total(&self) -> Size {
+        self.blocks.iter().copied().fold(Size::default(), Size::plus).times(self.weight())
+    }
+
     /// The smallest cache that would still have this key; `None` if none would, as far as the stack knows.
     pub(super) fn distance(&self, hash: KeyHash, is_there: bool, now_ms: u64) -> Option<Size> {
         let at = self.find(hash).filter(|at| is_there || self.entries[*at].would_live(now_ms))?;

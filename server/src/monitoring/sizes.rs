@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use velodrome_engine::{Forecast, Prefix};
+use velodrome_engine::{Curve, Forecast, Prefix};
 use velodrome_protocol::resp::Value;
 
 /// The hit ratios that people aim at.
@@ -92,8 +92,8 @@ impl Sizes {
 
     fn of(shards: &[Forecast], limit_bytes: u64) -> Self {
         let reads: f32 = shards.iter().map(|it| it.reads).sum();
-        let by_bytes = join(shards, FILLED, |it| (&it.by_bytes, it.bytes));
-        let by_items = join(shards, 1.0, |it| (&it.by_items, it.items));
+        let by_bytes = join(shards, FILLED, |it| (&it.by_bytes, it.bytes, it.wanted_bytes));
+        let by_items = join(shards, 1.0, |it| (&it.by_items, it.items, it.wanted_items));
         let goals = GOALS.map(|hit_ratio| {
             let [bytes, items] =
                 [&by_bytes, &by_items].map(|curve| Some(reaching(curve, hit_ratio)?.size));
@@ -119,23 +119,27 @@ impl Sizes {
     }
 }
 
-/// The curve of the node. At any size, each shard's own items get the share that they have now; the rest is for copies.
+/// The curve of the node. `part` tells a shard's curve, what it holds and what it wants. At any size, shards share the
+/// room by what they want, and give as much of it to copies as now.
 fn join(
     shards: &[Forecast],
     filled: f32,
-    curve_and_size: impl Fn(&Forecast) -> (&velodrome_engine::Curve, u64),
+    part: impl Fn(&Forecast) -> (&Curve, u64, u64),
 ) -> Vec<SizePoint> {
     let reads: f32 = shards.iter().map(|it| it.reads).sum();
     if reads < READS_MIN {
         return Vec::new();
     }
-    let held: f32 = shards.iter().map(|it| curve_and_size(it).1.max(1) as f32).sum();
+    let held: f32 = shards.iter().map(|it| part(it).1 as f32).sum();
+    let wanted: f32 = shards.iter().map(|it| part(it).2.max(1) as f32).sum();
     let shares = shards.iter().map(|shard| {
-        let (curve, size) = curve_and_size(shard);
+        let (curve, _, size) = part(shard);
         let own = 1.0 - shard.copies as f32 / (shard.items as f32 + 1.0);
-        (curve, size.max(1) as f32 / held * own * filled)
+        (curve, size.max(1) as f32 / wanted * own * filled)
     });
     let end = shares.clone().map(|(curve, share)| curve.end() / share).fold(held, f32::max);
+    // A shard that wants next to nothing any more would stretch the curve without end.
+    let end = end.min(held.max(wanted) * SMALLER_MAX);
     let [first, last] = [(held / SMALLER_MAX).max(16.0), end.clamp(16.0, 1e15) * 3.0]
         .map(|size| size.log2() as usize * SIZES_PER_DOUBLING);
     let points = (first..=last).map(|step| {
