@@ -1,4 +1,4 @@
-//! Any command over HTTP, for the console of the dashboard.
+//! Any command over HTTP, for the dashboard's console and its page of keys.
 
 use axum::Json;
 use axum::extract::State;
@@ -16,6 +16,8 @@ use crate::http::body::Body;
 use crate::http::gateway::{Batch, integer, spec_of, text};
 use crate::http::problem::Problem;
 
+/// Most commands in one request.
+const COMMANDS_MAX: usize = 10_000;
 /// Commands about a connection, which HTTP clients do not keep, or with more replies than one.
 const UNFIT: [&str; 14] = [
     "acl|act",
@@ -48,12 +50,12 @@ const DANGEROUS: [&str; 10] = [
 ];
 
 pub(super) fn routes() -> OpenApiRouter<Web> {
-    OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands))
+    OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands)).routes(routes!(binary))
 }
 
 /// Adds a command that somebody has sent, if it fits HTTP.
-pub(super) fn add(batch: &mut Batch, words: &[String]) -> Result<(), Problem> {
-    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+pub(super) fn add(batch: &mut Batch, words: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
+    let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
     if words.is_empty() {
         return Err(Problem::bad("The command is empty"));
     }
@@ -181,6 +183,50 @@ fn typed(value: &Value<'_>) -> JsonValue {
     }
 }
 
+#[derive(Deserialize, ToSchema)]
+struct BinaryCommands {
+    /// Each command is a list of words in Base64.
+    #[schema(example = json!([["UElORw=="]]))]
+    commands: Vec<Vec<String>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BinaryReplies {
+    /// One for each command: a string in Base64, a number, `null`, `{"error": …}`, or a list of these.
+    replies: Vec<JsonValue>,
+}
+
+/// Runs commands whose arguments and replies may be any bytes, one after the other.
+#[utoipa::path(post, path = "/commands/base64", tag = "Commands", request_body = BinaryCommands,
+    responses((status = 200, body = BinaryReplies), (status = 400, body = Problem)))]
+async fn binary(
+    State(web): State<Web>,
+    Body(BinaryCommands { commands }): Body<BinaryCommands>,
+) -> Result<Json<BinaryReplies>, Problem> {
+    if commands.len() > COMMANDS_MAX {
+        let count = commands.len();
+        return Err(Problem::bad(format!("{count} commands: expected at most {COMMANDS_MAX}")));
+    }
+    let not_base64 = |_| Problem::bad("A word is not Base64: encode all, also the command's name");
+    let mut batch = Batch::default();
+    for words in commands {
+        let words: Result<Vec<_>, _> = words.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
+        add(&mut batch, &words.map_err(not_base64)?)?;
+    }
+    let replies = web.gateway.run(batch).await?;
+    let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
+    Ok(Json(BinaryReplies { replies }))
+}
+
+fn in_base64(value: &Value<'_>) -> JsonValue {
+    match value {
+        Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
+        Value::Integer(number) => json!(number),
+        Value::Array(values) => values.iter().map(in_base64).collect(),
+        other => json!(other.as_bytes().map(|bytes| BASE64_STANDARD.encode(bytes))),
+    }
+}
+
 #[derive(Serialize, ToSchema)]
 struct Commands {
     commands: Vec<Description>,
@@ -226,7 +272,7 @@ mod tests {
             let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
             assert_eq!(add(&mut Batch::default(), &words).is_ok(), fits, "{text}");
         }
-        assert!(add(&mut Batch::default(), &[]).is_err());
+        assert!(add(&mut Batch::default(), &[""; 0]).is_err());
     }
 
     #[test]

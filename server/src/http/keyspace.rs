@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as JsonValue;
 use utoipa::{IntoParams, ToSchema};
@@ -29,18 +30,52 @@ const STEPS_MAX: usize = 100;
 const HOT_KEYS_WINDOW_MS: u64 = 60_000;
 /// Keys that one request deletes at most.
 const DELETED_MAX: usize = 10_000;
+/// No key is this long, so none contains a separator of this length.
+const LONGER_THAN_KEYS: usize = 1 << 16;
 
 pub(super) fn routes() -> OpenApiRouter<Web> {
     OpenApiRouter::new()
         .routes(routes!(keys))
         .routes(routes!(tree))
         .routes(routes!(about))
+        .routes(routes!(about_any))
         .routes(routes!(mget))
         .routes(routes!(hot_keys))
         .routes(routes!(big_keys))
         .routes(routes!(mset))
         .routes(routes!(delete))
         .routes(routes!(flush))
+}
+
+/// How a request and its answer spell the names of keys, which may be any bytes.
+#[derive(Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Spelling {
+    /// Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8.
+    #[serde(default)]
+    base64: bool,
+}
+
+impl Spelling {
+    fn read(self, field: &str, text: &str) -> Result<Vec<u8>, Problem> {
+        if !self.base64 {
+            return Ok(text.into());
+        }
+        BASE64_STANDARD.decode(text).map_err(|_| {
+            Problem::bad(format!("{field} is not Base64: encode it, or leave out base64=true"))
+        })
+    }
+
+    fn write(self, name: &[u8]) -> String {
+        match self.base64 {
+            true => BASE64_STANDARD.encode(name),
+            false => String::from_utf8_lossy(name).into_owned(),
+        }
+    }
+
+    fn write_value(self, name: Option<&Value<'_>>) -> String {
+        self.write(name.and_then(Value::as_bytes).unwrap_or_default())
+    }
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -69,17 +104,19 @@ struct Listing {
 }
 
 /// Lists keys.
-#[utoipa::path(get, path = "/keys", tag = "Keys", params(Wanted),
+#[utoipa::path(get, path = "/keys", tag = "Keys", params(Wanted, Spelling),
     responses((status = 200, body = Listing)))]
 async fn keys(
     State(web): State<Web>,
     Parameters(wanted): Parameters<Wanted>,
+    Parameters(names): Parameters<Spelling>,
 ) -> Result<Json<Listing>, Problem> {
-    let pattern = wanted.pattern.unwrap_or_else(|| "*".to_owned());
+    let pattern = wanted.pattern.unwrap_or_else(|| names.write(b"*"));
+    let glob = names.read("pattern", &pattern)?;
     let limit = at_most_all(wanted.limit.unwrap_or(KEYS_MAX))?;
     let mut keys = Vec::new();
     let continues = wanted.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
-    let cursor = scan(&web, &pattern, wanted.cursor, limit, &mut keys).await?;
+    let cursor = scan(&web, &glob, wanted.cursor, limit, &mut keys).await?;
     let cluster = web.facts.cluster(&web.config);
     let mut per_node = BTreeMap::new();
     for key in &keys {
@@ -88,9 +125,9 @@ async fn keys(
         let name = node.map_or_else(|| "none".to_owned(), |node| node.info.name.clone());
         *per_node.entry(name).or_default() += 1;
     }
-    let keys: Vec<String> = keys.iter().map(|key| String::from_utf8_lossy(key).into()).collect();
+    let keys: Vec<String> = keys.iter().map(|key| names.write(key)).collect();
     let mut total_count = keys.len() as u64;
-    if pattern == "*" && (cursor.is_some() || continues) {
+    if glob == b"*" && (cursor.is_some() || continues) {
         // Not every user may ask for it.
         let all = web.gateway.ask(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
         total_count = all.unwrap_or(0).max(total_count);
@@ -101,7 +138,7 @@ async fn keys(
 /// Looks for keys until there are `limit`, or for long enough. Returns where to continue.
 async fn scan(
     web: &Web,
-    pattern: &str,
+    pattern: &[u8],
     cursor: Option<String>,
     limit: usize,
     found: &mut Vec<Vec<u8>>,
@@ -110,11 +147,11 @@ async fn scan(
     if cursor.parse::<u64>().is_err() {
         return Err(Problem::bad("cursor must be the one of the answer before"));
     }
-    let mut step = if pattern == "*" { limit.min(STEP) } else { STEP };
+    let mut step = if pattern == b"*" { limit.min(STEP) } else { STEP };
     for _ in 0..STEPS_MAX {
         let count = step.to_string();
         let words: [&[u8]; 6] =
-            [b"SCAN", cursor.as_bytes(), b"MATCH", pattern.as_bytes(), b"COUNT", count.as_bytes()];
+            [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];
         let reply = web.gateway.ask(&words).await?;
         let value = reply.value();
         let Value::Array(parts) = &value else { return Err(Problem::unanswered()) };
@@ -142,6 +179,9 @@ struct TreeWanted {
     prefix: Option<String>,
     /// What ends the name of a folder; `:` if it is missing.
     separator: Option<String>,
+    /// No folders: the largest keys below the prefix, however deep they lie.
+    #[serde(default)]
+    flat: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -178,24 +218,29 @@ struct Leaf {
 }
 
 /// Sums up the keys below a prefix, folder by folder.
-#[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeWanted),
+#[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeWanted, Spelling),
     responses((status = 200, body = Tree)))]
 async fn tree(
     State(web): State<Web>,
     Parameters(wanted): Parameters<TreeWanted>,
+    Parameters(names): Parameters<Spelling>,
 ) -> Result<Json<Tree>, Problem> {
     let prefix = wanted.prefix.unwrap_or_default();
-    let separator = wanted.separator.filter(|it| !it.is_empty()).unwrap_or_else(|| ":".to_owned());
-    let words: [&[u8]; 5] =
-        [b"KEYTREE", b"PREFIX", prefix.as_bytes(), b"SEPARATOR", separator.as_bytes()];
-    let reply = web.gateway.ask(&words).await?;
+    let separator = wanted.separator.filter(|it| !it.is_empty());
+    let separator = separator.unwrap_or_else(|| names.write(b":"));
+    let start = names.read("prefix", &prefix)?;
+    let end = match wanted.flat {
+        true => vec![0; LONGER_THAN_KEYS],
+        false => names.read("separator", &separator)?,
+    };
+    let reply = web.gateway.ask(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
     let value = reply.value();
     let [folders, keys, folders_left_out, keys_left_out] = value.items() else {
         return Err(Problem::unanswered());
     };
-    let folders = folders.items().iter().map(Folder::of).collect();
+    let folders = folders.items().iter().map(|folder| Folder::of(folder, names)).collect();
     let keys = keys.items().iter().map(|key| {
-        let Folder { name, bytes, next_expiry_ms: ttl_ms, .. } = Folder::of(key);
+        let Folder { name, bytes, next_expiry_ms: ttl_ms, .. } = Folder::of(key, names);
         Leaf { name, bytes, ttl_ms }
     });
     let omitted = [folders_left_out, keys_left_out].map(|sum| integer(sum.items().first()));
@@ -205,10 +250,10 @@ async fn tree(
 
 impl Folder {
     /// An entry of KEYTREE, which tells the same of a single key.
-    fn of(entry: &Value<'_>) -> Self {
+    fn of(entry: &Value<'_>, names: Spelling) -> Self {
         let fields = entry.items();
         Self {
-            name: text(fields.first()),
+            name: names.write_value(fields.first()),
             keys: integer(fields.get(1)),
             bytes: integer(fields.get(2)),
             expiring: integer(fields.get(3)),
@@ -239,10 +284,32 @@ struct About {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = About), (status = 404, body = Problem)))]
 async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<About>, Problem> {
+    describe(&web, key, Spelling::default()).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct AnyKey {
+    /// The name of the key.
+    key: String,
+}
+
+/// Describes an item whose name may not fit into a path: an empty one, `..`, or any bytes.
+#[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, Spelling),
+    responses((status = 200, body = About), (status = 404, body = Problem)))]
+async fn about_any(
+    State(web): State<Web>,
+    Parameters(AnyKey { key }): Parameters<AnyKey>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<About>, Problem> {
+    describe(&web, key, names).await
+}
+
+async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<About>, Problem> {
+    let name = &names.read("key", &key)?;
     let mut batch = Batch::default();
     // Looking at an item must not make it look used.
     batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
-    let name = key.as_bytes();
     batch.add(&[b"TYPE", name]);
     batch.add(&[b"MEMORY", b"USAGE", name]);
     batch.add(&[b"STRLEN", name]);
@@ -271,7 +338,7 @@ async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<About>, P
         // Policies that count uses know no idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
         encoding: text(Some(encoding)),
-        slot: velodrome_ring::slot(key.as_bytes()),
+        slot: velodrome_ring::slot(name),
         version: text(Some(version)),
         key,
     }))
@@ -380,17 +447,19 @@ struct Deleted {
 }
 
 /// Deletes the keys that match a pattern, some thousand with each request.
-#[utoipa::path(post, path = "/keys/delete", tag = "Keys", request_body = Deletion,
+#[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(Spelling), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
     State(web): State<Web>,
+    Parameters(names): Parameters<Spelling>,
     Body(wanted): Body<Deletion>,
 ) -> Result<Json<Deleted>, Problem> {
     if wanted.pattern.is_empty() {
         return Err(Problem::bad("pattern is empty: expected one such as user:*"));
     }
     let mut keys = Vec::new();
-    let cursor = scan(&web, &wanted.pattern, wanted.cursor, DELETED_MAX, &mut keys).await?;
+    let glob = names.read("pattern", &wanted.pattern)?;
+    let cursor = scan(&web, &glob, wanted.cursor, DELETED_MAX, &mut keys).await?;
     let (mut bytes, mut deleted) = (0, 0);
     for some in keys.chunks(KEYS_MAX) {
         let mut batch = Batch::default();
@@ -441,13 +510,14 @@ struct Count {
 }
 
 /// Lists the keys that were used most in the last minute.
-#[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count),
+#[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, Spelling),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
     State(web): State<Web>,
     Parameters(Count { count }): Parameters<Count>,
+    Parameters(names): Parameters<Spelling>,
 ) -> Result<Json<HotKeys>, Problem> {
-    let keys = hottest(&web, count).await?;
+    let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, names);
     let first = keys.first().filter(|first| first.share > 0.0);
     let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
@@ -455,28 +525,32 @@ async fn hot_keys(
 
 /// The keys with more than 1 % of all uses, the first `count` or 10.
 pub(super) async fn hottest(web: &Web, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
-    let reply = ranking(web, b"HOTKEYS", count).await?;
+    Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, Spelling::default()))
+}
+
+fn hot_keys_of(reply: &Reply, names: Spelling) -> Vec<HotKey> {
     let value = reply.value();
     let keys = value.items().iter().map(|row| HotKey {
-        key: text(row.field("key")),
+        key: names.write_value(row.field("key")),
         db: integer(row.field("db")),
         accesses: integer(row.field("accesses")),
         share: text(row.field("percent")).parse().unwrap_or(0.0) / 100.0,
     });
-    Ok(keys.collect())
+    keys.collect()
 }
 
 /// Lists the keys that take most memory.
-#[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count),
+#[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, Spelling),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
     State(web): State<Web>,
     Parameters(Count { count }): Parameters<Count>,
+    Parameters(names): Parameters<Spelling>,
 ) -> Result<Json<BigKeys>, Problem> {
     let reply = ranking(&web, b"BIGKEYS", count).await?;
     let value = reply.value();
     let keys = value.items().iter().map(|row| BigKey {
-        key: text(row.field("key")),
+        key: names.write_value(row.field("key")),
         db: integer(row.field("db")),
         bytes: integer(row.field("bytes")),
     });
