@@ -5,13 +5,15 @@ import { problemText, send } from "../../http";
 import { Dialog } from "../../parts/Dialog";
 import dialogCss from "../../parts/Dialog.module.css";
 import { refreshAll } from "../../resource";
-import { inDatabase, useView } from "../../view";
+import { useView } from "../../view";
+import type { Bytes } from "./bytes";
+import { route } from "./database";
 
 type Step = "counting" | "ready" | "deleting" | "done" | "failed";
 type Sum = { keys: number; bytes: number };
 
 /** Deletes all keys of a pattern: first a dry run that counts them, then in parts that can be stopped. */
-export function DeleteKeys({ pattern, what, close }: { pattern: string; what: string; close: () => void }) {
+export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: string; close: () => void }) {
   const [{ db }] = useView();
   const [step, setStep] = useState<Step>("counting");
   const [found, setFound] = useState<Sum>({ keys: 0, bytes: 0 });
@@ -27,14 +29,8 @@ export function DeleteKeys({ pattern, what, close }: { pattern: string; what: st
       let cursor: string | null | undefined;
       try {
         do {
-          const body = { pattern, dryRun, ...(cursor && { cursor }) };
-          const part = await send<KeysDeleted>(
-            "POST",
-            inDatabase("/keys/delete", db),
-            body,
-            {},
-            control.signal,
-          );
+          const body = { pattern: btoa(pattern), dryRun, ...(cursor && { cursor }) };
+          const part = await send<KeysDeleted>("POST", route("/keys/delete", db), body, {}, control.signal);
           sum.keys += dryRun ? part.matched : part.deleted;
           sum.bytes += part.bytes;
           report({ ...sum });
@@ -56,7 +52,7 @@ export function DeleteKeys({ pattern, what, close }: { pattern: string; what: st
 
   const leave = () => {
     stop.current?.abort();
-    if (deleted.keys > 0) refreshAll("/keys");
+    if (deleted.keys > 0) refreshAll("/keys/tree");
     close();
   };
   const sumOf = ({ keys, bytes: size }: Sum) => `${exact(keys)} keys, ${bytes(size)}`;

@@ -5,8 +5,11 @@ import { exact } from "../../format";
 import { get, Problem } from "../../http";
 import { Action } from "../../parts/Action";
 import { Notice } from "../../parts/Notice";
-import { inDatabase, useView } from "../../view";
+import { useView } from "../../view";
+import { type Bytes, labelOf } from "./bytes";
 import { DeleteKeys } from "./DeleteKeys";
+import { route } from "./database";
+import { Export } from "./Export";
 import css from "./Keys.module.css";
 
 const PAGE = 500;
@@ -14,10 +17,10 @@ const ROW_HEIGHT = 24;
 /** Wait for the user to stop typing. */
 const PAUSE_MS = 200;
 
-type Found = { pattern: string; keys: string[]; total: number; cursor: string | null };
+type Found = { pattern: Bytes; keys: string[]; total: number; cursor: string | null };
 
 /** The keys that match a pattern. More are read as the user scrolls; earlier results stay until there are new ones. */
-export function Results({ pattern }: { pattern: string }) {
+export function Results({ pattern }: { pattern: Bytes }) {
   const [view, setView] = useView();
   const [found, setFound] = useState<Found>();
   const [error, setError] = useState<Problem>();
@@ -27,15 +30,16 @@ export function Results({ pattern }: { pattern: string }) {
 
   const read = useCallback(
     async (cursor: string) => {
-      const query = new URLSearchParams({ pattern, cursor, limit: String(PAGE) }).toString();
+      const query = route("/keys", view.db, { pattern: btoa(pattern), cursor, limit: String(PAGE) });
       if (reading.current === query) return;
       reading.current = query;
       try {
-        const part = await get<KeyList>(inDatabase(`/keys?${query}`, view.db));
+        const part = await get<KeyList>(query);
         if (reading.current !== query) return;
+        const labels = part.keys.map((key) => labelOf(atob(key)));
         setFound((before) => ({
           pattern,
-          keys: cursor && before ? [...before.keys, ...part.keys] : part.keys,
+          keys: cursor && before ? [...before.keys, ...labels] : labels,
           total: part.totalCount,
           cursor: part.cursor ?? null,
         }));
@@ -68,18 +72,22 @@ export function Results({ pattern }: { pattern: string }) {
     if (nearEnd && next) read(next);
   }, [nearEnd, next, read]);
 
+  const what = `all keys that match ${labelOf(found?.pattern ?? pattern)}`;
   return (
     <>
       <Notice error={error} stale={!!found} />
       <div className={css.found}>
         <span aria-live="polite">
-          {found ? `${exact(found.total)} keys match ` : "Searching "}
-          <code>{found?.pattern ?? pattern}</code>
+          {found ? summaryOf(found) : "Searching "}
+          <code>{labelOf(found?.pattern ?? pattern)}</code>
         </span>
-        {found && found.total > 0 && (
-          <Action needs="write" run={() => setDeleting(true)}>
-            Delete all…
-          </Action>
+        {found && keys.length > 0 && (
+          <div className={css.buttons}>
+            <Export selection={{ pattern: found.pattern }} what={what} />
+            <Action needs="write" run={() => setDeleting(true)}>
+              Delete all…
+            </Action>
+          </div>
         )}
       </div>
       <div ref={frame} className={css.rows}>
@@ -101,7 +109,7 @@ export function Results({ pattern }: { pattern: string }) {
       {deleting && found && (
         <DeleteKeys
           pattern={found.pattern}
-          what={`all keys that match ${found.pattern}`}
+          what={what}
           close={() => {
             setDeleting(false);
             read("");
@@ -110,4 +118,11 @@ export function Results({ pattern }: { pattern: string }) {
       )}
     </>
   );
+}
+
+/** The node knows how many keys there are, but not how many match a pattern. */
+function summaryOf({ pattern, keys, total, cursor }: Found): string {
+  const count = pattern === "*" ? total : keys.length;
+  const bound = cursor && pattern !== "*" ? "At least " : "";
+  return `${bound}${exact(count)} ${count === 1 ? "key matches" : "keys match"} `;
 }

@@ -6,17 +6,18 @@ import { Action } from "../../parts/Action";
 import { Notice } from "../../parts/Notice";
 import { RedisCli } from "../../parts/RedisCli";
 import { useResources } from "../../resource";
-import { inDatabase, useView } from "../../view";
+import { useView } from "../../view";
+import { type Bytes, labelOf, nameOf } from "./bytes";
 import { DeleteKeys } from "./DeleteKeys";
+import { route } from "./database";
 import css from "./Keys.module.css";
 import { foldersTo, patternOfFolder } from "./pattern";
 
-const SEPARATOR = ":";
 const ROW_HEIGHT = 24;
 
 type Row = {
   /** Folders end in the separator. */
-  path: string;
+  path: Bytes;
   name: string;
   depth: number;
   kind: "folder" | "key" | "omitted";
@@ -27,21 +28,21 @@ type Row = {
   expiry: string;
 };
 
-const pathOf = (prefix: string, db: string | undefined) =>
-  inDatabase(`/keys/tree?${new URLSearchParams({ prefix, separator: SEPARATOR })}`, db);
-
 /** All keys as folders, each with the sums of what is in it. The largest stand first. */
-export function Tree() {
+export function Tree({ separator }: { separator: Bytes }) {
   const [view, setView] = useView();
-  const [open, setOpen] = useState(() => new Set(foldersTo(view.folder ?? "", SEPARATOR)));
-  const [deleting, setDeleting] = useState<string>();
+  const [open, setOpen] = useState(() => new Set(foldersTo(nameOf(view.folder ?? ""), separator)));
+  const [deleting, setDeleting] = useState<Bytes>();
   const prefixes = ["", ...open];
   const listings = useResources<KeyTree>(
-    prefixes.map((prefix) => pathOf(prefix, view.db)),
+    prefixes.map((prefix) =>
+      route("/keys/tree", view.db, { prefix: btoa(prefix), separator: btoa(separator) }),
+    ),
     5000,
   );
   const known = new Map(prefixes.map((prefix, i) => [prefix, listings[i].data]));
-  const rows = rowsBelow("", 0, known);
+  const rows = rowsBelow("", 0, separator, known);
+  const selected = view.key ? nameOf(view.key) : undefined;
 
   const frame = useRef<HTMLDivElement>(null);
   const virtual = useVirtualizer({
@@ -52,12 +53,12 @@ export function Tree() {
   });
 
   const activate = (row: Row) => {
-    if (row.kind === "key") setView({ key: row.path });
+    if (row.kind === "key") setView({ key: labelOf(row.path) });
     if (row.kind !== "folder") return;
     const next = new Set(open);
     if (!next.delete(row.path)) next.add(row.path);
     setOpen(next);
-    setView({ folder: next.has(row.path) ? row.path : undefined });
+    setView({ folder: next.has(row.path) ? labelOf(row.path) : undefined });
   };
   /** Arrow keys walk through the rows, left and right close and open folders. */
   const press = (event: React.KeyboardEvent, row: Row, index: number) => {
@@ -75,7 +76,8 @@ export function Tree() {
   if (root.data && rows.length === 0)
     return (
       <p className={css.empty}>
-        There are no keys yet. Write one: <RedisCli command="SET user:1:name Ada EX 3600" />
+        There are no keys yet. Write one:{" "}
+        <RedisCli command={`${view.db ? `-n ${Number(view.db)} ` : ""}SET user:1:name Ada EX 3600`} />
       </p>
     );
   return (
@@ -91,12 +93,13 @@ export function Tree() {
         <ul style={{ height: virtual.getTotalSize() }} aria-label="Keys by folder">
           {virtual.getVirtualItems().map(({ index, start }) => {
             const row = rows[index];
+            const isCurrent = row.kind === "key" && row.path === selected;
             return (
               <li
                 key={row.path + row.kind}
                 data-index={index}
                 className={css.row}
-                data-current={row.path === view.key}
+                data-current={isCurrent}
                 style={{ transform: `translateY(${start}px)` }}
               >
                 {row.kind === "omitted" ? (
@@ -109,8 +112,8 @@ export function Tree() {
                     className={css.name}
                     style={{ paddingLeft: row.depth * 16 }}
                     aria-expanded={row.kind === "folder" ? open.has(row.path) : undefined}
-                    aria-current={row.path === view.key || undefined}
-                    title={row.path}
+                    aria-current={isCurrent || undefined}
+                    title={labelOf(row.path)}
                     onClick={() => activate(row)}
                     onKeyDown={(event) => press(event, row, index)}
                   >
@@ -125,7 +128,11 @@ export function Tree() {
                 <span className={css.expiry}>{row.expiry}</span>
                 {row.kind === "folder" && (
                   <span className={css.rowAction}>
-                    <Action needs="write" run={() => setDeleting(row.path)} label={`Delete ${row.path}`}>
+                    <Action
+                      needs="write"
+                      run={() => setDeleting(row.path)}
+                      label={`Delete ${labelOf(row.path)}`}
+                    >
                       Delete…
                     </Action>
                   </span>
@@ -138,7 +145,7 @@ export function Tree() {
       {deleting && (
         <DeleteKeys
           pattern={patternOfFolder(deleting)}
-          what={`all keys below ${deleting}`}
+          what={`all keys below ${labelOf(deleting)}`}
           close={() => setDeleting(undefined)}
         />
       )}
@@ -147,16 +154,21 @@ export function Tree() {
 }
 
 /** The visible rows below `prefix`: its folders, each followed by its own rows if it is open, then its keys. */
-function rowsBelow(prefix: string, depth: number, known: Map<string, KeyTree | undefined>): Row[] {
+function rowsBelow(
+  prefix: Bytes,
+  depth: number,
+  separator: Bytes,
+  known: Map<Bytes, KeyTree | undefined>,
+): Row[] {
   const tree = known.get(prefix);
   if (!tree) return [];
   const total = [...tree.folders, ...tree.keys].reduce((sum, entry) => sum + entry.bytes, 0);
   const rows: Row[] = [];
-  for (const folder of tree.folders.toSorted(largestFirst)) {
-    const path = prefix + folder.name + SEPARATOR;
+  for (const folder of tree.folders.map(decoded).toSorted(largestFirst)) {
+    const path = prefix + folder.name + separator;
     rows.push({
       path,
-      name: folder.name + SEPARATOR,
+      name: labelOf(folder.name + separator),
       depth,
       kind: "folder",
       keys: folder.keys,
@@ -164,12 +176,12 @@ function rowsBelow(prefix: string, depth: number, known: Map<string, KeyTree | u
       share: folder.bytes / total,
       expiry: expiryOf(folder),
     });
-    if (known.has(path)) rows.push(...rowsBelow(path, depth + 1, known));
+    if (known.has(path)) rows.push(...rowsBelow(path, depth + 1, separator, known));
   }
-  for (const key of tree.keys.toSorted(largestFirst))
+  for (const key of tree.keys.map(decoded).toSorted(largestFirst))
     rows.push({
       path: prefix + key.name,
-      name: key.name || "(empty name)",
+      name: key.name ? labelOf(key.name) : "(empty name)",
       depth,
       kind: "key",
       keys: 1,
@@ -192,6 +204,7 @@ function rowsBelow(prefix: string, depth: number, known: Map<string, KeyTree | u
 }
 
 type Sized = { name: string; bytes: number };
+const decoded = <T extends Sized>(entry: T) => ({ ...entry, name: atob(entry.name) });
 const largestFirst = (a: Sized, b: Sized) =>
   b.bytes - a.bytes || a.name.localeCompare(b.name, "en", { numeric: true });
 

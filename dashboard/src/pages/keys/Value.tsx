@@ -1,48 +1,37 @@
 import { useCallback, useEffect, useState } from "react";
 import type { KeyAbout } from "../../api";
 import { bytes as size } from "../../format";
-import { Problem, problemText, request, send } from "../../http";
+import { problemText } from "../../http";
 import { Action } from "../../parts/Action";
 import { Choice } from "../../parts/Choice";
 import { refresh } from "../../resource";
+import { arrayOf, type Bytes, bytesOf, escaped, textOf, unescaped } from "./bytes";
+import { CopyBytes } from "./CopyBytes";
+import { aboutRoute, ask, type Item, type Key } from "./database";
 import css from "./KeyDetails.module.css";
-import { hexOf, layJson, textOf } from "./value";
+import { hexOf, layJson } from "./value";
 
 /** Longer values are read only when the user asks for them. */
 const READ_BYTES_MAX = 1 << 20;
 /** More than this is not put on the page: browsers get slow. */
 const SHOWN_BYTES_MAX = 128 << 10;
 
-/** The route of a key, or what is below it, such as `/about`. */
-export type PathOfKey = (rest?: string) => string;
 type Form = "json" | "text" | "hex";
-type Read = { bytes: Uint8Array; etag: string | null };
+type Read = { bytes: Bytes; version: string; flags: number };
 
-async function read(path: string): Promise<Read> {
-  const response = await request("GET", path, { headers: { Accept: "application/octet-stream" } });
-  return { bytes: new Uint8Array(await response.arrayBuffer()), etag: response.headers.get("ETag") };
-}
-
-async function readIfThere(path: string): Promise<Read | null> {
-  try {
-    return await read(path);
-  } catch (error) {
-    if (error instanceof Problem && error.status === 404) return null;
-    throw error;
-  }
+/** Null if the key is gone. */
+async function read(item: Key): Promise<Read | null> {
+  const found = await ask<Item | null>(item, "GETITEM");
+  if (!found) return null;
+  const [version, , flags, bytes] = found;
+  if (typeof bytes !== "string") throw new Error("This key no longer holds a string.");
+  return { bytes, version, flags };
 }
 
 const FORMS: Record<Form, string> = { json: "JSON", text: "Text", hex: "Hex" };
 
-/** Why a value cannot be edited here, if that is so. */
-function refusalOf(type: string, form: Form): string | null {
-  if (type !== "string") return `Change the elements of a ${type} in the console.`;
-  return form === "hex" ? "Bytes that are not text cannot be edited here." : null;
-}
-
-/** A key's value, which follows changes unless it is being edited. */
-export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbout }) {
-  const path = pathOf();
+/** A string, which follows changes unless it is being edited. */
+export function Value({ item, about }: { item: Key; about: KeyAbout }) {
   const [value, setValue] = useState<Read>();
   const [problem, setProblem] = useState("");
   const [chosen, setChosen] = useState<Form>();
@@ -54,14 +43,14 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
 
   const reload = useCallback(
     () =>
-      read(path).then(
+      read(item).then(
         (fresh) => {
-          setValue(fresh);
+          if (fresh) setValue(fresh);
           setProblem("");
         },
         (error) => setProblem(problemText(error)),
       ),
-    [path],
+    [item],
   );
   // A new version is a new value.
   useEffect(() => {
@@ -84,8 +73,11 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
     (form) => form !== false,
   ) as Form[];
   const form = forms.find((possible) => possible === chosen) ?? forms[0];
+  // A text area would drop carriage returns.
+  const hasEscapes = form === "hex" || (form === "text" && value.bytes.includes("\r"));
 
-  const save = async (etag: string | null) => {
+  /** Writes the draft, unless the key holds anything but `over`. */
+  const save = async (over: Read | null) => {
     let written = draft ?? "";
     if (form === "json") {
       const compact = layJson(written, 0);
@@ -93,25 +85,22 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
       // A value that had no white space gets none.
       if (text !== null && layJson(text, 0) === text) written = compact;
     }
-    try {
-      const headers: Record<string, string> = etag ? { "If-Match": etag } : {};
-      await send("PUT", path, { value: written, ttlMs: about.ttlMs }, headers);
-    } catch (error) {
-      if (!(error instanceof Problem) || error.status !== 412) throw error;
-      setTheirs(await readIfThere(path));
-      return;
-    }
+    const bytes = hasEscapes ? unescaped(written) : bytesOf(written);
+    const expiry = about.ttlMs < 0 ? ["NOTTL"] : ["PX", Math.max(1, about.ttlMs)];
+    const condition = over ? ["IFVERSION", over.version, "KEEPTTL"] : ["NX", ...expiry];
+    if (!(await ask(item, "SET", bytes, "FLAGS", value.flags, ...condition)))
+      return setTheirs(await read(item));
     setDraft(undefined);
     setTheirs(undefined);
-    await Promise.all([reload(), refresh(pathOf("/about"))]);
+    await Promise.all([reload(), refresh(aboutRoute(item))]);
   };
   const cancel = () => {
     setDraft(undefined);
     setTheirs(undefined);
   };
 
-  const shown = (bytes: Uint8Array) => {
-    const part = bytes.subarray(0, form === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX);
+  const shown = (bytes: Bytes) => {
+    const part = arrayOf(bytes.slice(0, form === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX));
     if (form === "hex") return hexOf(part);
     const whole = form === "json" && part.length === bytes.length ? layJson(textOf(bytes) ?? "", 2) : null;
     return whole ?? new TextDecoder().decode(part);
@@ -122,7 +111,7 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
     <div className={css.value}>
       <div className={css.bar}>
         {editing ? (
-          <span>Editing as {FORMS[form]}</span>
+          <span>{hasEscapes ? "Write any byte as \\x00 to \\xff" : `Editing as ${FORMS[form]}`}</span>
         ) : (
           <Choice
             label="Show the value as"
@@ -137,19 +126,23 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
               Cancel
             </button>{" "}
             {theirs === undefined && (
-              <Action needs="write" kind="main" run={() => save(value.etag)}>
+              <Action needs="write" kind="main" run={() => save(value)}>
                 Save
               </Action>
             )}
           </span>
         ) : (
-          <Action
-            needs="write"
-            refusal={refusalOf(about.type, form)}
-            run={() => setDraft((form === "json" && json) || (text ?? ""))}
-          >
-            Edit
-          </Action>
+          <span>
+            <CopyBytes what="value" bytes={value.bytes} />{" "}
+            <Action
+              needs="write"
+              run={() =>
+                setDraft(hasEscapes ? escaped(value.bytes) : (form === "json" && json) || (text ?? ""))
+              }
+            >
+              Edit
+            </Action>
+          </span>
         )}
       </div>
       {problem && <p className="bad">{problem} What you see is from before.</p>}
@@ -167,7 +160,7 @@ export function Value({ path: pathOf, about }: { path: PathOfKey; about: KeyAbou
             <button type="button" onClick={cancel}>
               {theirs ? "Keep theirs" : "Leave it so"}
             </button>{" "}
-            <Action needs="write" kind="danger" run={() => save(theirs?.etag ?? null)}>
+            <Action needs="write" kind="danger" run={() => save(theirs)}>
               {theirs ? "Replace it with mine" : "Write mine again"}
             </Action>
           </p>

@@ -1,6 +1,9 @@
 import { expect, test } from "vitest";
+import { bytesOf, escaped, labelOf, nameOf, textOf, unescaped } from "./bytes";
+import { fieldsOf, linesOf } from "./collections";
+import { type Entry, entriesOf, lineOf } from "./file";
 import { foldersTo, patternOf, patternOfFolder } from "./pattern";
-import { hexOf, layJson, textOf } from "./value";
+import { hexOf, layJson } from "./value";
 
 test("text without wildcards finds what contains it", () => {
   expect(["user", "user:*", "a?c"].map(patternOf)).toEqual(["*user*", "user:*", "a?c"]);
@@ -28,6 +31,65 @@ test("JSON is laid out without touching its values", () => {
 
 test("bytes that are no text are shown in hex", () => {
   const bytes = new Uint8Array([0xff, 0x00, 0x41]);
-  expect(textOf(bytes)).toBeNull();
+  expect(textOf("\xff\0A")).toBeNull();
   expect(hexOf(bytes)).toMatch(/^000000 {2}ff 00 41 +··A$/);
 });
+
+const PIECES = [
+  "",
+  "\\",
+  "x41",
+  "x",
+  '"',
+  " ",
+  "=",
+  "\n",
+  "\r",
+  "\0",
+  "\xff",
+  "\xc3",
+  "\xa4",
+  "\xed\xa0\x80",
+  "\xef\xbb\xbf",
+];
+const ODD = PIECES.flatMap((a) => PIECES.flatMap((b) => PIECES.map((c) => a + b + c)));
+
+test("any bytes come back from what the page shows", () => {
+  expect(ODD.map((bytes) => nameOf(labelOf(bytes)))).toEqual(ODD);
+  expect(ODD.map((bytes) => unescaped(escaped(bytes)))).toEqual(ODD);
+  expect(fieldsOf(linesOf([...ODD, ...ODD]))).toEqual([...ODD, ...ODD]);
+});
+
+test("only what does not print is escaped", () => {
+  const names = [bytesOf("größe:🚲"), "App\\User", "a\xff\n", ""];
+  expect(names.map(labelOf)).toEqual(["größe:🚲", "App\\User", "a\\xff\\x0a", '""']);
+});
+
+test("an escaped byte is never a wildcard", () => {
+  expect(patternOf("\\xff\\x2a")).toBe("*\xff\\**");
+});
+
+async function read(...pieces: string[]) {
+  const entries = [];
+  for await (const entry of entriesOf(new Blob(pieces))) entries.push(entry);
+  return entries;
+}
+
+test("any key comes back from a file, wherever its pieces end", async () => {
+  const entries = ODD.map(
+    (key, i): Entry => (i % 2 ? { key, value: key, flags: i } : { key, ttlMs: 5, dump: key }),
+  );
+  const text = entries.map(lineOf).join("");
+  expect(await read(text.slice(0, 5), text.slice(5, 999), text.slice(999))).toEqual(entries);
+});
+
+test.each([
+  "null",
+  "[]",
+  '{"key":"a"',
+  '{"key":"a"}',
+  '{"key":1,"value":""}',
+  '{"key":"a","value":"","ttlMs":0}',
+])("the line %s is refused with its number", (line) =>
+  expect(read('{"key":"a","value":""}\r\n\n', line)).rejects.toThrow("Line 3 "),
+);

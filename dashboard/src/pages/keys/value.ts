@@ -1,12 +1,3 @@
-/** The bytes as text, or null if they are none. */
-export function textOf(bytes: Uint8Array): string | null {
-  try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
-  } catch {
-    return null;
-  }
-}
-
 /**
  * JSON with line breaks and `indent` spaces a level, or without any white space if `indent` is 0. Null if it is no
  * JSON document. Numbers and strings stay as they are written: parsing would round long numbers.
