@@ -2,8 +2,9 @@
 //
 //     npm run check -- http://127.0.0.1:8080
 //
-// Writes and deletes only keys that start with "dashboard-check:" or "test:". If the node asks for an API key, give one
-// of role admin in VELODROME_API_KEY. CHROMIUM names the browser, if it is not /usr/bin/chromium.
+// Writes and deletes only keys that start with "dashboard-check:" or "test:", and the empty name in database 9 if it is
+// free. If the node asks for an API key, give one of role admin in VELODROME_API_KEY.
+// CHROMIUM names the browser, if it is not /usr/bin/chromium.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { connect } from "node:net";
@@ -24,12 +25,6 @@ const PAGES = [
   "slow-log",
   "configuration",
 ];
-
-/** A folder or key in the tree. A mark stands before folders. */
-const treeRow = (page, name) =>
-  page
-    .getByRole("list", { name: "Keys by folder" })
-    .getByRole("button", { name: new RegExp(`^(\\S )?${name}$`) });
 
 for (const path of PAGES) {
   const looks = ["light", "dark"].map((colorScheme) => {
@@ -106,63 +101,11 @@ await check("a dangerous command asks first, and Cancel means no", async (page) 
   if (!found.ok()) throw new Error("The key is gone.");
 });
 
-const edit = async (page) => {
-  const key = `${FOLDER}edited`;
-  await put(page, key, '{"a":1}');
-  await open(page, `keys?key=${encodeURIComponent(key)}`);
-  await see(page, '"a": 1');
-  await page.getByRole("button", { name: "Edit" }).click();
-  await page.getByRole("textbox", { name: "Value" }).fill('{ "a": 2 }');
-  await page.getByRole("button", { name: "Save" }).click();
-  await see(page, '"a": 2');
-
-  await page.getByRole("button", { name: "Edit" }).click();
-  await page.getByRole("textbox", { name: "Value" }).fill('{ "a": 3 }');
-  await put(page, key, '{"theirs":true}');
-  await page.getByRole("button", { name: "Save" }).click();
-  await see(page, /Somebody else changed this value/);
-  await see(page, '"theirs": true');
-  await page.getByRole("button", { name: "Replace it with mine" }).click();
-  await see(page, '"a": 3');
-
-  await page.getByRole("button", { name: "Edit" }).click();
-  await api(page, "DELETE", `/cache/${encodeURIComponent(key)}`);
-  await page.getByRole("button", { name: "Save" }).click();
-  await see(page, /deleted or expired while you edited it/);
-  await page.getByRole("button", { name: "Write mine again" }).click();
-  await see(page, '"a": 3');
-};
-// The browser reports refused writes and the missing key as errors.
-await check("a value is edited, and a conflict shows both sides", edit, { expected: /404|412/ });
-
-await check("a key is given another time to live", async (page) => {
-  const key = `${FOLDER}expiring`;
-  await put(page, key, "x");
-  await open(page, `keys?key=${encodeURIComponent(key)}`);
-  await page.getByLabel("New time to live").fill("5 h");
-  await page.getByRole("button", { name: "Set", exact: true }).click();
-  await see(page, /Expires in (5|4).h/);
-  await page.getByRole("button", { name: "Keep forever" }).click();
-  await see(page, "Never expires");
-});
-
 await check("a key is located", async (page) => {
   await open(page, "cluster");
   await page.getByLabel("Key to locate").fill("greeting");
   await page.getByRole("button", { name: "Locate" }).click();
   await page.getByRole("listitem").filter({ hasText: "slot 12714" }).waitFor();
-});
-
-await check("a folder is deleted after a dry run", async (page) => {
-  await Promise.all(Array.from({ length: 40 }, (_, i) => put(page, `${FOLDER}folder:${i}`, "x")));
-  await open(page, `keys?folder=${encodeURIComponent(FOLDER)}`);
-  await page.getByRole("button", { name: `Delete ${FOLDER}`, exact: true }).click();
-  await see(page, /This deletes \d+ keys/);
-  await page.getByRole("button", { name: /^Delete \d+ keys/ }).click();
-  await see(page, /^Deleted \d+ keys/);
-  await page.getByRole("button", { name: "Close" }).click();
-  const left = await (await api(page, "GET", `/keys?pattern=${encodeURIComponent(`${FOLDER}*`)}`)).json();
-  if (left.totalCount !== 0) throw new Error(`${left.totalCount} keys are left.`);
 });
 
 if (process.env.VELODROME_API_KEY) {
@@ -179,63 +122,7 @@ if (process.env.VELODROME_API_KEY) {
   await check("the page asks for an API key", logIn, { expected: /401/ });
 }
 
-await check("a search finds more than one page of keys", async (page) => {
-  const names = Array.from({ length: 1200 }, (_, i) => [`${FOLDER}many:${i}`, "x"]);
-  await command(page, "MSET", ...names.flat());
-  await open(page, "keys");
-  await page.getByRole("searchbox").fill(`${FOLDER}many:*`);
-  const rows = page.getByRole("list", { name: "Keys that match" });
-  await rows.getByRole("button").first().waitFor();
-  // Reading goes on as somebody scrolls.
-  const height = () => rows.evaluate((list) => list.parentElement.scrollTo(0, 1e9) ?? list.clientHeight);
-  while ((await height()) < 1200 * 24) await page.waitForTimeout(50);
-  await rows.getByRole("button").last().click();
-  await page
-    .getByRole("region", { name: "Selected key" })
-    .getByText("never expires", { exact: false })
-    .waitFor();
-  await click(page, "Close this key");
-  await click(page, "Delete all…");
-  await see(page, /This deletes 1.?200 keys/);
-  await click(page, /^Delete 1/);
-  await see(page, /^Deleted 1.?200 keys/);
-  await click(page, "Close");
-});
-
-await check("the tree has the largest keys, and opens folders", async (page) => {
-  const small = Array.from({ length: 1100 }, (_, i) => [`${FOLDER}tree:a${i}`, "x"]);
-  await command(page, "MSET", ...small.flat(), `${FOLDER}tree:zebra`, "x".repeat(5000));
-  await open(page, "keys");
-  const row = (name) => treeRow(page, name);
-  await row(FOLDER).click();
-  await row("tree:").click();
-  await row("zebra").click();
-  await click(page, "Delete key…");
-  await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
-  const end = page.getByText("smaller ones; search to find them");
-  const tree = page.getByRole("list", { name: "Keys by folder" });
-  while ((await end.count()) === 0) await tree.evaluate((list) => list.parentElement.scrollBy(0, 300));
-  await command(page, "UNLINK", ...small.map(([name]) => name));
-});
-
-await check("keys of other databases can be read and changed", async (page) => {
-  const run = (...args) => api(page, "POST", "/command", { args, db: 3 });
-  await run("SET", `${FOLDER}third`, "of database 3", "EX", "600");
-  await open(page, "keys");
-  await page.getByRole("combobox", { name: "Database" }).selectOption("3");
-  await treeRow(page, FOLDER).click();
-  await treeRow(page, "third").click();
-  await see(page, "of database 3");
-  await click(page, "Edit");
-  await page.getByRole("textbox", { name: "Value" }).fill("changed");
-  await click(page, "Save");
-  await see(page, "changed");
-  const { reply } = await (await run("GET", `${FOLDER}third`)).json();
-  if (reply.value !== "changed") throw new Error(`Database 3 has ${JSON.stringify(reply)}.`);
-  await click(page, "Delete key…");
-  await click(page, "Cancel");
-  await run("UNLINK", `${FOLDER}third`);
-});
+await import("./keys.mjs");
 
 await check("the forms run their commands", async (page) => {
   await open(page, "test");

@@ -1,0 +1,395 @@
+// The checks of the page Keys. check.mjs runs them.
+import { deepEqual, equal, ok } from "node:assert/strict";
+import { createRequire } from "node:module";
+import { api, check, click, command, open, put, see } from "./browser.mjs";
+
+const FOLDER = "dashboard-check:";
+
+/** A folder or key in the tree. A mark stands before folders. */
+const treeRow = (page, name) =>
+  page
+    .getByRole("list", { name: "Keys by folder" })
+    .getByRole("button", { name: new RegExp(`^(\\S )?${name}$`) });
+
+const edit = async (page) => {
+  const key = `${FOLDER}edited`;
+  await put(page, key, '{"a":1}');
+  await open(page, `keys?key=${encodeURIComponent(key)}`);
+  await see(page, '"a": 1');
+  await page.getByRole("button", { name: "Edit" }).click();
+  await page.getByRole("textbox", { name: "Value" }).fill('{ "a": 2 }');
+  await page.getByRole("button", { name: "Save" }).click();
+  await see(page, '"a": 2');
+
+  await page.getByRole("button", { name: "Edit" }).click();
+  await page.getByRole("textbox", { name: "Value" }).fill('{ "a": 3 }');
+  await put(page, key, '{"theirs":true}');
+  await page.getByRole("button", { name: "Save" }).click();
+  await see(page, /Somebody else changed this value/);
+  await see(page, '"theirs": true');
+  await page.getByRole("button", { name: "Replace it with mine" }).click();
+  await see(page, '"a": 3');
+
+  await page.getByRole("button", { name: "Edit" }).click();
+  await api(page, "DELETE", `/cache/${encodeURIComponent(key)}`);
+  await page.getByRole("button", { name: "Save" }).click();
+  await see(page, /deleted or expired while you edited it/);
+  await page.getByRole("button", { name: "Write mine again" }).click();
+  await see(page, '"a": 3');
+};
+// The browser reports the missing key as an error.
+await check("a value is edited, and a conflict shows both sides", edit, { expected: /404/ });
+
+await check("a key is given another time to live", async (page) => {
+  const key = `${FOLDER}expiring`;
+  await put(page, key, "x");
+  await open(page, `keys?key=${encodeURIComponent(key)}`);
+  await page.getByLabel("New time to live").fill("5 h");
+  await page.getByRole("button", { name: "Set", exact: true }).click();
+  await see(page, /Expires in (5|4).h/);
+  await page.getByRole("button", { name: "Keep forever" }).click();
+  await see(page, "Never expires");
+});
+
+await check("a folder is deleted after a dry run", async (page) => {
+  await Promise.all(Array.from({ length: 40 }, (_, i) => put(page, `${FOLDER}folder:${i}`, "x")));
+  await open(page, `keys?folder=${encodeURIComponent(FOLDER)}`);
+  await page.getByRole("button", { name: `Delete ${FOLDER}`, exact: true }).click();
+  await see(page, /This deletes \d+ keys/);
+  await page.getByRole("button", { name: /^Delete \d+ keys/ }).click();
+  await see(page, /^Deleted \d+ keys/);
+  await page.getByRole("button", { name: "Close" }).click();
+  const left = await (await api(page, "GET", `/keys?pattern=${encodeURIComponent(`${FOLDER}*`)}`)).json();
+  if (left.totalCount !== 0) throw new Error(`${left.totalCount} keys are left.`);
+});
+
+await check("a search finds more than one page of keys", async (page) => {
+  const names = Array.from({ length: 1200 }, (_, i) => [`${FOLDER}many:${i}`, "x"]);
+  await command(page, "MSET", ...names.flat());
+  await open(page, "keys");
+  await page.getByRole("searchbox").fill(`${FOLDER}many:*`);
+  const rows = page.getByRole("list", { name: "Keys that match" });
+  await rows.getByRole("button").first().waitFor();
+  // Reading goes on as somebody scrolls.
+  const height = () => rows.evaluate((list) => list.parentElement.scrollTo(0, 1e9) ?? list.clientHeight);
+  while ((await height()) < 1200 * 24) await page.waitForTimeout(50);
+  await rows.getByRole("button").last().click();
+  await page
+    .getByRole("region", { name: "Selected key" })
+    .getByText("never expires", { exact: false })
+    .waitFor();
+  await click(page, "Close this key");
+  await click(page, "Delete all…");
+  await see(page, /This deletes 1.?200 keys/);
+  await click(page, /^Delete 1/);
+  await see(page, /^Deleted 1.?200 keys/);
+  await click(page, "Close");
+});
+
+await check("the tree has the largest keys, and opens folders", async (page) => {
+  const small = Array.from({ length: 1100 }, (_, i) => [`${FOLDER}tree:a${i}`, "x"]);
+  await command(page, "MSET", ...small.flat(), `${FOLDER}tree:zebra`, "x".repeat(5000));
+  await open(page, "keys");
+  const row = (name) => treeRow(page, name);
+  await row(FOLDER).click();
+  await row("tree:").click();
+  await row("zebra").click();
+  await click(page, "Delete key…");
+  await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
+  const end = page.getByText("smaller ones; search to find them");
+  const tree = page.getByRole("list", { name: "Keys by folder" });
+  while ((await end.count()) === 0) await tree.evaluate((list) => list.parentElement.scrollBy(0, 300));
+  await command(page, "UNLINK", ...small.map(([name]) => name));
+});
+
+await check("keys of other databases can be read and changed", async (page) => {
+  const run = (...args) => api(page, "POST", "/command", { args, db: 3 });
+  await run("SET", `${FOLDER}third`, "of database 3", "EX", "600");
+  await open(page, "keys");
+  await page.getByRole("combobox", { name: "Database" }).selectOption("3");
+  await treeRow(page, FOLDER).click();
+  await treeRow(page, "third").click();
+  await see(page, "of database 3");
+  await click(page, "Edit");
+  await page.getByRole("textbox", { name: "Value" }).fill("changed");
+  await click(page, "Save");
+  await see(page, "changed");
+  const { reply } = await (await run("GET", `${FOLDER}third`)).json();
+  if (reply.value !== "changed") throw new Error(`Database 3 has ${JSON.stringify(reply)}.`);
+  await click(page, "Delete key…");
+  await click(page, "Cancel");
+  await run("UNLINK", `${FOLDER}third`);
+});
+
+/** Runs a command in a database. Each character of a word or reply is one byte. */
+async function runIn(page, db, ...words) {
+  const commands = [words.map((word) => btoa(word))];
+  const { replies } = await (await api(page, "POST", `/commands/base64?db=${db}`, { commands })).json();
+  ok(!replies[0]?.error, replies[0]?.error);
+  const decoded = (reply) => reply?.map?.(decoded) ?? (typeof reply === "string" ? atob(reply) : reply);
+  return decoded(replies[0]);
+}
+
+/** A check that has the folder to itself in databases 9 and 10. `run` runs a command in the first. */
+function checkAlone(name, use, options) {
+  const useAndClean = async (page) => {
+    try {
+      await use(page, (...words) => runIn(page, 9, ...words));
+    } finally {
+      await page.goto("about:blank");
+      for (const db of [9, 10]) await api(page, "POST", `/keys/delete?db=${db}`, { pattern: `${FOLDER}*` });
+    }
+  };
+  return check(name, useAndClean, { permissions: ["clipboard-read", "clipboard-write"], ...options });
+}
+
+const KEY = `${FOLDER}key`;
+const visit = (page, view) => open(page, `keys?${new URLSearchParams({ db: 9, ...view })}`);
+const button = (within, name) => within.getByRole("button", { name, exact: true });
+const cell = (page, name) => page.getByRole("cell", { name, exact: true });
+const closed = (page) => page.locator("dialog").first().waitFor({ state: "detached" });
+const find = (page, text) =>
+  page.getByRole("region", { name: "Selected key" }).getByRole("searchbox").fill(text);
+const numbers = (length) => Array.from({ length }, (_, i) => i);
+
+/** Opens a form with a button, fills it in and saves it. Waits until it is gone, or for its `refusal`. */
+async function save(page, opener, fields, refusal) {
+  await button(page, opener).click();
+  for (const [name, text] of Object.entries(fields)) await page.getByRole("textbox", { name }).fill(text);
+  await click(page, "Save");
+  if (refusal) {
+    await see(page, refusal);
+    await click(page, "Cancel");
+  }
+  await button(page, "Save").waitFor({ state: "detached" });
+}
+
+async function remove(page, name) {
+  await button(page, name).click();
+  await click(page.getByRole("dialog"), /^Delete/);
+  await button(page, "Delete").click();
+  await closed(page);
+}
+
+async function copied(page, what) {
+  await button(page, `Copy ${what}`).click();
+  await see(button(page, `Copy ${what}`), "Copied");
+  return page.evaluate(() => navigator.clipboard.readText());
+}
+
+async function exported(page, opener, outcome) {
+  await click(page, opener);
+  const [download] = await Promise.all([page.waitForEvent("download"), click(page, "Download")]);
+  await see(page, outcome);
+  await button(page, "Close").click();
+  return download.path();
+}
+
+async function importFile(page, file, outcome) {
+  await page.getByLabel("Exported file").setInputFiles(file);
+  await button(page, "Import").click();
+  await see(page, outcome);
+}
+
+await checkAlone("binary names are told apart, copied, found and deleted", async (page, run) => {
+  await run("MSET", `${FOLDER}\xff:\0`, "\xfe\r\n", `${FOLDER}\xfe:\0`, "twin");
+  await visit(page, { folder: FOLDER });
+  await treeRow(page, "\\\\xff:").click();
+  await treeRow(page, "\\\\x00").click();
+  await see(page, "fe 0d 0a");
+  await page.reload();
+  equal(await copied(page, "name"), `${FOLDER}\\xff:\\x00`);
+  await page.evaluate(() => {
+    // As on a page that came without TLS.
+    navigator.clipboard.writeText = undefined;
+  });
+  equal(await copied(page, "value"), "\\xfe\\x0d\n");
+  await save(page, "Edit", { Value: "\\x80ä" });
+  equal(await run("GET", `${FOLDER}\xff:\0`), "\x80\xc3\xa4");
+  await page.getByRole("searchbox").fill(`${FOLDER}\\xfe`);
+  await see(page, "1 key matches");
+  await click(page, "Delete all…");
+  await click(page, /^Delete 1/);
+  await see(page, /^Deleted 1/);
+  deepEqual(await run("KEYS", `${FOLDER}*`), [`${FOLDER}\xff:\0`]);
+});
+
+await checkAlone(
+  "the key without a name is edited, and keeps its flags and time to live",
+  async (page, run) => {
+    equal(await run("SET", "", "nameless", "NX", "EX", 600, "FLAGS", 7), "OK");
+    await visit(page);
+    await click(page, "(empty name)");
+    await save(page, "Edit", { Value: "still" });
+    const [, ttlMs, ...rest] = await run("GETITEM", "");
+    await page.goto("about:blank");
+    await run("DEL", "");
+    deepEqual([ttlMs > 0, ...rest], [true, 7, "still"]);
+  },
+);
+
+await checkAlone("any separator makes folders, whose largest keys are listed", async (page, run) => {
+  await run("MSET", `${KEY}//a`, "x", `${KEY}//b//deep`, "x".repeat(200), `${KEY}s`, "x".repeat(300));
+  await visit(page);
+  await page.getByLabel("Separator").fill("//");
+  await treeRow(page, `${KEY}//`).click();
+  await treeRow(page, "b//").waitFor();
+  await see(page, `Below ${KEY}//`);
+  await click(page, "Largest keys");
+  await button(page, `${KEY}//a`).click();
+  deepEqual(await page.locator("td button").allTextContents(), [`${KEY}//b//deep`, `${KEY}//a`]);
+  await see(page, "Never expires");
+});
+
+await checkAlone("the fields of a hash are paged, found and edited", async (page, run) => {
+  await run("HSET", KEY, "\xff", "\0", ...numbers(300).flatMap((i) => [`f${i}`, i]));
+  await run("HEXPIRE", KEY, 600, "FIELDS", 1, "\xff");
+  await visit(page, { key: KEY });
+  const seen = new Set();
+  for (;;) {
+    await see(page, "of 301 fields");
+    for (const name of await page.locator("td button").allTextContents()) seen.add(name);
+    if (await button(page, "Next").isDisabled()) break;
+    await click(page, "Next");
+  }
+  equal(seen.size, 301);
+  await find(page, "\\xff");
+  await see(page, /^1 of 301/);
+  await save(page, "\\xff", { Value: "\\xfe" });
+  await cell(page, "\\xfe").waitFor();
+  ok((await run("HTTL", KEY, "FIELDS", 1, "\xff"))[0] > 0);
+  await save(page, "Add field…", { Field: "f1", Value: "x" }, "already there");
+  await save(page, "Add field…", { Field: "", Value: "new" });
+  await remove(page, "\\xff");
+  deepEqual(await run("HMGET", KEY, "\xff", "f1", ""), [null, "1", "new"]);
+});
+
+await checkAlone("a list is edited by index, but not after it has moved", async (page, run) => {
+  await run("RPUSH", KEY, ...numbers(5000), "twin", "between", "twin");
+  await visit(page, { key: KEY });
+  await click(page, "Next");
+  await button(page, "100").waitFor();
+  await click(page, "Previous");
+  await button(page, "0").waitFor();
+  await find(page, "last");
+  await see(page, "An index is a whole number");
+  await find(page, "-3");
+  await remove(page, "5002");
+  await save(page, "Add element…", { Value: "end" });
+  await save(page, "5001", { Value: "edited" });
+  await button(page, "5000").click();
+  equal(await copied(page, "Value"), "twin");
+  await run("LPOP", KEY);
+  await click(page, "Save");
+  await see(page, "Somebody else changed or removed this element");
+  deepEqual(await run("LRANGE", KEY, -3, -1), ["twin", "edited", "end"]);
+});
+
+await checkAlone("the members of a set are edited, and follow what others do", async (page, run) => {
+  await run("SADD", KEY, "only");
+  await run("EXPIRE", KEY, 600);
+  await visit(page, { key: KEY });
+  await save(page, "only", { Member: "\\xff" });
+  await save(page, "Add member…", { Member: "mine" });
+  await run("SADD", KEY, "theirs");
+  await remove(page, "theirs");
+  deepEqual((await run("SMEMBERS", KEY)).sort(), ["mine", "\xff"]);
+  ok((await run("TTL", KEY)) > 0);
+});
+
+await checkAlone("the scores of a sorted set are edited", async (page, run) => {
+  await run("ZADD", KEY, ...numbers(150).flatMap((i) => [i + 0.1, `m${i}`]));
+  await visit(page, { key: KEY });
+  await click(page, "Next");
+  await remove(page, "m100");
+  await find(page, "m0");
+  await save(page, "m0", { Score: "high" }, "A score is a number");
+  await save(page, "m0", { Score: "inf" });
+  await save(page, "Add member…", { Member: "new", Score: "-2.5" });
+  deepEqual(await run("ZMSCORE", KEY, "m100", "m0", "new"), [null, "inf", "-2.5"]);
+});
+
+await checkAlone("a stream shows its newest entries first, and takes more", async (page, run) => {
+  await run("EVAL", "for i = 1, 150 do redis.call('XADD', KEYS[1], i, 'n', i) end", 1, KEY);
+  await visit(page, { key: KEY });
+  await save(page, "Add entry…", { Fields: "oops" }, "Line 1 has no");
+  await save(page, "Add entry…", { Fields: "a=b=c\n\\xff=" });
+  deepEqual((await run("XREVRANGE", KEY, "+", "-", "COUNT", 1))[0][1], ["a", "b=c", "\xff", ""]);
+  await see(page, "100 of 151 entries");
+  await click(page, "Next");
+  await see(page, "51 of 151 entries");
+  await find(page, "7");
+  await remove(page, "7-0");
+  await see(page, "6 of 150 entries");
+});
+
+await checkAlone("keys of all types are exported, and imported into another database", async (page, run) => {
+  const all = String.fromCharCode(...numbers(256));
+  const [string, hash, list, set, zset, stream] = numbers(6).map((i) => `${FOLDER}\xff${i}`);
+  await run("MSET", ...numbers(1100).flatMap((i) => [`${FOLDER}many:${i}`, i]));
+  await run("SET", string, all, "FLAGS", 7, "EX", 600);
+  await run("HSETEX", hash, "EX", 600, "FIELDS", 1, all, all);
+  await run("RPUSH", list, all, "");
+  await run("EXPIRE", list, 600);
+  await run("SADD", set, all);
+  await run("ZADD", zset, "-inf", all);
+  await run("XADD", stream, "*", all, all);
+  await run("XGROUP", "CREATE", stream, "workers", 0);
+  await visit(page, { folder: FOLDER, key: `${FOLDER}many:7` });
+  const folder = await exported(page, "Export…", /Exported 1.106 keys\./);
+  const one = await exported(page, "Export key…", "Exported 1 key.");
+  await page.getByRole("searchbox").fill(`${FOLDER}\\xff`);
+  await see(page, "6 keys match");
+  const found = await exported(page, "Export…", "Exported 6 keys.");
+
+  const there = (...words) => runIn(page, 10, ...words);
+  await page.getByRole("searchbox").fill("");
+  await page.getByRole("combobox", { name: "Database" }).selectOption("10");
+  await click(page, "Import…");
+  await see(page, "into database 10");
+  await there("SET", set, "in the way");
+  await importFile(page, one, "Imported 1 key.");
+  await importFile(page, folder, /Imported 1.104 keys\. Skipped 2 keys/);
+  equal(await there("GET", set), "in the way");
+  await page.getByLabel("Replace keys that exist").check();
+  await importFile(page, found, "Imported 6 keys.");
+  for (const key of [string, hash, list, set, zset, stream]) {
+    equal(await there("DUMP", key), await run("DUMP", key));
+    const ttl = await there("TTL", key);
+    ok([string, list].includes(key) ? ttl > 300 && ttl <= 600 : ttl === -1, `${key} lives for ${ttl} s`);
+  }
+  equal((await there("GETITEM", string))[2], 7);
+});
+
+await checkAlone("an import says what is wrong with a file", async (page, run) => {
+  const file = (text) => ({ name: "keys.jsonl", mimeType: "text/plain", buffer: Buffer.from(text) });
+  const sound = `{"key":"${KEY}","value":"x"}\n`;
+  await visit(page);
+  await click(page, "Import…");
+  await importFile(page, file(`${sound.repeat(600)}{"key":`), "Line 601 is not an exported key");
+  equal(await run("EXISTS", KEY), 0);
+  await importFile(page, file(`{"key":"${KEY}2","dump":"AAAA"}\n${sound}`), "Imported 1 key. 1 key failed");
+  await see(page, `${KEY}2: DUMP payload`);
+});
+
+const onPhone = async (page, run) => {
+  const long = "long".repeat(40);
+  await run("HSET", KEY + long, long, long);
+  await visit(page, { key: KEY + long });
+  await page.addScriptTag({ path: createRequire(import.meta.url).resolve("axe-core/axe.min.js") });
+  for (const next of [long, "Cancel"]) {
+    await button(page, next).waitFor();
+    const { violations } = await page.evaluate(() => window.axe.run());
+    deepEqual(
+      violations.filter(({ impact }) => impact === "serious" || impact === "critical"),
+      [],
+    );
+    const fit = (frames) => frames.every((frame) => frame.scrollWidth <= frame.clientWidth);
+    ok(await page.locator("main, section, dialog").evaluateAll(fit), "Something is wider than the screen.");
+    await button(page, next).click();
+  }
+};
+await checkAlone("elements and their form are accessible and fit a phone", onPhone, {
+  viewport: { width: 400, height: 800 },
+  bypassCSP: true,
+});
