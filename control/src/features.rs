@@ -41,8 +41,10 @@ impl Features {
     pub const COSTS: Features = Features(1 << 9);
     /// Long collections travel in slices: `Note::Slice`.
     pub const SLICES: Features = Features(1 << 10);
+    /// Nodes send each other their figures: `Request::Figures`.
+    pub const FIGURES: Features = Features(1 << 11);
     /// What this release knows: all of the above.
-    pub const OWN: Features = Features((1 << 11) - 1);
+    pub const OWN: Features = Features((1 << 12) - 1);
 
     /// Whether all features of `wanted` are in this set.
     pub fn include(self, wanted: Features) -> bool {

@@ -7,6 +7,7 @@
 //! | `raft`, `machine`, `log`, `journal` | agree on the state of the cluster |
 //! | `leader` | decides who votes and who is down, and plans moves |
 //! | `spread` | lets others lead groups of a node that has too much to do |
+//! | `figures` | tells all nodes what this one has counted |
 //! | `recovery` | goes on when too few voters are left |
 //! | `gossip` | suspects nodes that do not answer |
 //! | `links` | opens connections for the shards |
@@ -24,6 +25,7 @@
 
 mod entry;
 pub mod features;
+mod figures;
 mod gossip;
 mod handshake;
 mod journal;
@@ -134,6 +136,12 @@ pub trait Shards: Send + Sync {
 
     /// How long each group has kept this node's shards busy since the start, in microseconds.
     fn costs_us(&self) -> Vec<u64>;
+
+    /// What this node has counted, in a form that every release can read.
+    fn figures(&self) -> Vec<u8>;
+
+    /// Another node has sent its figures.
+    fn note_figures(&self, node: NodeId, figures: Vec<u8>);
 
     /// The node has left the cluster, as it was told to. An error says why the cluster will never take it
     /// as it is, and what to change.
@@ -378,6 +386,7 @@ async fn serve(
     let mut tasks = JoinSet::new();
     tasks.spawn(leader::serve(local.clone(), seat.clone()));
     tasks.spawn(gossip::run(local.clone(), seat.clone(), gossip.clone()));
+    tasks.spawn(figures::share(local.clone(), seat.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
     tasks.spawn(propose(local.clone(), proposed));
     let mut links = Links::new(local.clone(), seat.clone());

@@ -37,6 +37,8 @@ pub(crate) enum Request {
     State { asker: Member },
     /// The leader asks how long each group has kept the node busy.
     Costs,
+    /// What the sender has counted, from `Shards::figures`.
+    Figures(Vec<u8>),
 }
 
 /// A message of the Raft protocol.
@@ -86,6 +88,8 @@ pub(crate) enum Response {
     Failed(String),
     /// Answers `Request::Costs`: microseconds since the start, by group.
     Costs(Vec<u64>),
+    /// Answers `Request::Figures`.
+    Noted,
 }
 
 /// A message with its length before it. `id` connects a response with its request.

@@ -151,7 +151,9 @@ async fn converse(
         let (local, waiting) = (local.clone(), waiting.clone());
         async move {
             while let Ok((id, response)) = message::receive::<Response>(&mut incoming).await {
-                local.heard_from(node);
+                if !matches!(response, Response::Noted) {
+                    local.heard_from(node);
+                }
                 let asker = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
                 // Nobody waits any more if the request took too long.
                 asker.map(|asker| asker.send(response));

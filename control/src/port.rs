@@ -95,11 +95,13 @@ async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
     let outgoing = Arc::new(Mutex::new(outgoing));
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Ok((id, request)) = message::receive::<Request>(&mut incoming).await {
-        local.heard_from(node);
+        if !matches!(request, Request::Figures(_)) {
+            local.heard_from(node);
+        }
         let Ok(permit) = requests.clone().acquire_owned().await else { return };
         let (local, outgoing) = (local.clone(), outgoing.clone());
         tokio::spawn(async move {
-            let response = answer(&local, request).await;
+            let response = answer(&local, node, request).await;
             if let Ok(frame) = message::encode(id, &response) {
                 // If this fails, the connection has ended and the loop above as well.
                 let _ = message::send(&mut *outgoing.lock().await, &frame).await;
@@ -109,7 +111,7 @@ async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
     }
 }
 
-async fn answer(local: &Arc<Local>, request: Request) -> Response {
+async fn answer(local: &Arc<Local>, sender: NodeId, request: Request) -> Response {
     match request {
         Request::Raft { cluster, to, rpc } => match local.seat() {
             Some(seat) if seat.cluster == cluster && seat.raft_id == to => {
@@ -127,6 +129,10 @@ async fn answer(local: &Arc<Local>, request: Request) -> Response {
             None => Response::Failed("this node has not joined yet".to_owned()),
         },
         Request::Costs => Response::Costs(local.shards.costs_us()),
+        Request::Figures(figures) => {
+            local.shards.note_figures(sender, figures);
+            Response::Noted
+        }
         Request::LinkLost { from, link } => {
             // Both shards may report the same loss, so this one may get lost.
             let _ = local.asks.try_send(Ask::LinkLost { peer: from, link });

@@ -68,6 +68,12 @@ impl Shards for Replicas {
 
     fn silent(&self, _: BTreeSet<NodeId>) {}
 
+    fn figures(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn note_figures(&self, _: NodeId, _: Vec<u8>) {}
+
     fn costs_us(&self) -> Vec<u64> {
         let mut costs_us = vec![0; GROUP_COUNT];
         if let Some((groups, since)) = self.busy.get() {

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
-use velodrome_config::parse_peers;
+use velodrome_config::{ClientCertificates, parse_peers};
 use velodrome_control::status::{Location, NodeStatus, Place, Status};
 use velodrome_ring::cluster::{self, Cluster, NodeInfo, SLOTS_PER_GROUP};
 use velodrome_ring::{Circle, NodeId, slot_point};
@@ -23,10 +23,12 @@ use crate::admin::cluster_stats::{ClusterStats, Figures};
 use crate::http::body::{Body, Name};
 use crate::http::problem::Problem;
 use crate::http::{Web, invitation};
+use crate::monitoring::sample::Sample;
 use crate::process::clock::wall_ms;
 
 pub(super) fn routes() -> OpenApiRouter<Web> {
     OpenApiRouter::new()
+        .routes(routes!(addresses))
         .routes(routes!(locate))
         .routes(routes!(info))
         .routes(routes!(stats))
@@ -37,7 +39,7 @@ pub(super) fn routes() -> OpenApiRouter<Web> {
 }
 
 pub(super) fn figures() -> OpenApiRouter<Web> {
-    OpenApiRouter::new().routes(routes!(add_node, remove_node))
+    OpenApiRouter::new().routes(routes!(overview)).routes(routes!(add_node, remove_node))
 }
 
 /// Where HTTP clients reach a node.
@@ -65,6 +67,100 @@ pub(super) fn url_of_primary(web: &Web, key: &[u8]) -> String {
     let primary = cluster.primary(velodrome_ring::slot(key));
     let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
     node.map_or_else(String::new, |node| url_of(web, &node.info))
+}
+
+/// Ports that are turned off are 0.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Addresses {
+    /// From `--announce`. Without it, use the host that you have sent this request to.
+    host: Option<String>,
+    /// For Redis clients.
+    port: u16,
+    /// Whether that port speaks TLS.
+    tls: bool,
+    /// Whether clients over TLS must show a certificate.
+    needs_certificate: bool,
+    unix_socket: Option<String>,
+    memcached_port: u16,
+    /// Your name, if clients have to log in.
+    user: Option<String>,
+}
+
+/// Tells how clients connect to this node.
+#[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
+async fn addresses(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+) -> Json<Addresses> {
+    let config = &web.config;
+    let announced = config.announce.as_ref();
+    Json(Addresses {
+        host: announced.map(|address| address.host.clone()),
+        port: announced.and_then(|address| address.port).unwrap_or(config.client_port()),
+        tls: config.resp_port == 0 && config.tls_port != 0,
+        needs_certificate: config.tls.client_certificates() == ClientCertificates::Yes,
+        unix_socket: config.unix_socket.as_ref().map(|path| path.display().to_string()),
+        memcached_port: config.memcached_port,
+        user: web.facts.users.get().anybody().is_none().then(|| who.name.to_string()),
+    })
+}
+
+#[derive(Serialize, ToSchema)]
+struct Overview {
+    copies: Copies,
+    nodes: Vec<NodeNow>,
+}
+
+/// How many copies of the keys are on nodes that are up, the primary's included.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Copies {
+    /// `--replicas`.
+    wanted: usize,
+    /// Every key has at least this many.
+    fewest: usize,
+    /// The share of slots (0 to 1) that have no more than that.
+    share_with_fewest: f64,
+}
+
+impl Copies {
+    fn of(cluster: &Cluster) -> Self {
+        let counts = cluster.groups.iter().map(|group| {
+            // A node that has come back without its memory is another member.
+            let up = cluster.nodes.values().filter(|node| !node.is_down);
+            up.filter(|node| group.configuration.copies.contains(&node.info.member)).count()
+        });
+        let fewest = counts.clone().min().unwrap_or(0);
+        let groups = counts.filter(|count| *count == fewest).count();
+        let share_with_fewest = groups as f64 / cluster.groups.len().max(1) as f64;
+        Self { wanted: cluster.layout.copies, fewest, share_with_fewest }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct NodeNow {
+    name: String,
+    /// `null` if it serves no HTTP.
+    url: Option<String>,
+    is_down: bool,
+    /// Its part of the totals in the last second; `null` if it is silent or of an older release.
+    latest: Option<Sample>,
+}
+
+/// Tells how many copies the keys have, and what each node did in the last second. Waits for no other node.
+#[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
+    responses((status = 200, body = Overview)))]
+async fn overview(State(web): State<Web>) -> Json<Overview> {
+    let cluster = web.facts.cluster(&web.config);
+    let nodes = cluster.nodes.iter().map(|(id, node)| NodeNow {
+        name: node.info.name.clone(),
+        url: (node.info.http_port != 0).then(|| url_of(&web, &node.info)),
+        is_down: node.is_down,
+        latest: web.observer.latest_of(*id),
+    });
+    Json(Overview { copies: Copies::of(&cluster), nodes: nodes.collect() })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -365,6 +461,7 @@ struct Topology {
     copying: usize,
     unserved: usize,
     misplaced: usize,
+    copies: Copies,
     nodes: Vec<NodeState>,
     /// Points on the ring, 0 to 1, each with the index of its node.
     ring: Vec<(f64, usize)>,
@@ -412,6 +509,7 @@ async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
         copying: status.groups_copying,
         unserved: status.groups_unserved,
         misplaced: status.groups_misplaced,
+        copies: Copies::of(&cluster),
         nodes: status.nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect(),
         ring: ring(&cluster, &index),
         owners: owners.collect(),

@@ -1,4 +1,4 @@
-//! Measures the node once a second, keeps a quarter of an hour of it, and tells open pages.
+//! Measures the node and its cluster once a second, keeps a day of it, and tells open pages.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,25 +9,29 @@ use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::BroadcastStream;
 use tokio_stream::{Stream, StreamExt};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
+use velodrome_ring::NodeId;
 use velodrome_ring::planner::Progress;
 
 use crate::durability::saved;
+use crate::http::body::Parameters;
 use crate::http::problem::Problem;
 use crate::http::{Web, cluster, guard, keyspace, stopped};
 use crate::monitoring::alerts::{Alert, Alerts, ClusterFacts, PastAlert, Transition};
 use crate::monitoring::history::History;
+use crate::monitoring::minute::Minute;
 use crate::monitoring::prometheus;
 use crate::monitoring::prometheus::{Saved, Scrape};
 use crate::monitoring::sample::{Reading, Sample};
+use crate::monitoring::totals::Totals;
 use crate::process::usage::Process;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -40,14 +44,18 @@ pub(super) fn figures() -> OpenApiRouter<Web> {
     OpenApiRouter::new()
         .routes(routes!(live))
         .routes(routes!(history))
+        .routes(routes!(day))
         .routes(routes!(alerts))
         .routes(routes!(metrics))
         .routes(routes!(metrics_as_json))
 }
 
-/// What is known of the last quarter of an hour.
+/// What is known of the last day.
 pub(super) struct Observer {
     history: Mutex<History>,
+    /// Empty if the node is alone.
+    cluster_history: Mutex<History>,
+    totals: Mutex<Totals>,
     alerts: Mutex<Alerts>,
     events: broadcast::Sender<Event>,
 }
@@ -55,7 +63,13 @@ pub(super) struct Observer {
 impl Default for Observer {
     fn default() -> Self {
         let events = broadcast::Sender::new(EVENTS_KEPT);
-        Self { history: Mutex::default(), alerts: Mutex::default(), events }
+        Self {
+            history: Mutex::default(),
+            cluster_history: Mutex::default(),
+            totals: Mutex::default(),
+            alerts: Mutex::default(),
+            events,
+        }
     }
 }
 
@@ -73,18 +87,36 @@ pub(super) async fn observe(web: Web) {
         clock.tick().await;
         let now = Reading::take(&web.facts, web.clock.now_ms());
         let sample = Sample::between(&before, &now);
-        before = now;
         look(&web, &sample);
-        let observer = &web.observer;
-        if observer.events.receiver_count() > 0 {
-            observer.tell("sample", &sample);
-        }
-        locked(&observer.history).push(sample);
+        web.observer.tell("sample", &sample);
+        locked(&web.observer.history).push(&sample);
+        add_up(&web, &now);
+        before = now;
         web.gateway.close_idle();
         if web.clock.now_ms() / 60_000 != minute {
             minute = web.clock.now_ms() / 60_000;
             web.rates.forget();
         }
+    }
+}
+
+/// Adds what the other nodes have reported to this node's reading.
+fn add_up(web: &Web, own: &Reading) {
+    let others = web.facts.take_reports().into_iter();
+    let others =
+        others.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
+    let mut totals = locked(&web.observer.totals);
+    totals.update(own.at_ms, others.chain([(web.facts.node, own.summed())]));
+    if web.config.is_clustered() {
+        let cluster = web.facts.cluster(&web.config);
+        cluster
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.is_down)
+            .for_each(|(id, _)| totals.forget(*id));
+        let sample = totals.of_cluster(own.at_ms);
+        web.observer.tell("cluster", &sample);
+        locked(&web.observer.cluster_history).push(&sample);
     }
 }
 
@@ -123,15 +155,24 @@ fn state_of_cluster(web: &Web) -> ClusterFacts {
 }
 
 impl Observer {
+    /// The latest second of a node of the cluster; `None` if it does not report.
+    pub(super) fn latest_of(&self, node: NodeId) -> Option<Sample> {
+        locked(&self.totals).of_node(node)
+    }
+
     fn tell(&self, name: &str, data: &impl Serialize) {
-        if let Ok(event) = Event::default().event(name).json_data(data) {
-            // Nobody may follow at the moment.
+        if self.events.receiver_count() > 0
+            && let Ok(event) = Event::default().event(name).json_data(data)
+        {
+            // The last page may just have left.
             let _ = self.events.send(event);
         }
     }
 }
 
 /// Follows the node: an event `sample` each second, and `alerts` when they change.
+///
+/// In a cluster, an event `cluster` follows each `sample`, with the totals of all nodes.
 #[utoipa::path(get, path = "/live", tag = "Metrics",
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
@@ -155,17 +196,46 @@ async fn live(
     Ok(Sse::new(futures_util::StreamExt::take_until(events, stop)).keep_alive(KeepAlive::default()))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Scope {
+    /// `true` asks for the totals of all nodes, which have no figures of single cores.
+    cluster: Option<bool>,
+}
+
+impl Scope {
+    fn history<'a>(&self, web: &'a Web) -> MutexGuard<'a, History> {
+        match self.cluster == Some(true) && web.config.is_clustered() {
+            true => locked(&web.observer.cluster_history),
+            false => locked(&web.observer.history),
+        }
+    }
+}
+
 #[derive(Serialize, ToSchema)]
 struct Past {
     /// One a second, the oldest first.
     samples: Vec<Sample>,
 }
 
-/// Tells what the node did in the last 15 minutes.
-#[utoipa::path(get, path = "/history", tag = "Metrics", responses((status = 200, body = Past)))]
-async fn history(State(web): State<Web>) -> Json<Past> {
-    let samples = locked(&web.observer.history).samples().cloned().collect();
-    Json(Past { samples })
+/// Tells what the node or its cluster did in each second of the last 15 minutes.
+#[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
+    responses((status = 200, body = Past), (status = 400, body = Problem)))]
+async fn history(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Past> {
+    Json(Past { samples: scope.history(&web).samples() })
+}
+
+#[derive(Serialize, ToSchema)]
+struct Day {
+    /// The oldest first. The last one is not over yet.
+    minutes: Vec<Minute>,
+}
+
+/// Tells what the node or its cluster did in each minute of the last day.
+#[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
+    responses((status = 200, body = Day), (status = 400, body = Problem)))]
+async fn day(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Day> {
+    Json(Day { minutes: scope.history(&web).minutes() })
 }
 
 #[derive(Serialize, ToSchema)]

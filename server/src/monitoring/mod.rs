@@ -3,5 +3,7 @@
 pub(crate) mod alerts;
 pub(crate) mod by_command;
 pub(crate) mod history;
+pub(crate) mod minute;
 pub(crate) mod prometheus;
 pub(crate) mod sample;
+pub(crate) mod totals;

@@ -31,6 +31,18 @@ impl Reading {
             shards: facts.gauges.iter().map(|gauges| gauges.snapshot()).collect(),
         }
     }
+
+    /// The node as if it had a single shard and no copies of other nodes' items: its part of the cluster.
+    pub(crate) fn summed(&self) -> Self {
+        let mut sum = Snapshot::default();
+        self.shards.iter().for_each(|shard| sum.add(shard));
+        sum.items = sum.keys.iter().sum();
+        // The figures of a shard that sleeps are still true.
+        let earliest_ms = self.at_ms.saturating_sub(LINK_BEAT_MS);
+        let times_ms = self.shards.iter().map(|shard| shard.published_ms.max(earliest_ms));
+        sum.published_ms = times_ms.sum::<u64>() / self.shards.len().max(1) as u64;
+        Self { shards: vec![sum], ..*self }
+    }
 }
 
 /// Percentiles of a time in microseconds.
@@ -73,7 +85,7 @@ pub(crate) struct Cores {
 }
 
 /// What happened in a second, and how things stood at its end.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Sample {
     /// Wall time of the end in milliseconds since 1970.
@@ -111,10 +123,18 @@ pub(crate) struct Sample {
 impl Sample {
     /// What happened between two readings of the same node.
     pub(crate) fn between(before: &Reading, now: &Reading) -> Self {
-        let read_ms = now.at_ms.saturating_sub(before.at_ms);
-        let changes: Vec<Change<'_>> = (before.shards.iter().zip(&now.shards))
-            .map(|(before, now)| Change { before, now, s: passed_s(before, now, read_ms) })
-            .collect();
+        Self::of_nodes(now.at_ms, &[(before, now)])
+    }
+
+    /// What happened on several nodes together, between two readings of each.
+    pub(crate) fn of_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
+        let mut changes = Vec::new();
+        for (before, now) in readings {
+            let read_ms = now.at_ms.saturating_sub(before.at_ms);
+            for (before, now) in before.shards.iter().zip(&now.shards) {
+                changes.push(Change { before, now, s: passed_s(before, now, read_ms) });
+            }
+        }
         let rate = |figure: Figure| {
             let sum: f64 = changes.iter().map(|change| change.per_s(figure)).sum();
             sum.round() as u64
@@ -127,7 +147,7 @@ impl Sample {
             executed.merge(&now.executed.since(&before.executed));
         }
         Self {
-            at_ms: now.at_ms,
+            at_ms,
             ops: rate(|it| it.commands),
             hits: rate(|it| it.hits),
             misses: rate(|it| it.misses),
@@ -138,7 +158,7 @@ impl Sample {
             connections: sum.sessions,
             items: sum.items,
             memory_bytes: sum.accounted_bytes,
-            memory_max_bytes: now.memory_max_bytes,
+            memory_max_bytes: readings.iter().map(|(_, now)| now.memory_max_bytes).sum(),
             client_bytes: sum.client_bytes,
             total: Latency::of(&total),
             executed: Latency::of(&executed),
@@ -146,11 +166,11 @@ impl Sample {
             cores: Cores {
                 cpu: changes.iter().map(Change::busy).collect(),
                 ops: changes.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),
-                connections: now.shards.iter().map(|it| it.sessions).collect(),
+                connections: changes.iter().map(|it| it.now.sessions).collect(),
                 queued_us: changes.iter().map(Change::queued_us).collect(),
                 crossing: changes.iter().map(Change::crossing).collect(),
-                items: now.shards.iter().map(|it| it.items).collect(),
-                memory_bytes: now.shards.iter().map(|it| it.accounted_bytes).collect(),
+                items: changes.iter().map(|it| it.now.items).collect(),
+                memory_bytes: changes.iter().map(|it| it.now.accounted_bytes).collect(),
             },
         }
     }

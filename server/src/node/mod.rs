@@ -51,6 +51,7 @@ use crate::limits::{
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::news::News;
 use crate::mail::routes::Routes;
+use crate::monitoring::sample::Reading;
 use crate::node::dataset::Origin;
 use crate::node::listeners::Listener;
 use crate::node::packing_worker::PackingWorker;
@@ -292,6 +293,7 @@ fn keep_data(facts: &Arc<Facts>, folder: &Folder, recovered: &Recovered) -> Resu
 struct Newsboy {
     mailboxes: Arc<Mailboxes>,
     facts: Arc<Facts>,
+    clock: Clock,
 }
 
 impl control::Shards for Newsboy {
@@ -314,6 +316,15 @@ impl control::Shards for Newsboy {
 
     fn costs_us(&self) -> Vec<u64> {
         self.facts.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
+    }
+
+    fn figures(&self) -> Vec<u8> {
+        let reading = Reading::take(&self.facts, self.clock.now_ms());
+        serde_json::to_vec(&reading.summed()).unwrap_or_default()
+    }
+
+    fn note_figures(&self, node: NodeId, figures: Vec<u8>) {
+        self.facts.note_report(node, figures);
     }
 
     fn parted(&self, outcome: Result<(), String>) {
@@ -404,7 +415,8 @@ fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
         replace_after_ms: REPLACE_AFTER_MS,
         probe_interval: Duration::from_millis(config.health_check_interval_ms),
     };
-    let newsboy = Newsboy { mailboxes: mailboxes.clone(), facts: facts.clone() };
+    let newsboy =
+        Newsboy { mailboxes: mailboxes.clone(), facts: facts.clone(), clock: blueprint.clock };
     control::start(setup, Arc::new(newsboy))
 }
 

@@ -3,7 +3,7 @@
 //! All threads share them. Apart from counters they are read-only, and ordinary requests do not
 //! need them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -43,6 +43,8 @@ pub(crate) struct Facts {
     /// The cluster of a node that is alone; made when a client first asks.
     alone: OnceLock<Arc<Cluster>>,
     cluster: Mutex<Known>,
+    /// The latest figures of other nodes, until the HTTP thread takes them.
+    reports: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     /// Some nodes do not answer, and too few are left to decide who takes over.
     is_undecided: AtomicBool,
     /// Why the cluster does not take this node, which then stops.
@@ -113,6 +115,7 @@ impl Facts {
             refusal: OnceLock::new(),
             invitation: Mutex::default(),
             cluster: Mutex::default(),
+            reports: Mutex::default(),
             is_undecided: AtomicBool::new(false),
             has_settled: AtomicBool::new(false),
             resp_port: 0,
@@ -210,6 +213,19 @@ impl Facts {
     /// Whether the node has its place in a cluster. One that waits for others has none.
     pub(crate) fn is_member(&self) -> bool {
         self.known().agreed.is_some()
+    }
+
+    /// Keeps the figures that another node has sent, as long as it is a member.
+    pub(crate) fn note_report(&self, node: NodeId, report: Vec<u8>) {
+        let Some(cluster) = self.known().told.clone() else { return };
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        reports.insert(node, report);
+        reports.retain(|node, _| cluster.nodes.contains_key(node));
+    }
+
+    /// The figures that have arrived since the last call.
+    pub(crate) fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {
+        std::mem::take(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
