@@ -7,6 +7,8 @@ type Schemas = components["schemas"];
 export type Latency = Schemas["Latency"];
 export type Cores = Schemas["Cores"];
 export type Sample = Schemas["Sample"];
+export type Minute = Schemas["Minute"];
+export type Addresses = Schemas["Addresses"];
 export type Alert = Schemas["Alert"];
 export type Alerts = Schemas["AllAlerts"];
 export type Role = Schemas["Role"];
@@ -41,6 +43,8 @@ export type Setting = Schemas["Setting"];
 
 export type ClusterNode = Schemas["NodeState"];
 export type Topology = Schemas["Topology"];
+export type Overview = Schemas["Overview"];
+export type NodeNow = Schemas["NodeNow"];
 export type Place = Schemas["Copy"];
 export type Located = Schemas["Located"];
 export type NodeStats = Schemas["NodeFigures"];

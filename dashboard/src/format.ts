@@ -57,6 +57,13 @@ export function span(ms: number): string {
 
 export const clock = (ms: number) => new Date(ms).toLocaleTimeString("en-GB");
 
+/** What stands before a time that is not of today: `24 Dec, `. */
+export function dayOf(ms: number): string {
+  const date = new Date(ms);
+  if (date.toDateString() === new Date().toDateString()) return "";
+  return `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, `;
+}
+
 const UNIT_MS: Record<string, number> = {
   ms: 1,
   s: 1000,

@@ -1,53 +1,37 @@
 import { create } from "zustand";
 import type { Alert, Sample } from "./api";
+import { merge } from "./history";
 import { get } from "./http";
 
-/** The node keeps this many samples, one a second. So does the page. */
-const SAMPLES_MAX = 900;
 const RETRY_MS = 2000;
-/** A second without a sample is not a gap yet: timers are late now and then. */
-export const GAP_MS = 3500;
+/** A machine that is switched off closes no connection. Only its silence tells. */
+const SILENCE_MS_MAX = 5000;
 
-type Live = { state: "connecting" | "live" | "lost"; samples: Sample[]; alerts: Alert[] };
+/** Whose figures: those of the node that serves the page, or the totals of all nodes. */
+export type Scope = "node" | "cluster";
 
-export const useLive = create<Live>(() => ({ state: "connecting", samples: [], alerts: [] }));
+type Live = Record<Scope, Sample[]> & {
+  state: "connecting" | "live" | "lost";
+  /** The node does not answer at all. One that only refuses the stream is not gone. */
+  gone: boolean;
+  alerts: Alert[];
+};
+
+export const useLive = create<Live>(() => ({
+  state: "connecting",
+  gone: false,
+  node: [],
+  cluster: [],
+  alerts: [],
+}));
 
 export function useLatest(): Sample | undefined {
-  return useLive((live) => live.samples.at(-1));
-}
-
-/** Joins two runs of samples in order of time, each second once. */
-export function merge(old: Sample[], fresh: Sample[]): Sample[] {
-  const byTime = new Map<number, Sample>();
-  for (const sample of old) byTime.set(sample.atMs, sample);
-  for (const sample of fresh) byTime.set(sample.atMs, sample);
-  return [...byTime.values()].sort((a, b) => a.atMs - b.atMs).slice(-SAMPLES_MAX);
-}
-
-/** Samples as columns for a chart: times in seconds, then one column for each picked value. Gaps become nulls. */
-export function columns(
-  samples: Sample[],
-  picks: ((sample: Sample) => number | null)[],
-): (number | null)[][] {
-  const result: (number | null)[][] = [[], ...picks.map(() => [])];
-  let lastMs = Number.POSITIVE_INFINITY;
-  for (const sample of samples) {
-    if (sample.atMs - lastMs > GAP_MS) {
-      result[0].push(lastMs / 1000 + 1);
-      for (const column of result.slice(1)) column.push(null);
-    }
-    lastMs = sample.atMs;
-    result[0].push(sample.atMs / 1000);
-    picks.forEach((pick, i) => {
-      result[i + 1].push(pick(sample));
-    });
-  }
-  return result;
+  return useLive((live) => live.node.at(-1));
 }
 
 /**
  * Keeps one event stream open while the tab is visible. Browsers allow six connections to a host, so hidden tabs
- * must not hold one. Each time the stream opens, the history fills what was missed.
+ * must not hold one.
  */
 export function startLive(): void {
   let source: EventSource | null = null;
@@ -58,25 +42,28 @@ export function startLive(): void {
     source?.close();
     source = null;
   };
+  const lose = async () => {
+    close();
+    useLive.setState({ state: "lost" });
+    timer = window.setTimeout(open, RETRY_MS);
+    const gone = await isGone();
+    useLive.setState(({ state }) => ({ gone: gone && state === "lost" }));
+  };
+  const watch = () => {
+    clearTimeout(timer);
+    timer = window.setTimeout(lose, SILENCE_MS_MAX);
+  };
   const open = () => {
     close();
+    watch();
     const stream = new EventSource("/live");
     source = stream;
-    stream.onopen = async () => {
-      useLive.setState({ state: "live" });
-      const history = await get<{ samples: Sample[] }>("/history").catch(() => null);
-      if (history) useLive.setState(({ samples }) => ({ samples: merge(samples, history.samples) }));
+    stream.onopen = () => {
+      useLive.setState({ state: "live", gone: false });
+      follow(stream);
     };
-    stream.onerror = () => {
-      if (source !== stream) return;
-      useLive.setState({ state: "lost" });
-      close();
-      timer = window.setTimeout(open, RETRY_MS);
-    };
-    stream.addEventListener("sample", (event) => {
-      const sample: Sample = JSON.parse(event.data);
-      useLive.setState(({ samples }) => ({ samples: merge(samples, [sample]) }));
-    });
+    stream.onerror = lose;
+    stream.addEventListener("sample", watch);
     stream.addEventListener("alerts", (event) => {
       useLive.setState({ alerts: JSON.parse(event.data) });
     });
@@ -84,4 +71,23 @@ export function startLive(): void {
 
   document.addEventListener("visibilitychange", () => (document.hidden ? close() : open()));
   if (!document.hidden) open();
+}
+
+/** Reads what was missed, then adds the stream's samples. In this order, a page is drawn only once. */
+function follow(stream: EventSource): void {
+  for (const scope of ["node", "cluster"] as const) {
+    const add = (samples: Sample[]) => useLive.setState((live) => ({ [scope]: merge(live[scope], samples) }));
+    const past = get<{ samples: Sample[] }>(`/history?cluster=${scope === "cluster"}`)
+      .catch(() => ({ samples: [] }))
+      .then(({ samples }) => add(samples));
+    stream.addEventListener(scope === "node" ? "sample" : "cluster", (event) => {
+      past.then(() => add([JSON.parse(event.data)]));
+    });
+  }
+}
+
+/** A proxy answers 502 or more for a node that it cannot reach. */
+async function isGone(): Promise<boolean> {
+  const answer = await fetch("/node", { signal: AbortSignal.timeout(SILENCE_MS_MAX) }).catch(() => null);
+  return !answer || answer.status >= 502;
 }

@@ -2,7 +2,7 @@ import { createRootRoute, createRoute, createRouter, lazyRouteComponent } from "
 import { problemText } from "./http";
 import { Dashboard } from "./pages/Dashboard";
 import { Shell } from "./shell/Shell";
-import type { View } from "./view";
+import { searchOf, type View } from "./view";
 
 const root = createRootRoute({
   component: Shell,
@@ -35,10 +35,7 @@ export const router = createRouter({
   ),
   // Plain strings both ways: the router's own parser would turn the key 1e3 into 1000.
   parseSearch: (text) => Object.fromEntries(new URLSearchParams(text)),
-  stringifySearch: (search) => {
-    const text = new URLSearchParams(search as Record<string, string>).toString();
-    return text && `?${text}`;
-  },
+  stringifySearch: searchOf,
 });
 
 declare module "@tanstack/react-router" {

@@ -3,6 +3,7 @@ import type { ClusterNode, ClusterStats, Located, Topology } from "../api";
 import { bytes, count, exact, percent, rate } from "../format";
 import { send } from "../http";
 import { Action } from "../parts/Action";
+import { Copies } from "../parts/Copies";
 import { Notice } from "../parts/Notice";
 import { Table } from "../parts/Table";
 import { refreshAll, useResource, useResources } from "../resource";
@@ -66,29 +67,33 @@ function pathOf(
   };
 }
 
-/** Whether every slot is where it belongs, and how far it is otherwise. */
+/** How many copies the keys have, and how far slots are from where they belong. */
 function Placement({ topology }: { topology: Topology }) {
   const { groups, slotsPerGroup, unserved, misplaced, moving, copying } = topology;
   const slots = (number: number) => `${exact(number * slotsPerGroup)} slots`;
   const down = topology.nodes.filter(({ state }) => state === "down").map(({ name }) => name);
-  const calm = misplaced + moving + copying === 0 && down.length === 0;
+  const calm =
+    misplaced + moving + copying === 0 &&
+    down.length === 0 &&
+    topology.copies.fewest >= topology.copies.wanted;
+  const resting = moving + copying === 0 && down.length > 0;
   return (
     <p className={css.placement}>
       {unserved > 0 && <strong className="bad">{slots(unserved)} are not served. </strong>}
       {down.length > 0 && <strong className="bad">{downText(down)} </strong>}
-      {calm ? (
+      {topology.clustered && <Copies copies={topology.copies} />}
+      {calm && (
         <span className="dim">
           {topology.clustered
             ? `All ${slots(groups)} are in their place.`
             : `This node is alone and has all ${slots(groups)}.`}
         </span>
-      ) : (
+      )}
+      {resting && misplaced > unserved && `The others have taken over ${slots(misplaced - unserved)}.`}
+      {!resting && misplaced + moving + copying > 0 && (
         <>
           <progress aria-label="Slots in their place" max={groups} value={groups - misplaced} />
-          {percent(1 - misplaced / groups)} in place.{" "}
-          {moving + copying === 0 && down.length > 0
-            ? misplaced > unserved && `The others have taken over ${slots(misplaced - unserved)}.`
-            : `Moving ${slots(moving)}, copying ${slots(copying)}.`}
+          Moving {slots(moving)}, copying {slots(copying)}.
         </>
       )}
     </p>
@@ -179,11 +184,16 @@ function Nodes({ topology }: { topology: Topology }) {
         columns={[
           {
             name: "node",
+            title: true,
             value: (n) => n.name,
             show: (n) => (
               <>
                 <i className={css.swatch} style={{ background: hueOf(topology, n.index) }} />
-                {n.name === topology.thisNode ? n.name : <a href={`${n.url}/ui/`}>{n.name}</a>}
+                {n.name === topology.thisNode || n.state === "down" ? (
+                  n.name
+                ) : (
+                  <a href={`${n.url}/ui/?tab=node`}>{n.name}</a>
+                )}
                 <span className="dim"> {notesOn(n, topology)}</span>
               </>
             ),
@@ -205,12 +215,13 @@ function Nodes({ topology }: { topology: Topology }) {
             name: "copies",
             hint: "Slots it holds in all, and those it is still copying",
             value: (n) => n.copies,
-            show: (n) => slots(n.copies) + (n.learning ? ` + ${slots(n.learning)}` : ""),
+            show: (n) =>
+              n.state === "down" ? "–" : slots(n.copies) + (n.learning ? ` + ${slots(n.learning)}` : ""),
             minor: true,
           },
           { name: "commands", value: (n) => n.ops, show: (n) => known(n.ops, rate), minor: true },
           { name: "hits", value: (n) => n.hitShare, show: (n) => known(n.hitShare, percent), minor: true },
-          { name: "keys", value: (n) => n.items, show: (n) => known(n.items, count), minor: true },
+          { name: "keys", value: (n) => n.items, show: (n) => known(n.items, count) },
           { name: "memory", value: (n) => n.memoryBytes, show: (n) => known(n.memoryBytes, bytes) },
         ]}
         actions={topology.clustered ? (node) => <NodeActions node={node} /> : undefined}

@@ -2,11 +2,12 @@ import type { Cores as CoreValues } from "../api";
 import { bytes, count, micros, percent, rate } from "../format";
 import { Choice } from "../parts/Choice";
 import { Table } from "../parts/Table";
-import { moveCursor, TimeRange, useRange } from "../parts/TimeRange";
+import { TimeRange } from "../parts/TimeRange";
+import { useRange } from "../range";
 import { useNode } from "../shell/node";
 import { useView } from "../view";
 import css from "./cores/Cores.module.css";
-import { HeatMap } from "./cores/HeatMap";
+import { coresIn, HeatMap } from "./cores/HeatMap";
 
 type Measure = {
   name: string;
@@ -19,6 +20,14 @@ type Measure = {
 };
 
 const METRICS = {
+  queuedUs: {
+    name: "Waiting time",
+    format: micros,
+    top: 50,
+    curved: true,
+    means:
+      "How long requests waited for their turn, on average. Strong spots are moments when clients felt the load.",
+  },
   cpu: {
     name: "CPU",
     format: percent,
@@ -31,14 +40,6 @@ const METRICS = {
     format: rate,
     top: 100,
     means: "Commands that each core ran. Even rows mean that the keys are well spread.",
-  },
-  queuedUs: {
-    name: "Waiting time",
-    format: micros,
-    top: 50,
-    curved: true,
-    means:
-      "How long requests waited for their turn, on average. Strong spots are moments when clients felt the load.",
   },
   crossing: {
     name: "Crossing",
@@ -54,9 +55,11 @@ type Core = { core: number } & { [Name in keyof CoreValues]: number };
 
 export default function Cores() {
   const [view, setView] = useView();
-  const range = useRange();
+  const range = useRange("node");
   const { data: node } = useNode();
-  const metric = (view.metric ?? "cpu") in METRICS ? ((view.metric ?? "cpu") as Metric) : "cpu";
+  const coreCount = node?.cores;
+  if (!coreCount) return null;
+  const metric = Object.hasOwn(METRICS, view.metric ?? "") ? (view.metric as Metric) : "queuedUs";
   const measure: Measure = METRICS[metric];
   const at = range.at?.cores;
   const cores: Core[] | undefined = at?.cpu.map((cpu, core) => ({
@@ -77,20 +80,21 @@ export default function Cores() {
           label="Measure"
           value={metric}
           choices={Object.entries(METRICS).map(([key, { name }]) => [key as Metric, name])}
-          choose={(chosen) => setView({ metric: chosen === "cpu" ? undefined : chosen })}
+          choose={(chosen) => setView({ metric: chosen === "queuedUs" ? undefined : chosen })}
         />
         <TimeRange range={range} />
       </div>
       <p className={css.means}>{measure.means}</p>
-      <HeatMap range={range} metric={metric} {...measure} move={(event) => moveCursor(event, range)} />
+      <HeatMap range={range} metric={metric} {...measure} cores={coreCount} />
       <Table<Core>
         label="Cores"
-        rows={cores}
+        rows={cores ?? (range.atS === null ? undefined : [])}
+        even
         id={({ core }) => core}
         sort="core"
-        empty="No core is known."
+        empty="The node has no record of this moment. It keeps the last day, until it restarts."
         columns={[
-          { name: "core", value: (c) => String(c.core) },
+          { name: "core", value: (c) => coresIn(range.at, c.core, coreCount) },
           {
             name: "CPU",
             value: (c) => c.cpu,
@@ -119,9 +123,10 @@ export default function Cores() {
           { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes), minor: true },
         ]}
       />
-      {node && (
+      {node && cores && (
         <p className={css.driver}>
-          All cores use {node.driver}.{node.driverNote && ` ${node.driverNote}`}
+          All cores {node.clustered && `of ${node.name} `}use {node.driver}.
+          {node.driverNote && ` ${node.driverNote}`}
         </p>
       )}
     </>

@@ -1,195 +1,87 @@
-import { useMemo } from "react";
-import type { Latency, Sample } from "../api";
-import { byteRate, bytes, count, micros, percent, rate } from "../format";
-import { columns } from "../live";
-import { Chart, type Line, pointCursor, type Scale, useCursor } from "../parts/Chart";
-import { RedisCli } from "../parts/RedisCli";
-import { moveCursor, type Range, TimeRange, useRange } from "../parts/TimeRange";
-import { useNode } from "../shell/node";
+import type { NodeInfo, Overview, Sample } from "../api";
+import { useLive } from "../live";
+import { Choice } from "../parts/Choice";
+import { Copies } from "../parts/Copies";
+import { Notice } from "../parts/Notice";
+import { TimeRange } from "../parts/TimeRange";
+import { ViewLink } from "../parts/ViewLink";
+import { useRange } from "../range";
+import { useNode, useOverview } from "../shell/node";
+import { useView } from "../view";
 import { Alerts } from "./dashboard/Alerts";
+import { Charts } from "./dashboard/Charts";
 import { Commands } from "./dashboard/Commands";
+import { Connect } from "./dashboard/Connect";
 import css from "./dashboard/Dashboard.module.css";
+import { Nodes } from "./dashboard/Nodes";
 
-type Pick = (sample: Sample) => number | null;
-/** A line of a chart. `figure` is the value written beside it, where that is not the line's. */
-type Track = Line & { name: string; pick: Pick; figure?: Pick };
-type Strip = {
-  title: string;
-  hint?: string;
-  format: (value: number) => string;
-  top: number;
-  scale?: Scale;
-  tracks: Track[];
-  clusterOnly?: boolean;
-};
+/** Tools ask a new node how it is. Only steady commands without keys, as for pub/sub, count as use. */
+const FRESH_BUSY_SECONDS_MAX = 30;
 
-const hitShare = ({ hits, misses }: Sample) => (hits + misses ? hits / (hits + misses) : null);
-
-/** At least 0.1 µs, because a logarithmic axis has no zero. */
-const latency =
-  (quantile: keyof Latency): Pick =>
-  ({ total }) =>
-    total ? Math.max(total[quantile], 0.1) : null;
-
-const STRIPS: Strip[] = [
-  {
-    title: "Commands",
-    format: rate,
-    top: 10,
-    tracks: [{ name: "", colour: "accent", fill: "accent-faint", pick: (s) => s.ops }],
-  },
-  {
-    title: "Hit ratio",
-    hint: "Reads that found their key",
-    format: percent,
-    top: 1,
-    scale: "share",
-    tracks: [{ name: "", colour: "accent", pick: hitShare }],
-  },
-  {
-    title: "Latency",
-    hint: "From the arrival of a request to its reply, measured in the node. Logarithmic.",
-    format: micros,
-    top: 1000,
-    scale: "logarithmic",
-    tracks: [
-      { name: "p50", colour: "accent-soft", pick: latency("p50Us") },
-      { name: "p99", colour: "accent", pick: latency("p99Us") },
-      { name: "p99.9", colour: "ink", pick: latency("p999Us") },
-    ],
-  },
-  {
-    title: "Where p99 goes",
-    hint: "The slowest 1 % of requests: how long they waited for their turn, and how long the command ran",
-    format: micros,
-    top: 50,
-    tracks: [
-      {
-        name: "waiting",
-        colour: "accent",
-        fill: "accent-faint",
-        pick: (s) => s.total?.p99Us ?? null,
-        figure: (s) => (s.total && s.executed ? Math.max(0, s.total.p99Us - s.executed.p99Us) : null),
-      },
-      { name: "running", colour: "ink", fill: "accent-soft", pick: (s) => s.executed?.p99Us ?? null },
-    ],
-  },
-  {
-    title: "Memory",
-    format: bytes,
-    top: 1024,
-    scale: "binary",
-    tracks: [
-      { name: "used", colour: "accent", fill: "accent-faint", pick: (s) => s.memoryBytes },
-      { name: "limit", colour: "edge", dashed: true, pick: (s) => s.memoryMaxBytes },
-    ],
-  },
-  {
-    title: "Removed keys",
-    format: rate,
-    top: 10,
-    tracks: [
-      { name: "evicted", colour: "accent", pick: (s) => s.evicted },
-      { name: "expired", colour: "edge", pick: (s) => s.expired },
-    ],
-  },
-  {
-    title: "Network",
-    format: byteRate,
-    top: 1024,
-    scale: "binary",
-    tracks: [
-      { name: "in", colour: "edge", pick: (s) => s.inputBytes },
-      { name: "out", colour: "accent", pick: (s) => s.outputBytes },
-    ],
-  },
-  {
-    title: "Connections",
-    format: count,
-    top: 4,
-    tracks: [{ name: "", colour: "accent", pick: (s) => s.connections }],
-  },
-  {
-    title: "Replication lag",
-    hint: "Writes that too few copies have confirmed yet",
-    format: count,
-    top: 10,
-    clusterOnly: true,
-    tracks: [{ name: "", colour: "accent", pick: (s) => s.replicationLag }],
-  },
-];
+const isFresh = (samples: Sample[]) =>
+  samples.length > 0 &&
+  samples.every(({ items, hits, misses }) => items + hits + misses === 0) &&
+  samples.filter(({ ops, connections }) => ops > 0 && connections > 0).length <= FRESH_BUSY_SECONDS_MAX;
 
 export function Dashboard() {
-  const range = useRange();
-  const clustered = useNode().data?.clustered ?? false;
-  const strips = STRIPS.filter(({ clusterOnly }) => clustered || !clusterOnly);
+  const [view] = useView();
+  const { data: node, error } = useNode();
+  const overview = useOverview();
+  const samples = useLive((live) => (node?.clustered ? live.cluster : live.node));
+  const lost = useLive((live) => live.state === "lost");
+  // The page waits for all that decides its layout, so that nothing moves later.
+  if (!node || overview?.readMs === 0 || (samples.length === 0 && !lost)) return <Notice error={error} />;
+
+  const fresh = isFresh(samples) && !node.databaseItems.some(Boolean);
+  const connect = view.tab ? view.tab === "connect" : fresh && !view.at && !view.last;
   return (
     <>
-      <div className={css.head}>
+      <div className={css.health}>
+        {overview?.data && <Health {...overview.data} />}
         <Alerts />
-        {range.samples.length > 0 && range.samples.every(({ ops }) => ops === 0) && (
-          <span className="dim">
-            Nothing ran in this time. Try <RedisCli command="SET greeting hello" />
-          </span>
-        )}
-        <TimeRange range={range} />
+        {!connect && <ViewLink change={{ tab: "connect" }}>Connect a client</ViewLink>}
       </div>
-      <section
-        aria-label="History"
-        tabIndex={0}
-        onKeyDown={(event) => moveCursor(event, range)}
-        onPointerMove={(event) => pointCursor(event, range.fromS, range.toS)}
-        onPointerLeave={() => useCursor.setState({ atS: null })}
-      >
-        {strips.map((strip, i) => (
-          <StripRow key={strip.title} strip={strip} range={range} last={i === strips.length - 1} />
-        ))}
-      </section>
-      <Commands />
+      {connect ? <Connect fresh={fresh && !view.tab} /> : <Figures node={node} overview={overview?.data} />}
     </>
   );
 }
 
-/** One measure: its figures at the cursor's moment, and their history. */
-function StripRow({ strip, range, last }: { strip: Strip; range: Range; last: boolean }) {
-  const { tracks, format } = strip;
-  const data = useMemo(
-    () =>
-      columns(
-        range.samples,
-        tracks.map(({ pick }) => pick),
-      ),
-    [range.samples, tracks],
-  );
+function Health({ nodes, copies }: Overview) {
   return (
-    <div className={css.strip}>
-      <div className={css.figures} title={strip.hint}>
-        <h2>{strip.title}</h2>
-        <dl data-count={tracks.length}>
-          {tracks.map((track) => {
-            const value = range.at ? (track.figure ?? track.pick)(range.at) : null;
-            return (
-              <div key={track.name}>
-                <dt>
-                  {track.name && <i className={css[track.colour]} data-dashed={track.dashed} />}
-                  {track.name || <span className="unseen">{strip.title}</span>}
-                </dt>
-                <dd>{value === null ? "–" : format(value)}</dd>
-              </div>
-            );
-          })}
-        </dl>
+    <p>
+      <strong>
+        {nodes.filter(({ isDown }) => !isDown).length} of {nodes.length} nodes up.
+      </strong>{" "}
+      <Copies copies={copies} />
+    </p>
+  );
+}
+
+/** The totals of all nodes, then the nodes, then the commands of this one. */
+function Figures({ node, overview }: { node: NodeInfo; overview: Overview | undefined }) {
+  const [view, setView] = useView();
+  const scope = node.clustered && view.tab !== "node" ? "cluster" : "node";
+  const range = useRange(scope);
+  const uncounted = overview?.nodes.filter(({ isDown, latest }) => !isDown && !latest).length;
+  return (
+    <>
+      <div className={css.head}>
+        {node.clustered && (
+          <Choice
+            label="Figures of"
+            value={scope === "node" ? "node" : "charts"}
+            choices={[
+              ["charts", uncounted ? `All nodes but ${uncounted}` : "All nodes"],
+              ["node", "This node"],
+            ]}
+            choose={(tab) => setView({ tab })}
+          />
+        )}
+        <TimeRange range={range} />
       </div>
-      <Chart
-        format={format}
-        top={strip.top}
-        scale={strip.scale}
-        lines={tracks.map(({ colour, fill, dashed }) => ({ colour, fill, dashed }))}
-        data={data}
-        fromS={range.fromS}
-        toS={range.toS}
-        times={last}
-      />
-    </div>
+      <Charts range={range} clustered={node.clustered} />
+      {overview && <Nodes nodes={overview.nodes} own={node.name} />}
+      <Commands node={node} />
+    </>
   );
 }

@@ -1,7 +1,6 @@
 import { useEffect, useRef } from "react";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import { create } from "zustand";
 import { shortened } from "../format";
 import { ink, useTheme } from "../theme";
 import css from "./Chart.module.css";
@@ -17,6 +16,8 @@ type Props = {
   lines: Line[];
   fromS: number;
   toS: number;
+  /** Where the cursor stands. */
+  atS: number | null;
   format: (value: number) => string;
   /** The axis reaches at least this value. */
   top: number;
@@ -25,19 +26,10 @@ type Props = {
   times?: boolean;
 };
 
-/** The moment that all charts and figures of a page show, in seconds; null is now. */
-export const useCursor = create<{ atS: number | null }>(() => ({ atS: null }));
+/** Selects the part of a chart that reaches from `fromS` to `toS`. */
+export const PLOT = ".u-over";
 
-/** Moves the cursor to the moment under the pointer, wherever on the charts of `event.currentTarget` it is. */
-export function pointCursor(event: React.PointerEvent, fromS: number, toS: number): void {
-  const plot = event.currentTarget.querySelector(".u-over")?.getBoundingClientRect();
-  if (!plot) return;
-  const share = (event.clientX - plot.left) / plot.width;
-  useCursor.setState({ atS: share < 0 || share > 1 ? null : fromS + share * (toS - fromS) });
-}
-
-function showCursor(chart: uPlot): void {
-  const { atS } = useCursor.getState();
+function showCursor(chart: uPlot, atS: number | null): void {
   chart.setCursor({ left: atS === null ? -10 : chart.valToPos(atS, "x"), top: 0 });
 }
 
@@ -47,18 +39,18 @@ const PLOT_HEIGHT = 72;
 const TIMES_HEIGHT = 22;
 
 /** Lines over time. The only place that knows uPlot. */
-export function Chart({ data, lines, fromS, toS, format, top, scale = "linear", times }: Props) {
+export function Chart({ data, lines, fromS, toS, atS, format, top, scale = "linear", times }: Props) {
   const element = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(null);
   const dark = useTheme((theme) => theme.dark);
-  const latest = useRef({ data, fromS, toS, format });
-  latest.current = { data, fromS, toS, format };
+  const latest = useRef({ data, fromS, toS, atS, format });
+  latest.current = { data, fromS, toS, atS, format };
+  const height = PLOT_HEIGHT + (times ? TIMES_HEIGHT : 0);
   const look = JSON.stringify(lines);
 
   // `dark` changes what ink() answers.
   useEffect(() => {
     const place = element.current as HTMLDivElement;
-    const height = PLOT_HEIGHT + (times ? TIMES_HEIGHT : 0);
     const grid = { stroke: ink("rule"), width: 1 };
     const axis = {
       stroke: ink("dim"),
@@ -71,6 +63,7 @@ export function Chart({ data, lines, fromS, toS, format, top, scale = "linear", 
         width: place.clientWidth,
         height,
         padding: [8, 0, times ? 0 : 8, 0],
+        hooks: { draw: [(self) => showCursor(self, latest.current.atS)] },
         legend: { show: false },
         cursor: { y: false, drag: { x: false, y: false }, points: { size: 5 } },
         scales: {
@@ -83,13 +76,15 @@ export function Chart({ data, lines, fromS, toS, format, top, scale = "linear", 
             grid,
             size: times ? TIMES_HEIGHT : 0,
             space: 90,
-            values: (_, splits) => (times ? splits.map(timeLabel) : splits.map(() => "")),
+            // A label at the left edge would be cut in half.
+            values: (self, splits) =>
+              splits.map((s) => (times && self.valToPos(s, "x") > 26 ? timeLabel(s) : "")),
           },
           {
             ...axis,
             grid,
             side: 1,
-            size: 64,
+            size: 72,
             gap: 8,
             space: 24,
             incrs: scale === "binary" ? BINARY_STEPS : undefined,
@@ -114,24 +109,24 @@ export function Chart({ data, lines, fromS, toS, format, top, scale = "linear", 
     );
     plot.current = chart;
 
-    const stopFollowing = useCursor.subscribe(() => showCursor(chart));
     const resize = new ResizeObserver(() => chart.setSize({ width: place.clientWidth, height }));
     resize.observe(place);
     return () => {
-      stopFollowing();
       resize.disconnect();
       chart.destroy();
     };
-  }, [look, top, scale, times, dark]);
+  }, [look, top, scale, times, height, dark]);
 
   // The plot reads the range from `latest`.
   useEffect(() => {
-    if (!plot.current) return;
-    plot.current.setData(data as uPlot.AlignedData);
-    showCursor(plot.current);
+    plot.current?.setData(data as uPlot.AlignedData);
   }, [data, fromS, toS]);
 
-  return <div ref={element} className={css.chart} aria-hidden="true" />;
+  useEffect(() => {
+    if (plot.current) showCursor(plot.current, atS);
+  }, [atS]);
+
+  return <div ref={element} className={css.chart} style={{ height }} aria-hidden="true" />;
 }
 
 function bounds(scale: Scale, top: number, min: number | null, max: number | null): [number, number] {

@@ -1,12 +1,8 @@
-import { useNode } from "../shell/node";
+import { redisCli } from "../examples";
+import { useAddresses } from "../shell/node";
 
 /** A line to paste into a terminal that reaches this node. */
 export function RedisCli({ command }: { command: string }) {
-  const port = useNode().data?.respPort ?? 6379;
-  return (
-    <code>
-      redis-cli {port === 6379 ? "" : `-p ${port} `}
-      {command}
-    </code>
-  );
+  const { data } = useAddresses();
+  return data && <code>{`${redisCli(data, location)} ${command}`}</code>;
 }

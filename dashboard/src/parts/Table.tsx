@@ -11,6 +11,8 @@ export type Column<T> = {
   hint?: string;
   /** Gives the column the room that is left, and cuts what is longer. */
   wide?: boolean;
+  /** Names the row. On narrow screens it gets a line of its own. */
+  title?: boolean;
   /** Left out on narrow screens. */
   minor?: boolean;
 };
@@ -25,11 +27,13 @@ type Props<T> = {
   sort?: string;
   /** What stands there instead of rows: what to do next. */
   empty: ReactNode;
+  /** Gives all columns the same width, so that live figures do not move them. */
+  even?: boolean;
   /** Buttons at the end of each row. */
   actions?: (row: T) => ReactNode;
 };
 
-export function Table<T>({ label, rows: known, id, columns, sort, empty, actions }: Props<T>) {
+export function Table<T>({ label, rows: known, id, columns, sort, empty, even, actions }: Props<T>) {
   const [view, setView] = useView();
   const rows = known ?? [];
   const chosen = columns.some(({ name }) => name === view.sort?.replace(/^-/, "")) ? view.sort : sort;
@@ -40,14 +44,19 @@ export function Table<T>({ label, rows: known, id, columns, sort, empty, actions
     : rows;
   const numeric = (column: Column<T>) => rows.length > 0 && typeof column.value(rows[0]) === "number";
   const style = (column: Column<T>) =>
-    [numeric(column) && css.number, column.wide && css.wide, column.minor && css.minor]
+    [
+      numeric(column) && css.number,
+      column.wide && css.wide,
+      column.title && css.title,
+      column.minor && css.minor,
+    ]
       .filter(Boolean)
       .join(" ");
 
   return (
     <div className={css.frame}>
-      <table className={css.table} aria-label={label}>
-        <thead>
+      <table className={css.table} aria-label={label} data-even={even}>
+        <thead hidden={!known}>
           <tr>
             {columns.map((column) => (
               <th
@@ -68,7 +77,7 @@ export function Table<T>({ label, rows: known, id, columns, sort, empty, actions
               </th>
             ))}
             {actions && (
-              <th>
+              <th className={css.actions}>
                 <span className="unseen">Actions</span>
               </th>
             )}
@@ -85,10 +94,10 @@ export function Table<T>({ label, rows: known, id, columns, sort, empty, actions
               {actions && <td className={css.actions}>{actions(row)}</td>}
             </tr>
           ))}
-          {rows.length === 0 && (
+          {known?.length === 0 && (
             <tr>
               <td className={css.empty} colSpan={columns.length + (actions ? 1 : 0)}>
-                {known && empty}
+                {empty}
               </td>
             </tr>
           )}

@@ -29,6 +29,12 @@ export function Help({ close }: { close: () => void }) {
             </td>
           </tr>
           <tr>
+            <th scope="row">Keep that moment, back to now</th>
+            <td>
+              <kbd>Enter</kbd>, <kbd>Esc</kbd>
+            </td>
+          </tr>
+          <tr>
             <th scope="row">This help</th>
             <td>
               <kbd>?</kbd>
@@ -37,8 +43,8 @@ export function Help({ close }: { close: () => void }) {
         </tbody>
       </table>
       <p className="dim">
-        The address of the page keeps filters, the selected key and the time range. Copy it to show somebody
-        what you see.
+        The address of the page keeps filters, the selected key, the time range and the moment that you click
+        in a chart. Copy it to show somebody what you see.
       </p>
       <div className={dialogCss.actions}>
         <button type="button" onClick={close}>

@@ -1,7 +1,9 @@
 import { Link, Outlet, useNavigate, useRouterState } from "@tanstack/react-router";
 import { useEffect, useRef, useState } from "react";
 import { switchTheme, useTheme } from "../theme";
+import { timeOf, type View } from "../view";
 import { Confirmation } from "./Confirmation";
+import { Gone } from "./Gone";
 import { Help } from "./Help";
 import { Login, logOut } from "./Login";
 import { useNode } from "./node";
@@ -10,6 +12,9 @@ import css from "./Shell.module.css";
 import { StatusBar } from "./StatusBar";
 
 const THEMES = { system: "as the system", light: "light", dark: "dark" };
+
+/** The pages with a history keep the range and the moment of one another. */
+const carriedTo = (path: string) => (view: View) => (["/", "/cores"].includes(path) ? timeOf(view) : {});
 
 /** What surrounds every page. */
 export function Shell() {
@@ -23,13 +28,6 @@ export function Shell() {
   }, [name]);
   useKeys(() => setHelpOpen(true));
 
-  const nav = useRef<HTMLElement>(null);
-  // On a narrow screen the present page's link may be out of sight.
-  useEffect(() => {
-    if (path)
-      nav.current?.querySelector("[aria-current]")?.scrollIntoView({ inline: "nearest", block: "nearest" });
-  }, [path]);
-
   return (
     <div className={css.shell}>
       <header className={css.header}>
@@ -39,9 +37,14 @@ export function Shell() {
           </svg>
           <span>Velodrome</span>
         </Link>
-        <nav ref={nav} className={css.nav} aria-label="Pages">
+        <nav className={css.nav} aria-label="Pages">
           {PAGES.map((page) => (
-            <Link key={page.path} to={page.path} activeOptions={{ exact: true, includeSearch: false }}>
+            <Link
+              key={page.path}
+              to={page.path}
+              search={carriedTo(page.path)}
+              activeOptions={{ exact: true, includeSearch: false }}
+            >
               {page.name}
             </Link>
           ))}
@@ -71,6 +74,7 @@ export function Shell() {
         <h1 className="unseen">{name ?? "Not found"}</h1>
         <Outlet />
       </main>
+      <Gone />
       <StatusBar />
       {helpOpen && <Help close={() => setHelpOpen(false)} />}
       <Confirmation />
@@ -91,7 +95,7 @@ function useKeys(openHelp: () => void) {
       const follows = event.timeStamp - afterG.current < 1000;
       const page = follows ? PAGES.find(({ letter }) => letter === event.key) : PAGES[Number(event.key) - 1];
       afterG.current = event.key === "g" ? event.timeStamp : Number.NEGATIVE_INFINITY;
-      if (page) navigate({ to: page.path });
+      if (page) navigate({ to: page.path, search: carriedTo(page.path) });
       else if (event.key === "?") openHelp();
       else if (event.key === "/") document.querySelector<HTMLInputElement>("[data-search]")?.focus();
       else return;

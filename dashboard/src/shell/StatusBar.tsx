@@ -21,7 +21,7 @@ export function StatusBar() {
       </span>
       {node && (
         <>
-          <span>{node.name}</span>
+          <span className={css.name}>{node.name}</span>
           <span className={css.more}>{node.version}</span>
           <span className={css.more} title={node.driverNote ?? undefined}>
             {node.driver}
@@ -49,7 +49,7 @@ export function StatusBar() {
           down || alerts.some(({ severity }) => severity === "critical") ? "critical" : alerts[0]?.severity
         }
       >
-        {alerts.length === 0 ? down || "no alerts" : `${alerts.length} alert${alerts.length > 1 ? "s" : ""}`}
+        {down || `${alerts.length || "no"} alert${alerts.length === 1 ? "" : "s"}`}
       </Link>
     </footer>
   );

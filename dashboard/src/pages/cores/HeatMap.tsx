@@ -1,10 +1,9 @@
 import { useEffect, useMemo, useRef, useState } from "react";
-import type { Cores, Sample } from "../../api";
-import { clock } from "../../format";
-import { GAP_MS } from "../../live";
-import { useCursor } from "../../parts/Chart";
+import type { Cores } from "../../api";
+import { clock, dayOf } from "../../format";
+import { follows, lengthMs, type Point } from "../../history";
 import { prepare, useWidth } from "../../parts/canvas";
-import type { Range } from "../../parts/TimeRange";
+import { type Range, usePointing } from "../../range";
 import { ink, useTheme } from "../../theme";
 import css from "./Cores.module.css";
 
@@ -15,7 +14,7 @@ type Props = {
   top: number;
   curved?: boolean;
   name: string;
-  move: (event: React.KeyboardEvent) => void;
+  cores: number;
 };
 
 const HEIGHT_WANTED = 260;
@@ -25,52 +24,57 @@ const ROW_HEIGHT_MAX = 44;
 const SHADES = 64;
 
 /** Time from left to right, a row for each core: the darker, the more. */
-export function HeatMap({ range, metric, format, top, curved, name, move }: Props) {
+export function HeatMap({ range, metric, format, top, curved, name, cores }: Props) {
   const canvas = useRef<HTMLCanvasElement>(null);
   const width = useWidth(canvas);
   const dark = useTheme((theme) => theme.dark);
   // `dark` changes what ink() answers.
   const shades = useMemo(() => shadesOf(), [dark]);
-  const atS = useCursor((cursor) => cursor.atS);
+  const pointing = usePointing(range);
   const [row, setRow] = useState(0);
 
-  const { samples, fromS, toS, at } = range;
-  const cores = at ? at.cores[metric].length : 1;
+  const { points, fromS, toS, at, atS } = range;
   const rowHeight = Math.max(ROW_HEIGHT_MIN, Math.min(ROW_HEIGHT_MAX, Math.floor(HEIGHT_WANTED / cores)));
-  const most = Math.max(top, largest(samples, metric));
+  const most = Math.max(top, largest(points, metric));
   const power = curved ? 0.5 : 1;
 
   useEffect(() => {
     if (!canvas.current || width === 0) return;
     const context = prepare(canvas.current, width, rowHeight * cores);
-    const columnWidth = width / (toS - fromS);
+    const xOf = (atMs: number) => Math.floor(((atMs / 1000 - fromS) / (toS - fromS)) * width);
     let lastMs = 0;
-    for (const sample of samples) {
-      // A sample reaches back to the one before, unless some are missing.
-      const backMs = sample.atMs - lastMs < GAP_MS ? sample.atMs - lastMs : 1000;
-      lastMs = sample.atMs;
-      const x = Math.floor(((sample.atMs - backMs) / 1000 - fromS) * columnWidth);
-      const nextX = Math.floor((sample.atMs / 1000 - fromS) * columnWidth);
-      sample.cores[metric].forEach((value, core) => {
+    let column = { x: -1, peaks: [] as number[] };
+    for (const point of points) {
+      // A point reaches back to the one before, unless some are missing.
+      const x = xOf(follows(point, lastMs) ? lastMs : point.atMs - lengthMs(point));
+      lastMs = point.atMs;
+      // Points that share a pixel show their highest value.
+      if (x !== column.x) column = { x, peaks: [] };
+      for (let core = 0; core < cores; core++) {
+        const value = Math.max(point.cores[metric][rowOf(point, core)] ?? 0, column.peaks[core] ?? 0);
+        column.peaks[core] = value;
         context.fillStyle = shades[Math.min(SHADES - 1, Math.floor((value / most) ** power * SHADES))];
-        context.fillRect(x, core * rowHeight, Math.max(1, nextX - x), rowHeight - 1);
-      });
+        context.fillRect(x, core * rowHeight, Math.max(1, xOf(point.atMs) - x), rowHeight - 1);
+      }
     }
-  }, [samples, metric, width, cores, rowHeight, most, power, fromS, toS, shades]);
+  }, [points, metric, width, cores, rowHeight, most, power, fromS, toS, shades]);
 
   const point = (event: React.PointerEvent) => {
     const box = event.currentTarget.getBoundingClientRect();
-    useCursor.setState({ atS: fromS + ((event.clientX - box.left) / box.width) * (toS - fromS) });
+    pointing.onPointerMove(event);
     setRow(Math.max(0, Math.min(cores - 1, Math.floor((event.clientY - box.top) / rowHeight))));
   };
   const press = (event: React.KeyboardEvent) => {
     if (event.key === "ArrowDown") setRow(Math.min(cores - 1, row + 1));
     else if (event.key === "ArrowUp") setRow(Math.max(0, row - 1));
-    else return move(event);
+    else return pointing.onKeyDown(event);
     event.preventDefault();
   };
-  const value = at?.cores[metric][row];
-  const readout = at && value !== undefined ? `core ${row} at ${clock(at.atMs)}: ${format(value)}` : "";
+  const value = at?.cores[metric][rowOf(at, row)];
+  const readout =
+    at && value !== undefined
+      ? `core ${coresIn(at, rowOf(at, row), cores)} at ${clock(at.atMs)}: ${format(value)}`
+      : "";
 
   return (
     <div className={css.map}>
@@ -81,7 +85,7 @@ export function HeatMap({ range, metric, format, top, curved, name, move }: Prop
           ))}
         </div>
         <div className={css.cells}>
-          {atS !== null && (
+          {atS !== null && atS >= fromS && atS <= toS && (
             <i
               className={css.cell}
               style={{
@@ -100,15 +104,16 @@ export function HeatMap({ range, metric, format, top, curved, name, move }: Prop
             aria-label={`${name} by core over time; arrow keys choose the moment and the core`}
             aria-valuenow={Math.round(value ?? 0)}
             aria-valuetext={readout}
+            {...pointing}
             onPointerMove={point}
-            onPointerLeave={() => useCursor.setState({ atS: null })}
+            onPointerDown={point}
             onKeyDown={press}
           />
         </div>
         <div className={css.times} aria-hidden="true">
-          <span>{clock(fromS * 1000).slice(0, 5)}</span>
-          <span>{clock(((fromS + toS) / 2) * 1000).slice(0, 5)}</span>
-          <span>now</span>
+          <span>{time(fromS)}</span>
+          <span>{time((fromS + toS) / 2)}</span>
+          <span>{range.keptS === null ? "now" : time(toS)}</span>
         </div>
       </div>
       <div className={css.legend}>
@@ -124,9 +129,21 @@ export function HeatMap({ range, metric, format, top, curved, name, move }: Prop
   );
 }
 
-function largest(samples: Sample[], metric: keyof Cores): number {
+const time = (atS: number) => dayOf(atS * 1000) + clock(atS * 1000).slice(0, 5);
+
+/** Where a point has the figures of a core. In the minutes of a large machine, neighbours share a row. */
+const rowOf = ({ minute }: Point, core: number) => Math.floor(core / (minute?.coresPerRow ?? 1));
+
+/** Names the cores in a row of a point: `3`, or `12–15`. */
+export function coresIn(point: Point | undefined, row: number, cores: number): string {
+  const perRow = point?.minute?.coresPerRow ?? 1;
+  const [first, last] = [row * perRow, Math.min((row + 1) * perRow, cores) - 1];
+  return last > first ? `${first}–${last}` : String(first);
+}
+
+function largest(points: Point[], metric: keyof Cores): number {
   let most = 0;
-  for (const sample of samples) for (const value of sample.cores[metric]) most = Math.max(most, value);
+  for (const point of points) for (const value of point.cores[metric]) most = Math.max(most, value);
   return most;
 }
 

@@ -1,5 +1,5 @@
 import type { Alerts as AlertLog } from "../../api";
-import { clock } from "../../format";
+import { clock, dayOf } from "../../format";
 import { useLive } from "../../live";
 import { useResource } from "../../resource";
 import { downText, useNode } from "../../shell/node";
@@ -22,12 +22,12 @@ export function Alerts() {
       <ul>
         {active.map((alert) => (
           <li key={alert.name} className={alert.severity === "critical" ? "bad" : "warn"}>
-            {alert.text} <span className="dim">since {clock(alert.sinceMs)}</span>
+            {alert.text} <span className="dim">since {dayOf(alert.sinceMs) + clock(alert.sinceMs)}</span>
           </li>
         ))}
         {recent.map((alert) => (
           <li key={alert.name + alert.sinceMs} className="dim">
-            {alert.text}, from {clock(alert.sinceMs)} to {clock(alert.endedMs)}
+            {alert.text}, from {dayOf(alert.sinceMs) + clock(alert.sinceMs)} to {clock(alert.endedMs)}
           </li>
         ))}
         {active.length + recent.length === 0 && <li className="dim">Nothing since the node started.</li>}

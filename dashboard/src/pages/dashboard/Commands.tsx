@@ -1,4 +1,4 @@
-import type { CommandLatency, CommandResult, Latency } from "../../api";
+import type { CommandLatency, CommandResult, Latency, NodeInfo } from "../../api";
 import { count, exact, micros, percent } from "../../format";
 import { send } from "../../http";
 import { Action } from "../../parts/Action";
@@ -20,7 +20,7 @@ function quantile(name: string, of: "total" | "executed", key: keyof Latency): C
 }
 
 /** What each command costs, waiting apart from running. */
-export function Commands() {
+export function Commands({ node }: { node: NodeInfo }) {
   const { data, error } = useResource<{ commands: CommandLatency[] }>("/latency", 5000);
   const commands = data?.commands;
   const allMs = commands?.reduce((sum, { totalMs }) => sum + totalMs, 0);
@@ -33,7 +33,7 @@ export function Commands() {
     <section className={css.section}>
       <header>
         <h2>Latency by command</h2>
-        <span className="dim">since the start, or the last reset</span>
+        <span className="dim">{node.clustered && `on ${node.name}, `}since the start or the last reset</span>
         <Action needs="admin" run={reset}>
           Reset
         </Action>
@@ -44,6 +44,7 @@ export function Commands() {
         rows={commands}
         id={({ name }) => name}
         sort="-time"
+        even
         empty={
           <>
             No command has run yet. Try <RedisCli command="SET greeting hello" />
@@ -52,6 +53,7 @@ export function Commands() {
         columns={[
           {
             name: "command",
+            title: true,
             value: nameOf,
             show: (c) => <code>{nameOf(c)}</code>,
           },

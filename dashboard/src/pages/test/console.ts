@@ -41,7 +41,7 @@ function remember(line: string): void {
 export async function run(args: string[], db: number, commands: CommandHelp[]): Promise<void> {
   const line = lineOf(args);
   remember(line);
-  const danger = dangerOf(args, db, useLive.getState().samples.at(-1), helpFor(args, commands));
+  const danger = dangerOf(args, db, useLive.getState().node.at(-1), helpFor(args, commands));
   if (danger && !(await confirm({ title: `Run ${line}?`, text: danger, action: "Run it" }))) {
     print({ line, note: "Not run." });
     return;

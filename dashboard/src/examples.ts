@@ -1,0 +1,80 @@
+// The first lines of a program for each common client: connect to this node, and set a key.
+import type { Addresses } from "./api";
+
+export type Example = { client: string; code: string };
+type Page = Pick<URL, "hostname" | "origin">;
+
+export const PASSWORD = "PASSWORD";
+
+const quoted = JSON.stringify;
+const shellWord = (text: string) => (/^[\w@:./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+const words = (...parts: (string | false | null | undefined)[]) => parts.filter(Boolean).join(" ");
+
+/** Unless the node announces a host, the one that has reached it is the best guess. */
+const hostOf = (node: Addresses, page: Page) => (node.host ?? page.hostname).replace(/^\[|\]$/g, "");
+const addressOf = (host: string, port: number) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
+
+export function redisCli(node: Addresses, page: Page): string {
+  const { port, tls, user } = node;
+  return words(
+    "redis-cli",
+    port ? `-h ${hostOf(node, page)} -p ${port}` : `-s ${shellWord(node.unixSocket ?? "")}`,
+    tls && "--tls",
+    tls && node.needsCertificate && "--cert client.crt --key client.key",
+    user && user !== "default" && `--user ${shellWord(user)}`,
+    user && `--pass ${PASSWORD}`,
+  );
+}
+
+/** Only for the protocols that the node serves. */
+export function examples(node: Addresses, page: Page): Example[] {
+  const { port, user, memcachedPort } = node;
+  const host = hostOf(node, page);
+  const token = user === "default" ? PASSWORD : `${user}:${PASSWORD}`;
+  const curl = words(
+    `curl -X PUT ${shellWord(`${page.origin}/cache/greeting`)}`,
+    user && `-H ${shellWord(`Authorization: Bearer ${token}`)}`,
+    `-H 'Content-Type: application/json' -d '{"value": "hello"}'`,
+  );
+  // Only the binary protocol has a proper login.
+  const memcached = `import bmemcached
+cache = bmemcached.Client(${quoted(addressOf(host, memcachedPort))}${user ? `, ${quoted(user)}, "${PASSWORD}"` : ""})
+cache.set("greeting", "hello")`;
+  return Object.entries({
+    "redis-cli": port || node.unixSocket ? `${redisCli(node, page)} SET greeting hello` : "",
+    "HTTP: curl": curl,
+    ...(port ? libraries(node, host) : {}),
+    "memcached: python-binary-memcached": memcachedPort ? memcached : "",
+  }).flatMap(([client, code]) => (code ? { client, code } : []));
+}
+
+function libraries({ port, tls, user }: Addresses, host: string): Record<string, string> {
+  const login = user ? `${encodeURIComponent(user)}:${PASSWORD}@` : "";
+  const address = addressOf(host, port);
+  const url = quoted(`${tls ? "rediss" : "redis"}://${login}${address}`);
+  const options = [address, tls && "ssl=true", user && `user=${user},password=${PASSWORD}`].filter(Boolean);
+  return {
+    "Python: redis-py": `import redis
+cache = redis.from_url(${url})
+cache.set("greeting", "hello")`,
+    "Node.js: node-redis": `import { createClient } from "redis";
+const cache = await createClient({ url: ${url} }).connect();
+await cache.set("greeting", "hello");`,
+    "Node.js: ioredis": `import Redis from "ioredis";
+const cache = new Redis(${url});
+await cache.set("greeting", "hello");`,
+    "Go: go-redis": `options, _ := redis.ParseURL(${url})
+cache := redis.NewClient(options)
+cache.Set(ctx, "greeting", "hello", 0)`,
+    "Java: Jedis": `var cache = new Jedis(URI.create(${url}));
+cache.set("greeting", "hello");`,
+    ".NET: StackExchange.Redis": `var cache = ConnectionMultiplexer.Connect(${quoted(options.join())});
+cache.GetDatabase().StringSet("greeting", "hello");`,
+    "PHP: Predis": `$cache = new Predis\\Client(${url});
+$cache->set("greeting", "hello");`,
+    "Ruby: redis-rb": `cache = Redis.new(url: ${url})
+cache.set("greeting", "hello")`,
+    "Rust: redis-rs": `let mut cache = redis::Client::open(${url})?.get_connection()?;
+redis::cmd("SET").arg("greeting").arg("hello").exec(&mut cache)?;`,
+  };
+}
