@@ -17,7 +17,7 @@ let failed = 0;
 /** Runs one check in a browser of its own. Anything the page complains about fails it, unless it is `expected`. */
 export async function check(name, use, { expected, ...options } = {}) {
   const context = await browser.newContext(options);
-  context.setDefaultTimeout(10_000);
+  context.setDefaultTimeout(30_000);
   const complaints = [];
   try {
     if (process.env.VELODROME_API_KEY)

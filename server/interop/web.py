@@ -2,23 +2,28 @@
 browser.
 
 Each check has a node of its own, or a cluster. Two run at a time: one uses the dashboard for a minute or two,
-and beside it there is time for all others.
+and beside it there is time for all others. If VELODROME_SCREENSHOTS names a folder, pictures of all pages are
+kept there.
 """
 
 import argparse
+import json
 import os
 import pathlib
 import shlex
 import shutil
 import subprocess
 import sys
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
-from harness import Skipped, Tally
+import shop
+from harness import Skipped, Tally, eventually
 from node import Node, Shape, free_port
 from nodes import Nodes
+from wire import Wire
 
 HERE = pathlib.Path(__file__).parent
 DASHBOARD = HERE.parent.parent / "dashboard"
@@ -112,36 +117,82 @@ def the_description_is_true(velodrome):
 
 
 def the_dashboard_works_in_a_browser(velodrome):
-    if shutil.which("chromium") is None or not (DASHBOARD / "node_modules").is_dir():
-        raise Skipped("chromium or the dashboard's packages cannot be had")
+    need_a_browser()
     with Web(velodrome) as web:
         use_the_dashboard("check", web.url)
 
 
 def the_dashboard_shows_a_cluster(velodrome):
-    if shutil.which("chromium") is None or not (DASHBOARD / "node_modules").is_dir():
-        raise Skipped("chromium or the dashboard's packages cannot be had")
+    need_a_browser()
     ports = [free_port() for _ in range(3)]
     nodes = Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}"])
     try:
         use_the_dashboard("cluster", f"http://127.0.0.1:{ports[0]}")
-        nodes[2].process.kill()
-        use_the_dashboard("cluster", f"http://127.0.0.1:{ports[0]}", "node-3")
+        use_the_dashboard("cluster", f"http://127.0.0.1:{ports[0]}", "node-3", str(nodes[2].process.pid))
     finally:
         nodes.close()
 
 
-def use_the_dashboard(program, *words):
-    command = ["node", f"tests/{program}.mjs", *words]
-    done = subprocess.run(command, cwd=DASHBOARD, capture_output=True, text=True, timeout=600)
+def the_dashboard_guides_through_the_first_day(velodrome):
+    need_a_browser()
+    with Web(velodrome, TOKEN) as web:
+        use_the_dashboard("first-day", web.url, VELODROME_API_KEY=TOKEN)
+
+
+def every_page_looks_right_with_many_keys_and_a_dead_node(velodrome):
+    need_a_browser()
+    ports = [free_port() for _ in range(3)]
+    url = f"http://127.0.0.1:{ports[0]}"
+
+    def counts_all_keys_on(count):
+        reporting = [node for node in read(f"{url}/cluster/overview")["nodes"] if node["latest"]]
+        totals = read(f"{url}/history?cluster=true")["samples"][-1]
+        return len(reporting) == count and totals["items"] == shop.KEYS
+
+    def has_failed_over():
+        topology = read(f"{url}/cluster/topology")
+        return counts_all_keys_on(2) and not any(topology[name] for name in ("unserved", "moving", "copying"))
+
+    nodes = Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}", "--max-memory=256mb"])
+    try:
+        shop.fill(nodes[0])
+        eventually(lambda: counts_all_keys_on(3), 60, "the totals count each key once")
+        nodes[2].kill()
+        eventually(has_failed_over, 60, "two nodes serve all keys")
+        # The slow log gets a long line, and does not grow while it is looked at.
+        with Wire(nodes[0]) as wire:
+            wire.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            wire.call("ECHO", "long" * 100)
+            wire.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
+        with shop.visitors(nodes[0]):
+            use_the_dashboard("tour", url)
+    finally:
+        nodes.close()
+
+
+def read(url):
+    with urllib.request.urlopen(url, timeout=30) as answer:
+        return json.load(answer)
+
+
+def need_a_browser():
+    if shutil.which("chromium") is None or not (DASHBOARD / "node_modules").is_dir():
+        raise Skipped("chromium or the dashboard's packages cannot be had")
+
+
+def use_the_dashboard(program, *words, **variables):
+    command = ["node", DASHBOARD / "tests" / f"{program}.mjs", *words]
+    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
 
 
 # The longest first.
 CHECKS = [
     the_dashboard_works_in_a_browser,
+    every_page_looks_right_with_many_keys_and_a_dead_node,
     the_description_is_true,
     the_dashboard_shows_a_cluster,
+    the_dashboard_guides_through_the_first_day,
     they_work_on_three_nodes,
     old_lines_of_curl_work,
     upstash_client,
