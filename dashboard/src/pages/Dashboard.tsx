@@ -47,6 +47,8 @@ export function Dashboard() {
 }
 
 function Health({ nodes, copies }: Overview) {
+  const gone = useLive((live) => live.gone);
+  if (gone) return <p className="bad">The state of the cluster is unknown.</p>;
   return (
     <p>
       <strong>

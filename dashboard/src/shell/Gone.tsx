@@ -16,6 +16,7 @@ export function Gone() {
   const { pathname, search } = useRouterState({ select: (state) => state.location });
   if (!gone) return null;
   const others = nodes.filter((node) => node.url && !node.isDown && node.name !== name);
+  others.sort((a, b) => a.name.localeCompare(b.name));
   return (
     <p role="alert" className={css.gone}>
       <strong>{name ?? "The node"} does not answer.</strong>
