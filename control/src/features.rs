@@ -43,8 +43,10 @@ impl Features {
     pub const SLICES: Features = Features(1 << 10);
     /// Users may have the rule `rate=`.
     pub const RATES: Features = Features(1 << 11);
+    /// Nodes send each other their figures: `Request::Figures`.
+    pub const FIGURES: Features = Features(1 << 12);
     /// What this release knows: all of the above.
-    pub const OWN: Features = Features((1 << 12) - 1);
+    pub const OWN: Features = Features((1 << 13) - 1);
 
     /// Whether all features of `wanted` are in this set.
     pub fn include(self, wanted: Features) -> bool {

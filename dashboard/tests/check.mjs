@@ -26,6 +26,12 @@ const PAGES = [
   "configuration",
 ];
 
+await check("a node with a key shows charts", async (page) => {
+  await put(page, `${FOLDER}first`, "x");
+  await open(page, "");
+  await see(page, "Hit ratio");
+});
+
 for (const path of PAGES) {
   const looks = ["light", "dark"].map((colorScheme) => {
     const look = async (page) => {
@@ -65,10 +71,11 @@ await check("pages open by keyboard and the address keeps the view", async (page
   await open(page, "");
   await see(page, "Latency by command");
   await page.keyboard.press("2");
-  await page.getByText("Waiting time").click();
-  await page.waitForURL("**/ui/cores?metric=queuedUs");
-  await page.reload();
   await see(page, /How long requests waited/);
+  await page.getByRole("group", { name: "Measure" }).getByText("CPU").click();
+  await page.waitForURL("**/ui/cores?metric=cpu");
+  await page.reload();
+  await see(page, /How busy each core was/);
   await page.keyboard.press("g");
   await page.keyboard.press("c");
   await page.waitForURL("**/ui/cluster");
@@ -192,7 +199,7 @@ await check("a setting is changed, and back", async (page) => {
 
 await check("charts, tables, colours and help answer to clicks", async (page) => {
   await open(page, "");
-  await page.getByText(/alert/i).first().click();
+  await page.locator("main summary").first().click();
   for (const minutes of [1, 15]) await page.getByText(`${minutes} min`, { exact: true }).click();
   await page.waitForURL(/last=.*15/);
   await command(page, "PING");
