@@ -8,6 +8,7 @@ from harness import check, equal, eventually
 from wire import Wire, encode, parsed
 
 WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value"
+NO_GROUP = b"-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option"
 # What Redis 7.0 says instead where a stream is no stream any more.
 GONE = b"-UNBLOCKED the stream key no longer exists"
 WAIT_MAX_S = 5
@@ -63,6 +64,19 @@ SCENES = {
         ("c", "SET s text", b"+OK"),
         ("a", None, WRONG),
     ],
+    "a stream that is flushed": [
+        ("c", "XGROUP CREATE s g $ MKSTREAM", b"+OK"),
+        ("a", "XREADGROUP GROUP g me BLOCK 0 STREAMS s >"),
+        ("c", "FLUSHALL", b"+OK"),
+        ("a", None, NO_GROUP),
+    ],
+    "elements that come with another database": [
+        ("a", "BLPOP q 0"),
+        ("c", "SELECT 1", b"+OK"),
+        ("c", "RPUSH q 1", 1),
+        ("c", "SWAPDB 0 1", b"+OK"),
+        ("a", None, [b"q", b"1"]),
+    ],
     "an entry for everybody": [
         ("a", "XREAD BLOCK 0 STREAMS s $"),
         ("b", "XREAD BLOCK 0 STREAMS s $"),
@@ -98,7 +112,8 @@ def waiting_clients_are_served_in_order(node):
                 continue
             found = clients[who].reply()
             waiting -= request is None
-            found = WRONG if found.startswith((WRONG, GONE)) else parsed(found)
+            is_error = expected[0] in (WRONG, NO_GROUP) and found.startswith((expected[0], GONE))
+            found = expected[0] if is_error else parsed(found)
             equal(found, expected[0], f"{name}: {request or 'hears'}")
         for client in clients.values():
             client.close()

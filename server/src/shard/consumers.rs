@@ -115,11 +115,14 @@ impl Consumers {
         if !self.readers.is_idle() {
             self.readers.changed(effect);
         }
-        if let Change::Written { key, .. }
-        | Change::Edited { key, .. }
-        | Change::Removed { key, .. } = effect.change
-        {
-            self.waiting.changed(effect.db, key);
+        match effect.change {
+            Change::Written { key, .. }
+            | Change::Edited { key, .. }
+            | Change::Removed { key, .. } => {
+                self.waiting.changed(effect.db, key);
+            }
+            Change::Flushed | Change::Swapped { .. } => self.waiting.all_changed(),
+            Change::Redated { .. } => {}
         }
         self.listen();
     }

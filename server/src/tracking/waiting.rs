@@ -4,6 +4,8 @@
 //! who have waited longest, and their own shards try the commands again. Whoever was called gives notice when it is done,
 //! so that the next one is called if anything is left.
 
+use std::collections::BTreeSet;
+
 use hashbrown::HashMap;
 use indexmap::IndexSet;
 use serde::{Deserialize, Serialize};
@@ -47,6 +49,8 @@ pub(crate) struct Waiting {
     fresh: Vec<u64>,
     /// Keys that may have something for those who wait, in the order in which they got it.
     touched: IndexSet<Place>,
+    /// Any key may have changed.
+    is_all_touched: bool,
 }
 
 /// A reason to look whether somebody is to be called.
@@ -63,7 +67,7 @@ impl Waiting {
     }
 
     pub(crate) fn is_touched(&self) -> bool {
-        !self.touched.is_empty() || !self.fresh.is_empty()
+        !self.touched.is_empty() || !self.fresh.is_empty() || self.is_all_touched
     }
 
     /// The keys for which somebody may have to be called.
@@ -72,6 +76,10 @@ impl Waiting {
         for client in std::mem::take(&mut self.fresh) {
             let places = self.clients.get(&client).into_iter().flatten().cloned();
             looks.extend(places.map(|place| Look { place, only: Some(client) }));
+        }
+        if std::mem::take(&mut self.is_all_touched) {
+            // In order, so that a simulation repeats itself.
+            self.touched.extend(self.keys.keys().cloned().collect::<BTreeSet<_>>());
         }
         let touched = std::mem::take(&mut self.touched).into_iter();
         looks.extend(touched.map(|place| Look { place, only: None }));
@@ -114,6 +122,11 @@ impl Waiting {
         if self.keys.contains_key(&place) {
             self.touched.insert(place);
         }
+    }
+
+    /// Keys were flushed, or databases swapped.
+    pub(crate) fn all_changed(&mut self) {
+        self.is_all_touched = !self.is_empty();
     }
 
     /// Those who are to be called. `available` tells for how many clients with a wish there is something. If they take it

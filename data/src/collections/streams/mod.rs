@@ -264,6 +264,11 @@ pub(crate) fn run(
             if !stream.exists() {
                 return out.error(NO_KEY);
             }
+            if *id < meta.max_deleted {
+                return out.error(
+                    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+                );
+            }
             if stream.len() > 0 && *id < stream.end_id(true) {
                 return out.error(
                     "ERR The ID specified in XSETID is smaller than the target stream top item",
