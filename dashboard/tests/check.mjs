@@ -24,12 +24,23 @@ const PAGES = [
   "clients",
   "slow-log",
   "configuration",
+  "sizes",
 ];
 
 await check("a node with a key shows charts", async (page) => {
   await put(page, `${FOLDER}first`, "x");
   await open(page, "");
   await see(page, "Hit ratio");
+});
+
+await check("reads give a curve of hits, by memory and by items", async (page) => {
+  await command(page, "MGET", ...Array(200).fill(`${FOLDER}first`));
+  await open(page, "sizes");
+  await see(page, /^today: .* hits$/);
+  await page.getByRole("cell", { name: FOLDER }).waitFor();
+  for (const unit of ["Items", "Memory"]) await page.getByRole("group", { name: "Size" }).getByText(unit).click();
+  await page.getByRole("img", { name: "Hit ratio by size" }).hover({ position: { x: 5, y: 50 } });
+  await see(page, /B: .* hits$/);
 });
 
 for (const path of PAGES) {
@@ -156,16 +167,24 @@ await check("the forms run their commands", async (page) => {
   await see(page, "PONG");
 });
 
-await check("clients are filtered and disconnected", async (page) => {
+await check("a busy client is found, slowed down and disconnected", async (page) => {
   const { respPort } = await (await api(page, "GET", "/node")).json();
   const client = connect(respPort, new URL(base).hostname);
   client.write("CLIENT SETNAME dashboard-check\r\n");
+  const asking = setInterval(() => client.resume().write(`GET ${FOLDER}hammered\r\n`), 50);
   const ended = new Promise((resolve) => client.on("close", resolve).on("error", resolve));
   await open(page, "clients");
   await page.getByRole("searchbox").fill("dashboard-check");
-  await page.getByRole("cell", { name: "dashboard-check" }).waitFor();
-  await click(page, /^Disconnect/);
+  await page.getByRole("cell", { name: `${FOLDER}hammered` }).waitFor();
+  await click(page, /^Inspect/);
+  await page.getByLabel("commands a second").fill("5");
+  await click(page, "Slow down");
+  await see(page, "Slowed down to 5/s");
+  await click(page, "Lift the limit");
+  await page.getByLabel("commands a second").waitFor();
+  await click(page, "Disconnect");
   await ended;
+  clearInterval(asking);
   await see(page, "No client");
 });
 

@@ -11,6 +11,7 @@ if (!folder) {
 }
 const PAGES = {
   dashboard: "?last=1",
+  sizes: "sizes",
   cores: "cores",
   keys: "keys",
   memory: "keys?tab=memory",
