@@ -196,6 +196,8 @@ pub struct Config {
     pub alerts: Thresholds,
     /// `/metrics` also has the names of redis_exporter and memcached_exporter.
     pub metrics_redis_names: bool,
+    /// Labels in `/metrics` may have the names of keys.
+    pub metrics_key_names: bool,
 }
 
 impl Default for Config {
@@ -264,6 +266,7 @@ impl Default for Config {
             log_level: LogLevel::Info,
             alerts: Thresholds::default(),
             metrics_redis_names: true,
+            metrics_key_names: true,
         }
     }
 }

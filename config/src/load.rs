@@ -513,7 +513,7 @@ mod tests {
                 "log-format" => "json",
                 "log-level" => "debug",
                 "max-memory" | "client-memory-max" => "8mb",
-                "metrics-redis-names" => "no",
+                "metrics-redis-names" | "metrics-key-names" => "no",
                 "notify-keyspace-events" => "AKE",
                 "alert-hit-ratio" | "alert-memory" => "0.5",
                 _ => "7",

@@ -567,7 +567,7 @@ const FILES: [Setting; 5] = [
     ),
 ];
 
-const LOGS: [Setting; 8] = [
+const LOGS: [Setting; 9] = [
     Setting::new(
         "log-format",
         "FORMAT",
@@ -624,6 +624,13 @@ const LOGS: [Setting; 8] = [
          for these",
         |c, text| switch(text).map(|on| c.metrics_redis_names = on),
         |c| if c.metrics_redis_names { "yes".into() } else { "no".into() },
+    ),
+    Setting::new(
+        "metrics-key-names",
+        "YES|NO",
+        "Whether /metrics labels hot keys with their names; otherwise it labels them with their ranks",
+        |c, text| switch(text).map(|on| c.metrics_key_names = on),
+        |c| if c.metrics_key_names { "yes".into() } else { "no".into() },
     ),
 ];
 

@@ -18,7 +18,7 @@ use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::command::flags;
 
 use crate::monitoring::alerts::ClusterFacts;
-use crate::monitoring::by_command::{OfCommand, by_command};
+use crate::monitoring::by_command::{OfCommand, called_or_rejected};
 use crate::monitoring::sample::Reading;
 use crate::process::clock::wall_ms;
 use crate::process::usage::Process;
@@ -231,10 +231,13 @@ impl Family {
 fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     let mut sum = Snapshot::default();
     scrape.reading.shards.iter().for_each(|shard| sum.add(shard));
-    let commands: Vec<OfCommand> = by_command(&scrape.facts.gauges).collect();
+    let mut commands: Vec<OfCommand> = called_or_rejected(&scrape.facts.gauges).collect();
+    let failures = of_failures(scrape, &commands);
+    commands.retain(|command| command.calls > 0);
     let mut all = of_node(scrape, &sum);
     all.extend(of_cores(&scrape.reading.shards));
     all.extend(of_commands(&sum, &commands));
+    all.extend(failures);
     all.extend(as_older_caches(scrape, &sum, &commands));
     if scrape.config.metrics_redis_names {
         all.extend(as_redis(scrape, &sum, &commands));
@@ -269,24 +272,36 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         ("driver", facts.driver().0.to_owned()),
         ("eviction", scrape.config.eviction.name().to_owned()),
     ];
-    let hot_keys = scrape
-        .hot_keys
-        .iter()
-        .map(|hot| (vec![("key", hot.key.clone()), ("db", hot.db.to_string())], hot.share));
+    let hot_keys = scrape.hot_keys.iter().enumerate().map(|(at, hot)| {
+        let which = match scrape.config.metrics_key_names {
+            true => ("key", hot.key.clone()),
+            false => ("rank", (at + 1).to_string()),
+        };
+        (vec![which, ("db", hot.db.to_string())], hot.share)
+    });
     let one = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
     vec![
-        Family::new("velodrome_info", Gauge, "What runs here; always 1").with([(info, 1.0)]),
-        Family::one("velodrome_uptime_seconds", Gauge, "Time since the start", up_s(scrape)),
-        one("velodrome_memory_limit_bytes", "Memory limit for data", reading.memory_max_bytes),
+        Family::new("velodrome_info", Gauge, "Version and setup of the node, in labels; always 1")
+            .with([(info, 1.0)]),
+        Family::one("velodrome_uptime_seconds", Gauge, "Time since the node started", up_s(scrape)),
+        one(
+            "velodrome_memory_limit_bytes",
+            "Memory limit for the node's data",
+            reading.memory_max_bytes,
+        ),
         one(
             "velodrome_resident_memory_bytes",
-            "Memory of the process",
+            "Resident memory of the process",
             scrape.process.resident_bytes,
         ),
         Family::new("velodrome_database_items", Gauge, "Items in a database")
             .with(by_db(&sum.keys, |db| db.to_string())),
-        Family::new("velodrome_database_expiring_items", Gauge, "Those with a time to live")
-            .with(by_db(&sum.expires, |db| db.to_string())),
+        Family::new(
+            "velodrome_database_expiring_items",
+            Gauge,
+            "Items in a database that have a time to live",
+        )
+        .with(by_db(&sum.expires, |db| db.to_string())),
         one(
             "velodrome_compressed_raw_bytes",
             "Length of the compressed values before compression",
@@ -302,8 +317,8 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
             "Writes that too few copies have confirmed yet",
             sum.unconfirmed_effects,
         ),
-        one("velodrome_nodes", "Nodes of the cluster", cluster.nodes as u64),
-        one("velodrome_nodes_down", "Nodes that do not answer", cluster.down.len() as u64),
+        one("velodrome_nodes", "Nodes in the cluster, up or down", cluster.nodes as u64),
+        one("velodrome_nodes_down", "Cluster nodes that do not answer", cluster.down.len() as u64),
         one(
             "velodrome_groups_misplaced",
             "Groups of slots that are still to move to another node",
@@ -312,11 +327,15 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         Family::new(
             "velodrome_certificate_expires_timestamp_seconds",
             Gauge,
-            "When the certificate for TLS ends",
+            "When the TLS certificate expires, in seconds since 1970",
         )
         .with(facts.certificates.expires_s().map(|expires_s| (Vec::new(), expires_s as f64))),
-        Family::new("velodrome_hot_key_share", Gauge, "Share of all accesses that a hot key gets")
-            .with(hot_keys),
+        Family::new(
+            "velodrome_hot_key_share",
+            Gauge,
+            "Share of all accesses that a hot key gets, from 0 to 1",
+        )
+        .with(hot_keys),
     ]
 }
 
@@ -324,46 +343,57 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
 type CoreFigure = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
 
 const OF_CORES: [CoreFigure; 18] = [
-    ("velodrome_commands_total", Counter, "Commands of the core's clients", |it| {
+    ("velodrome_commands_total", Counter, "Commands sent by a core's clients", |it| {
         it.commands as f64
     }),
-    ("velodrome_crossed_commands_total", Counter, "Those that another core answered", |it| {
-        it.crossed as f64
-    }),
+    (
+        "velodrome_crossed_commands_total",
+        Counter,
+        "Commands of a core's clients that another core answered",
+        |it| it.crossed as f64,
+    ),
     ("velodrome_hits_total", Counter, "Reads that found their key", |it| it.hits as f64),
     ("velodrome_misses_total", Counter, "Reads that found no key", |it| it.misses as f64),
     ("velodrome_evicted_items_total", Counter, "Items evicted to make room", |it| {
         it.evicted as f64
     }),
-    ("velodrome_expired_items_total", Counter, "Items whose time to live was over", |it| {
+    ("velodrome_expired_items_total", Counter, "Items removed because they expired", |it| {
         it.expired as f64
     }),
     ("velodrome_received_bytes_total", Counter, "Bytes received from clients", |it| {
         it.input_bytes as f64
     }),
     ("velodrome_sent_bytes_total", Counter, "Bytes sent to clients", |it| it.output_bytes as f64),
-    ("velodrome_accepted_connections_total", Counter, "Connections accepted", |it| {
+    ("velodrome_accepted_connections_total", Counter, "Client connections accepted", |it| {
         it.accepted as f64
     }),
-    ("velodrome_rejected_connections_total", Counter, "Connections beyond maxclients", |it| {
-        it.rejected as f64
-    }),
-    ("velodrome_cpu_seconds_total", Counter, "Processor time of the core's thread", |it| {
+    (
+        "velodrome_rejected_connections_total",
+        Counter,
+        "Connections refused because maxclients was reached",
+        |it| it.rejected as f64,
+    ),
+    ("velodrome_cpu_seconds_total", Counter, "Processor time used by a core's thread", |it| {
         seconds(it.cpu_us)
     }),
-    ("velodrome_queued_seconds_total", Counter, "Time that requests waited for the core", |it| {
+    ("velodrome_queued_seconds_total", Counter, "Time that requests waited for a core", |it| {
         seconds(it.queued_us)
     }),
-    ("velodrome_connections", Gauge, "Open connections", |it| it.sessions as f64),
-    ("velodrome_items", Gauge, "Items", |it| it.items as f64),
-    ("velodrome_memory_bytes", Gauge, "Memory that counts towards the limit", |it| {
-        it.accounted_bytes as f64
-    }),
-    ("velodrome_memory_quota_bytes", Gauge, "The core's part of the limit", |it| {
+    ("velodrome_connections", Gauge, "Open client connections of a core", |it| it.sessions as f64),
+    ("velodrome_items", Gauge, "Items that a core stores, copies included", |it| it.items as f64),
+    (
+        "velodrome_memory_bytes",
+        Gauge,
+        "Memory of a core that counts towards the node's memory limit",
+        |it| it.accounted_bytes as f64,
+    ),
+    ("velodrome_memory_quota_bytes", Gauge, "A core's share of the node's memory limit", |it| {
         it.quota_bytes as f64
     }),
-    ("velodrome_index_bytes", Gauge, "Memory of the index", |it| it.index_bytes as f64),
-    ("velodrome_client_memory_bytes", Gauge, "Buffers of all connections", |it| {
+    ("velodrome_index_bytes", Gauge, "Memory of a core's index of keys", |it| {
+        it.index_bytes as f64
+    }),
+    ("velodrome_client_memory_bytes", Gauge, "Memory of a core's client buffers", |it| {
         it.client_bytes as f64
     }),
 ];
@@ -397,8 +427,10 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
         "Time that commands took on the server, waiting included",
     );
     total.add_histogram(&[], &sum.total, ran_s + seconds(sum.queued_us), STEP_ALL, 1e6);
-    let mut executed =
-        histogram("velodrome_execution_duration_seconds", "Time that running commands took");
+    let mut executed = histogram(
+        "velodrome_execution_duration_seconds",
+        "Time that commands took to run, without waiting",
+    );
     executed.add_histogram(&[], &sum.executed, ran_s, STEP_ALL, 1e6);
     let mut each = histogram(
         "velodrome_command_duration_seconds",
@@ -407,7 +439,7 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     let mut quantiles = Family::new(
         "velodrome_command_latency_seconds",
         Summary,
-        "The same since the start or the last CONFIG RESETSTAT",
+        "Time that a command took, waiting included, since the node started or CONFIG RESETSTAT",
     );
     for (labels, command) in by_name("command", commands) {
         let sum_s = seconds(command.total.sum_us());
@@ -424,10 +456,36 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
         each,
         quantiles,
         counter("velodrome_command_calls_total", "Calls of a command", |it| it.calls as f64),
-        counter("velodrome_command_failures_total", "Calls that failed", |it| it.failed as f64),
-        counter("velodrome_command_seconds_total", "Time that running them took", |it| {
-            seconds(it.took_us)
-        }),
+        counter(
+            "velodrome_command_seconds_total",
+            "Total time spent running a command, without waiting",
+            |it| seconds(it.took_us),
+        ),
+    ]
+}
+
+fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
+    let each = |name, help, figure: fn(&OfCommand) -> u64| {
+        let points = by_name("command", commands).map(|(labels, it)| (labels, figure(it) as f64));
+        Family::new(name, Counter, help).with(points)
+    };
+    [
+        each(
+            "velodrome_command_failures_total",
+            "Calls of a command that ran and answered with an error",
+            |it| it.failed,
+        ),
+        each(
+            "velodrome_command_rejections_total",
+            "Calls of a command that were refused before they ran",
+            |it| it.rejected,
+        ),
+        Family::one(
+            "velodrome_http_failures_total",
+            Counter,
+            "HTTP requests answered with a status of 500 or above",
+            scrape.answered.failed.load(Relaxed) as f64,
+        ),
     ]
 }
 
@@ -483,42 +541,77 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         Family::new(name, Counter, help).with(points)
     };
     vec![
-        gauge("redis_up", "Always 1", 1.0),
-        Family::new("redis_instance_info", Gauge, "What runs here; always 1").with([(info, 1.0)]),
-        gauge("redis_uptime_in_seconds", "Time since the start", up_s(scrape)),
-        gauge("redis_connected_clients", "Open connections", sum.sessions as f64),
-        gauge("redis_blocked_clients", "Paused connections", sum.blocked as f64),
-        gauge("redis_config_maxclients", "Most connections", config.maxclients as f64),
+        gauge("redis_up", "Whether the node answers; always 1", 1.0),
+        Family::new(
+            "redis_instance_info",
+            Gauge,
+            "Version and setup of the node, in labels; always 1",
+        )
+        .with([(info, 1.0)]),
+        gauge("redis_uptime_in_seconds", "Time since the node started", up_s(scrape)),
+        gauge("redis_connected_clients", "Open client connections", sum.sessions as f64),
+        gauge("redis_blocked_clients", "Client connections that are blocked", sum.blocked as f64),
+        gauge("redis_config_maxclients", "Limit of client connections", config.maxclients as f64),
         Family::new("redis_db_keys", Gauge, "Items in a database").with(by_db(&sum.keys, db)),
-        Family::new("redis_db_keys_expiring", Gauge, "Those with a time to live")
-            .with(by_db(&sum.expires, db)),
-        gauge("redis_memory_max_bytes", "Memory limit", reading.memory_max_bytes as f64),
-        gauge("redis_memory_used_bytes", "Memory in use", used as f64),
-        gauge("redis_memory_used_rss_bytes", "Resident memory", process.resident_bytes as f64),
-        gauge("redis_mem_fragmentation_ratio", "Resident to used memory", fragmentation),
-        gauge("redis_memory_fragmentation_ratio", "Resident to used memory", fragmentation),
-        gauge("redis_connected_slaves", "Other nodes that are up", peers as f64),
-        gauge("redis_master_repl_offset", "Replicated writes", sum.replicated_effects as f64),
+        Family::new(
+            "redis_db_keys_expiring",
+            Gauge,
+            "Items in a database that have a time to live",
+        )
+        .with(by_db(&sum.expires, db)),
+        gauge(
+            "redis_memory_max_bytes",
+            "Memory limit for the node's data",
+            reading.memory_max_bytes as f64,
+        ),
+        gauge("redis_memory_used_bytes", "Memory used by data and client buffers", used as f64),
+        gauge(
+            "redis_memory_used_rss_bytes",
+            "Resident memory of the process",
+            process.resident_bytes as f64,
+        ),
+        gauge(
+            "redis_mem_fragmentation_ratio",
+            "Resident memory divided by used memory",
+            fragmentation,
+        ),
+        gauge(
+            "redis_memory_fragmentation_ratio",
+            "Resident memory divided by used memory",
+            fragmentation,
+        ),
+        gauge("redis_connected_slaves", "Other cluster nodes that answer", peers as f64),
+        gauge(
+            "redis_master_repl_offset",
+            "Writes that the node has replicated as a primary",
+            sum.replicated_effects as f64,
+        ),
         if_known(
             "redis_rdb_last_save_timestamp_seconds",
-            "When the latest snapshot was written",
+            "When the latest snapshot was written, in seconds since 1970",
             saved.at_s,
         ),
-        if_known("redis_aof_current_size_bytes", "Length of the log", saved.log_bytes),
-        counter("redis_commands_processed_total", "Commands", sum.commands),
+        if_known("redis_aof_current_size_bytes", "Size of the append-only log", saved.log_bytes),
+        counter("redis_commands_processed_total", "Commands that the node has run", sum.commands),
         counter("redis_keyspace_hits_total", "Reads that found their key", sum.hits),
         counter("redis_keyspace_misses_total", "Reads that found no key", sum.misses),
         counter("redis_evicted_keys_total", "Items evicted to make room", sum.evicted),
-        counter("redis_expired_keys_total", "Items whose time to live was over", sum.expired),
-        counter("redis_net_input_bytes_total", "Bytes received", sum.input_bytes),
-        counter("redis_net_output_bytes_total", "Bytes sent", sum.output_bytes),
-        counter("redis_rejected_connections_total", "Connections refused", sum.rejected),
+        counter("redis_expired_keys_total", "Items removed because they expired", sum.expired),
+        counter("redis_net_input_bytes_total", "Bytes received from clients", sum.input_bytes),
+        counter("redis_net_output_bytes_total", "Bytes sent to clients", sum.output_bytes),
+        counter(
+            "redis_rejected_connections_total",
+            "Connections refused because maxclients was reached",
+            sum.rejected,
+        ),
         Family::one("redis_total_reads_processed", Counter, "Commands that read", calls(false)),
         Family::one("redis_total_writes_processed", Counter, "Commands that write", calls(true)),
         each("redis_commands_total", "Calls of a command", |it| it.calls as f64),
-        each("redis_commands_duration_seconds_total", "Time that running them took", |it| {
-            seconds(it.took_us)
-        }),
+        each(
+            "redis_commands_duration_seconds_total",
+            "Total time spent running a command, without waiting",
+            |it| seconds(it.took_us),
+        ),
         quantiles,
         times,
     ]
@@ -537,24 +630,41 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
     vec![
         counter("cache_hits_total", "Reads that found their key", sum.hits),
         counter("cache_misses_total", "Reads that found no key", sum.misses),
-        counter("cache_sets_total", "Commands such as SET", calls(&SETS)),
-        counter("cache_deletes_total", "Commands such as DEL", calls(&DELETES)),
+        counter("cache_sets_total", "Commands that store values, such as SET", calls(&SETS)),
+        counter("cache_deletes_total", "Commands that delete keys, such as DEL", calls(&DELETES)),
         counter("cache_evictions_total", "Items evicted to make room", sum.evicted),
-        counter("cache_expirations_total", "Items whose time to live was over", sum.expired),
-        gauge("cache_entries_current", "Items", items),
-        gauge("cache_items_current", "Items", items),
-        gauge("cache_size_bytes", "Memory in use", used),
-        gauge("cache_memory_bytes", "Memory in use", used),
-        gauge("cache_memory_limit_bytes", "Memory limit", scrape.reading.memory_max_bytes),
-        Family::one("cache_hit_rate", Gauge, "Share of reads that found their key", hit_rate),
+        counter("cache_expirations_total", "Items removed because they expired", sum.expired),
+        gauge("cache_entries_current", "Items stored on the node", items),
+        gauge("cache_items_current", "Items stored on the node", items),
+        gauge("cache_size_bytes", "Memory used by the node's data", used),
+        gauge("cache_memory_bytes", "Memory used by the node's data", used),
+        gauge(
+            "cache_memory_limit_bytes",
+            "Memory limit for the node's data",
+            scrape.reading.memory_max_bytes,
+        ),
+        Family::one(
+            "cache_hit_rate",
+            Gauge,
+            "Share of all reads so far that found their key, from 0 to 1",
+            hit_rate,
+        ),
         gauge(
             "cluster_nodes_healthy",
-            "Nodes that answer",
+            "Cluster nodes that answer",
             nodes.saturating_sub(scrape.cluster.down.len()) as u64,
         ),
-        gauge("cluster_nodes_total", "Nodes of the cluster", nodes as u64),
-        counter("http_requests_total", "HTTP requests", scrape.answered.requests.load(Relaxed)),
-        gauge("system_memory_bytes", "Memory of the process", scrape.process.resident_bytes),
+        gauge("cluster_nodes_total", "Nodes in the cluster, up or down", nodes as u64),
+        counter(
+            "http_requests_total",
+            "HTTP requests answered",
+            scrape.answered.requests.load(Relaxed),
+        ),
+        gauge(
+            "system_memory_bytes",
+            "Resident memory of the process",
+            scrape.process.resident_bytes,
+        ),
     ]
 }
 
@@ -568,13 +678,23 @@ fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> 
         [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)].map(outcome);
     let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
     vec![
-        gauge("memcached_up", "Always 1", 1),
-        Family::new("memcached_commands_total", Counter, "Commands by outcome").with(outcomes),
-        gauge("memcached_current_items", "Items", sum.items),
-        gauge("memcached_current_bytes", "Memory in use", sum.accounted_bytes),
-        gauge("memcached_limit_bytes", "Memory limit", scrape.reading.memory_max_bytes),
-        gauge("memcached_current_connections", "Open connections", sum.sessions),
-        Family::one("memcached_items_evicted_total", Counter, "Items evicted", sum.evicted as f64),
+        gauge("memcached_up", "Whether the node answers; always 1", 1),
+        Family::new("memcached_commands_total", Counter, "Gets and sets, by hit or miss")
+            .with(outcomes),
+        gauge("memcached_current_items", "Items stored on the node", sum.items),
+        gauge("memcached_current_bytes", "Memory used by the node's data", sum.accounted_bytes),
+        gauge(
+            "memcached_limit_bytes",
+            "Memory limit for the node's data",
+            scrape.reading.memory_max_bytes,
+        ),
+        gauge("memcached_current_connections", "Open client connections", sum.sessions),
+        Family::one(
+            "memcached_items_evicted_total",
+            Counter,
+            "Items evicted to make room",
+            sum.evicted as f64,
+        ),
     ]
 }
 
@@ -594,6 +714,7 @@ mod tests {
         let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
         let get = find(b"get").unwrap();
         (0..30).for_each(|_| calls.count(get));
+        calls.rejected(find(b"set"), "NOPERM no");
         times.add(get, 8_000, 2_000, 30);
         let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
         (busy.total, busy.executed) = (times.spread.total, times.spread.executed);
@@ -632,6 +753,8 @@ mod tests {
                 "velodrome_request_duration_seconds_bucket{le=\"0.000012\"} 30",
                 "velodrome_request_duration_seconds_bucket{le=\"+Inf\"} 30",
                 "velodrome_command_calls_total{command=\"get\"} 30",
+                "velodrome_command_rejections_total{command=\"set\"} 1",
+                "velodrome_http_failures_total 0",
                 "redis_commands_total{cmd=\"get\"} 30",
                 "redis_latency_percentiles_usec{cmd=\"get\",quantile=\"99.9\"} 2",
                 "redis_db_keys{db=\"db3\"} 7",
@@ -682,6 +805,28 @@ mod tests {
         scraped(false, |scrape| {
             let text = text(scrape);
             assert!(!text.contains("redis_") && !text.contains("memcached_"), "{text}");
+        });
+    }
+
+    #[test]
+    fn names_of_keys_can_be_left_out() {
+        scraped(true, |scrape| {
+            let config = &Config { metrics_key_names: false, ..Config::default() };
+            let scrape = &Scrape { config, ..*scrape };
+            assert!(!text(scrape).contains("key=\""));
+            let hot_keys = &json(scrape)["velodrome_hot_key_share"];
+            assert_eq!(*hot_keys, json!([{"rank": "1", "db": "0", "value": 0.25}]));
+        });
+    }
+
+    /// Grafana and Prometheus show one at a time.
+    #[test]
+    fn help_texts_stand_alone() {
+        scraped(true, |scrape| {
+            for Family { name, help, .. } in families(scrape) {
+                let refers = ["Those", "The same", " them"].iter().any(|it| help.contains(it));
+                assert!(!refers && help.split(' ').count() >= 3, "{name}: {help}");
+            }
         });
     }
 
