@@ -2,7 +2,7 @@
 
 mod node;
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use node::{DEADLINE, Node, Shape, free_port, say};
@@ -371,6 +371,60 @@ fn bad_requests_get_an_answer_and_harm_nobody() {
         (named.header("x-request-id"), &named.json()["requestId"]),
         (Some("mine"), &json!("mine"))
     );
+}
+
+#[test]
+fn errors_name_the_field_and_what_it_must_be() {
+    let web = Web::start(&[]);
+    for (method, path, body, part) in [
+        ("POST", "/cache/n/incr", r#"{"delta": 1.5}"#, "'delta' in the body must be a whole"),
+        ("POST", "/mget", r#"{"keys": ["a", 1]}"#, "'keys[1]' in the body must be a string"),
+        ("POST", "/mset", r#"{"entries": []}"#, "'entries' in the body must be an object"),
+        ("POST", "/keys/delete", r#"{"dryRun": 1}"#, "'dryRun' in the body must be true or false"),
+        ("POST", "/redis/pipeline", r#"["PING"]"#, "'[0]' in the body must be an array"),
+        ("GET", "/get", "", "The query needs 'key'"),
+        ("GET", "/keys?limit=-1", "", "'limit' in the query must be a whole number"),
+        ("GET", "/keys?limit=", "", "'limit' in the query must be a whole number"),
+        ("GET", "/keys?limit=99999999999999999999", "", "a number that is too large"),
+        ("DELETE", "/clients/ann", "", "'ann' in the path must be a whole number"),
+    ] {
+        let answer = web.ask(method, path, body);
+        assert!(answer.status == 400 && answer.body.contains(part), "{path}: {}", answer.body);
+    }
+}
+
+#[test]
+fn the_documentation_has_fields_and_the_readers_address() {
+    let web = Web::start(&[]);
+    for (headers, part) in [
+        (&[][..], "<dt>delta</dt><dd><i>integer</i> 1 if it is missing.</dd>"),
+        (&[], "<dt>keys</dt><dd><i>array of string, required</i>"),
+        (&["Host: cache:81"], "<pre>curl http://cache:81/stats</pre>"),
+        (&["X-Forwarded-Proto: https"], "<pre>curl https://localhost/stats</pre>"),
+        (&["Host: <b>'"], r"<pre>curl 'http://&lt;b&gt;'\''/stats'</pre>"),
+    ] {
+        assert!(web.ask_with("GET", "/docs", headers, "").body.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn metrics_are_compressed_for_those_who_accept_it() {
+    let web = Web::start(&[]);
+    for (headers, encoding) in [
+        (&[][..], None),
+        (&["Accept-Encoding: br, gzip"], Some("gzip")),
+        (&["Accept-Encoding: gzip;q=0"], None),
+        (&["Accept-Encoding: br"], None),
+    ] {
+        let answer = web.ask_with("GET", "/metrics", headers, "");
+        assert_eq!((answer.status, answer.header("content-encoding")), (200, encoding));
+        assert_eq!(answer.body.contains("# HELP velodrome_items"), encoding.is_none());
+    }
+    // Compression would hold events back.
+    let mut page = web.connect();
+    page.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n")
+        .unwrap();
+    assert!(BufReader::new(page).lines().take(20).any(|line| line.unwrap() == "event: alerts"));
 }
 
 #[test]

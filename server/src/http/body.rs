@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::rejection::BytesRejection;
-use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::extract::path::ErrorKind;
+use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -27,6 +28,7 @@ use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
 use velodrome_protocol::resp::Value;
 
 use crate::http::guard::header_text;
+use crate::http::mistake;
 use crate::http::problem::Problem;
 
 /// How long a client may take to send a body.
@@ -257,8 +259,10 @@ fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
         return Err(Problem::bad(format!("The body must be a JSON {what}")));
     }
     check_names::<T>(bytes)?;
-    serde_json::from_slice(bytes)
-        .map_err(|error| Problem::bad(format!("The JSON is wrong: {error}")))
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let body = serde_path_to_error::deserialize(&mut json).map_err(mistake::in_body)?;
+    json.end().map_err(mistake::in_syntax)?;
+    Ok(body)
 }
 
 /// Refuses a field that looks like a misspelling of one that is missing. Other unknown fields are ignored.
@@ -358,7 +362,12 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T>
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let name = Path::<T>::from_request_parts(parts, state).await;
-        name.map(|Path(name)| Self(name)).map_err(|_| {
+        name.map(|Path(name)| Self(name)).map_err(|rejection| {
+            if let PathRejection::FailedToDeserializePathParams(failure) = rejection
+                && let ErrorKind::ParseError { value, .. } = failure.kind()
+            {
+                return Problem::bad(format!("'{value}' in the path must be a whole number"));
+            }
             Problem::bad("The path is no text in UTF-8: use the Redis protocol for such keys")
         })
     }
@@ -370,9 +379,10 @@ pub(super) struct Parameters<T>(pub(super) T);
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        let query = Query::<T>::from_request_parts(parts, state).await;
-        query.map(|Query(query)| Self(query)).map_err(|error| Problem::bad(error.body_text()))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        let query = serde_urlencoded::Deserializer::new(pairs);
+        serde_path_to_error::deserialize(query).map(Self).map_err(mistake::in_query)
     }
 }
 

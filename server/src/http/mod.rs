@@ -6,13 +6,14 @@
 //! | `guard` | who may ask, and how often |
 //! | `gateway` | runs commands on the shards |
 //! | `observer` | measures the node once a second |
-//! | `problem`, `body`, `lifetime` | errors; what requests and answers carry |
+//! | `problem`, `mistake`, `body`, `lifetime` | errors; what requests and answers carry |
 //! | `cache`, `keyspace` | single keys; many |
 //! | `cluster`, `node` | this node and the others; what operators see and change |
 //! | `invitation` | brings nodes that know of no other into the cluster |
 //! | `console`, `upstash` | any command, for people and for programs |
 //! | `snapshots`, `json_snapshot` | saving and loading; files of older caches |
-//! | `pages` | the dashboard, the documentation, and what stands at `/` |
+//! | `pages` | the dashboard, and what stands at `/` |
+//! | `docs` | the documentation of the API, for people and for tools |
 //!
 //! All of it runs on a thread of its own, at low priority. A flood of requests can slow down neither the
 //! shards nor the control thread, whose heartbeats keep the cluster together.
@@ -24,12 +25,14 @@ mod body;
 mod cache;
 mod cluster;
 mod console;
+mod docs;
 mod gateway;
 mod guard;
 mod invitation;
 mod json_snapshot;
 mod keyspace;
 mod lifetime;
+mod mistake;
 mod node;
 mod observer;
 mod pages;
@@ -53,6 +56,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tower::util::option_layer;
+use tower_http::compression::{CompressionLayer, CompressionLevel};
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
@@ -179,8 +183,8 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 /// All routes, and their description.
 fn router(web: &Web) -> Router {
     let (api, description) = api(web);
-    let pages = pages::routes(description);
-    api.merge(pages)
+    api.merge(pages::routes())
+        .merge(docs::routes(description))
         .fallback(pages::nothing_here)
         .method_not_allowed_fallback(pages::other_method)
         .layer(option_layer(cors(&web.config.cors_origins)))
@@ -214,12 +218,14 @@ fn cors(origins: &[String]) -> Option<CorsLayer> {
 }
 
 fn api(web: &Web) -> (Router<Web>, OpenApi) {
+    // Metrics and history are long and repetitive. The layer leaves event streams alone.
+    let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
     // What these answer does not all come from commands, which the shards would check.
     let figures = OpenApiRouter::new()
         .merge(cluster::figures())
         .merge(node::figures())
         .merge(snapshots::figures())
-        .merge(observer::figures())
+        .merge(observer::figures().layer(gzip))
         .route_layer(from_fn(guard::for_observers));
     let users = figures
         .merge(cache::routes())
@@ -233,6 +239,5 @@ fn api(web: &Web) -> (Router<Web>, OpenApi) {
     // Strangers have little to say.
     let everybody = node::everybody().layer(DefaultBodyLimit::max(STRANGERS_BODY_MAX));
     let limit = DefaultBodyLimit::max(web.config.http_body_max as usize);
-    let all = OpenApiRouter::with_openapi(pages::about_the_api());
-    all.merge(users).merge(everybody).layer(limit).split_for_parts()
+    users.merge(everybody).layer(limit).split_for_parts()
 }

@@ -57,6 +57,7 @@ pub(super) fn figures() -> OpenApiRouter<Web> {
 #[into_params(parameter_in = Query)]
 struct Snapshot {
     /// The name of a snapshot. Without one, the latest is meant.
+    #[param(example = "monday")]
     file: Option<String>,
 }
 

@@ -25,7 +25,9 @@ pub(super) fn routes() -> OpenApiRouter<Web> {
 }
 
 /// Runs a command: `["SET", "key", "value"]`.
-#[utoipa::path(post, path = "/redis", tag = "Commands", request_body = Vec<JsonValue>,
+#[utoipa::path(post, path = "/redis", tag = "Commands",
+    request_body(content = Vec<JsonValue>, description = "The command and its arguments.",
+        example = json!(["SET", "visits", 41])),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command(
     State(web): State<Web>,
@@ -41,7 +43,9 @@ async fn command(
 }
 
 /// Runs several commands, one after the other.
-#[utoipa::path(post, path = "/redis/pipeline", tag = "Commands", request_body = Vec<Vec<JsonValue>>,
+#[utoipa::path(post, path = "/redis/pipeline", tag = "Commands",
+    request_body(content = Vec<Vec<JsonValue>>, description = "The commands with their arguments.",
+        example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn pipeline(
     State(web): State<Web>,
@@ -55,7 +59,8 @@ async fn pipeline(
 
 /// Runs several commands as one transaction.
 #[utoipa::path(post, path = "/redis/multi-exec", tag = "Commands",
-    request_body = Vec<Vec<JsonValue>>,
+    request_body(content = Vec<Vec<JsonValue>>, description = "The commands with their arguments.",
+        example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn transaction(
     State(web): State<Web>,
