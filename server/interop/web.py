@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
+import api_docs
 import shop
 from harness import Skipped, Tally, eventually
 from node import Node, Shape, free_port
@@ -196,6 +197,7 @@ CHECKS = [
     they_work_on_three_nodes,
     old_lines_of_curl_work,
     upstash_client,
+    *api_docs.CHECKS,
 ]
 
 

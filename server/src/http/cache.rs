@@ -178,8 +178,10 @@ fn tag_of(version: &str) -> String {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(example = json!({"value": 41, "ttl": 3600}))]
 pub(super) struct NewValue {
-    /// Any JSON.
+    /// The value to store.
+    #[schema(required = true)]
     #[serde(default, deserialize_with = "present")]
     value: Option<AnyJson>,
     /// Seconds to live. 0 or nothing: the node's default. -1: never expire.
@@ -416,6 +418,7 @@ async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Probl
 #[derive(Deserialize, ToSchema)]
 struct Increment {
     /// 1 if it is missing.
+    #[schema(example = 5)]
     delta: Option<i64>,
 }
 
@@ -445,12 +448,15 @@ async fn incr(entry: Entry, request: Request) -> Result<Json<Incremented>, Probl
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(example = json!({"expected": 41, "value": 42}))]
 struct CompareAndSet {
     /// The value that the key must have.
     #[serde(default, deserialize_with = "present")]
     expected: Option<AnyJson>,
-    /// Or the version.
+    /// The version that the key must have, in place of `expected`.
     version: Option<JsonValue>,
+    /// The new value.
+    #[schema(required = true)]
     #[serde(default, deserialize_with = "present")]
     value: Option<AnyJson>,
     /// Seconds to live, as for writing. Without it the key lives as long as it would have.
@@ -533,6 +539,7 @@ impl TimeToLive {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(example = json!({"ttl": "2h"}))]
 struct NewTimeToLive {
     /// Seconds; -1: never expire.
     ttl: Option<Span>,
@@ -577,6 +584,7 @@ async fn expire(
 #[into_params(parameter_in = Query)]
 struct Pair {
     key: String,
+    #[param(example = "41")]
     value: String,
     /// Seconds to live.
     ttl: Option<Span>,
@@ -601,6 +609,7 @@ async fn set_by_query(
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(example = json!({"key": "visits", "value": 41}))]
 struct JsonPair {
     key: String,
     value: AnyJson,

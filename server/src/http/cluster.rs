@@ -528,6 +528,7 @@ fn ring(cluster: &Cluster, index: &HashMap<NodeId, usize>) -> Vec<(f64, usize)> 
 #[derive(Deserialize, ToSchema)]
 struct NodeUrl {
     /// The node's HTTP address, its address for Redis clients, or its name.
+    #[schema(required = true, example = "NAME")]
     url: Option<String>,
 }
 
@@ -679,7 +680,8 @@ struct Operated {
 
 /// Hands a node's keys over, moves its data away for good, stops that, or forgets a dead node.
 #[utoipa::path(post, path = "/cluster/nodes/{name}/{operation}", tag = "Cluster",
-    params(("name" = String, Path), ("operation" = String, Path, description = "failover, leave, stay or forget")),
+    params(("name" = String, Path),
+        ("operation" = String, Path, description = "failover, leave, stay or forget", example = "failover")),
     responses((status = 200, body = Operated), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn operate(

@@ -72,7 +72,9 @@ pub(super) fn add(batch: &mut Batch, words: &[impl AsRef<[u8]>]) -> Result<(), P
 #[derive(Deserialize, ToSchema)]
 struct Request {
     /// The command and its arguments.
+    #[schema(example = json!(["GET", "visits"]))]
     args: Vec<String>,
+    /// The database; 0 if it is missing.
     db: Option<u8>,
 }
 

@@ -82,6 +82,7 @@ impl Spelling {
 #[into_params(parameter_in = Query)]
 struct Wanted {
     /// As in Redis: `user:*`.
+    #[param(example = "user:*")]
     pattern: Option<String>,
     /// Where the answer before ended. Empty: from the beginning.
     cursor: Option<String>,
@@ -395,6 +396,7 @@ fn at_most(keys: usize) -> Result<(), Problem> {
 #[serde(rename_all = "camelCase")]
 struct Entries {
     /// Values by key.
+    #[schema(example = json!({"user:1": {"name": "Ann"}, "visits": 41}))]
     entries: BTreeMap<String, AnyJson>,
     /// Seconds to live, for all of them.
     ttl: Option<Span>,
@@ -427,7 +429,9 @@ async fn mset(
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(example = json!({"pattern": "user:*", "dryRun": true}))]
 struct Deletion {
+    /// As in Redis: `user:*`.
     pattern: String,
     /// Only counts.
     #[serde(default)]

@@ -124,6 +124,7 @@ impl Health {
 #[derive(Deserialize, ToSchema)]
 struct Login {
     /// An API key, the password of the default user, or `USER:PASSWORD`.
+    #[schema(example = "PASSWORD")]
     key: String,
 }
 
@@ -434,7 +435,8 @@ async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem
 
 /// Changes settings until the next start: all of them or none.
 #[utoipa::path(patch, path = "/settings", tag = "Node",
-    request_body(content = BTreeMap<String, String>, description = "Values by the names of settings"),
+    request_body(content = BTreeMap<String, String>, description = "Values by the names of settings",
+        example = json!({"alert-p99-ms": "10"})),
     responses((status = 200, body = Settings), (status = 400, body = Problem)))]
 async fn change_settings(
     web: State<Web>,
