@@ -85,6 +85,15 @@ impl<'a> Engines<'a> {
         (usize::from(slot) % self.engines.len(), self.hasher.key(0, slot, key))
     }
 
+    /// What an item itself takes in addition to key and value, on average: without what any engine takes.
+    pub(super) fn item_overhead_bytes(&self) -> u64 {
+        let held = (0..self.objects.count()).filter_map(|object| {
+            let (engine, key) = self.place(object);
+            Some(self.engines[engine].item_bytes(&key, NOW_MS)? - self.objects.bytes(object))
+        });
+        held.clone().sum::<u64>() / held.count().max(1) as u64
+    }
+
     /// Average memory per item in addition to key and value.
     pub(super) fn overhead_bytes(&self) -> u64 {
         let is_held = |object: &u32| {

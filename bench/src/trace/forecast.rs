@@ -18,7 +18,7 @@ pub(super) fn compare(name: &str, objects: &Objects, bound: Bound) -> Result<Tab
     for run in 0..RUNS {
         let mut engines = Engines::new(objects, Policy::Lru, bound, 1, KeyHasher::new([run, 2]))?;
         objects.replay(|object| engines.access(object))?;
-        overhead = engines.overhead_bytes();
+        overhead = engines.item_overhead_bytes();
         forecasts.extend(engines.forecasts());
     }
     let (by_bytes, size) = match bound {

@@ -322,6 +322,20 @@ impl<E: Effects> Engine<E> {
         cause: Cause,
         given: Option<Version>,
     ) -> Version {
+        let version = self.unlink(hash, at, cause, given);
+        self.segments.kill(at);
+        version
+    }
+
+    /// Removes the item at `at` but for its record, which the caller marks as dead.
+    #[inline(always)]
+    pub(crate) fn unlink(
+        &mut self,
+        hash: KeyHash,
+        at: Address,
+        cause: Cause,
+        given: Option<Version>,
+    ) -> Version {
         self.note_removal(hash, at, cause);
         let record = self.segments.record(at);
         let version = self.versions.advance(hash.slot, given);
@@ -338,7 +352,6 @@ impl<E: Effects> Engine<E> {
         if !record.shape().is_plain() {
             self.forget_value(at);
         }
-        self.segments.kill(at);
         version
     }
 

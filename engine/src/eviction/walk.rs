@@ -120,7 +120,9 @@ impl<E: Effects> Engine<E> {
         if !expired && queue == Queue::New && self.policy.kind.order() == Order::Queues {
             self.remember(hash, len as u64);
         }
-        self.remove(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
+        self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
+        // No place before the front is used again.
+        self.segments.abandon(at);
         Fate::Gone
     }
 

@@ -79,10 +79,10 @@ pub(crate) struct Forecaster {
 }
 
 impl Forecaster {
-    /// Whether uses of this key must be noted.
+    /// Whether uses of a key with this hash must be noted.
     #[inline(always)]
-    pub(crate) fn follows(&self, key: &Key<'_>) -> bool {
-        key.fragment < self.bound
+    pub(crate) fn follows(&self, fragment: u32) -> bool {
+        fragment < self.bound
     }
 
     /// Forgets all reads, as the engine's counters do.
@@ -136,7 +136,7 @@ impl<E: Effects> Engine<E> {
     /// Notes a use of a key that is no read.
     #[inline(always)]
     pub(crate) fn note_use(&mut self, key: &Key<'_>, now_ms: u64) {
-        if self.forecaster.follows(key) {
+        if self.forecaster.follows(key.fragment) {
             self.follow(key.hash(), key.bytes, false, now_ms);
         }
     }
@@ -144,7 +144,7 @@ impl<E: Effects> Engine<E> {
     /// Notes a use of a sampled key. Takes the parts of the key, because its address would force it into memory.
     #[cold]
     #[inline(never)]
-    pub(crate) fn follow(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
+    fn follow(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
         if self.is_copy(hash.slot) {
             return;
         }
@@ -175,13 +175,18 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Samples a read for the hot keys and the prefixes. A sample of keys would overlook a prefix of few hot ones.
+    /// Notes a read of a sampled key, or one that the hot keys sample. One function for both spares other reads registers.
     #[cold]
     #[inline(never)]
     pub(crate) fn sample_read(&mut self, hash: KeyHash, key: &[u8], now_ms: u64) {
+        if self.forecaster.follows(hash.fragment) {
+            self.follow(hash, key, true, now_ms);
+        }
+        let Some(weight) = self.hot_keys.due() else { return };
+        // A sample of keys would overlook a prefix of few hot ones.
         if self.forecaster.bound > 0 {
             let is_hit = self.live_at(hash, now_ms).is_some();
-            self.forecaster.prefixes.count(key, is_hit, self.hot_keys.weight() as f32);
+            self.forecaster.prefixes.count(key, is_hit, weight as f32);
         }
         self.hot_keys.sample(hash, key, now_ms);
     }

@@ -43,8 +43,8 @@ impl Default for Prefixes {
 
 impl Prefixes {
     pub(super) fn number_of(&mut self, key: &[u8]) -> u8 {
-        let colon = key.iter().take(NAME_LEN_MAX).position(|byte| *byte == b':');
-        let name = &key[..colon.map_or(0, |at| at + 1)];
+        let colon = memchr::memchr(b':', &key[..key.len().min(NAME_LEN_MAX)]);
+        let Some(name) = colon.map(|at| &key[..=at]) else { return OTHERS };
         match self.0.iter().position(|(known, _)| **known == *name) {
             Some(number) => number as u8,
             None if self.0.len() == PREFIXES_MAX => OTHERS,

@@ -10,7 +10,7 @@ use crate::limits::FRAGMENT_BITS;
 
 const ENTRIES_MAX: usize = 2944;
 /// Keys that stay when the entries are used up.
-const KEYS_MAX: usize = 2432;
+const KEYS_MAX: usize = ENTRIES_MAX / 2;
 /// Entries whose sum is kept.
 const BLOCK_LEN: usize = 64;
 const CELLS: usize = 4096;
@@ -161,6 +161,7 @@ impl Stack {
         (0..self.entries.len()).for_each(|at| self.enter(at));
     }
 
+    #[inline(always)]
     fn enter(&mut self, at: usize) {
         let entry = self.entries[at];
         self.cells[self.cell_of(entry.hash())] = at as u16;
@@ -250,6 +251,6 @@ mod tests {
             }
             stack.evict(hash(key - 10_000), None);
         }
-        assert!(stack.items().count() > 100);
+        assert!(stack.items().count() > KEYS_MAX / 24);
     }
 }

@@ -179,7 +179,11 @@ impl Table {
         fragment: u32,
         mut is_it: impl FnMut(Address) -> bool,
     ) -> Option<Address> {
-        let found = self.search(fragment, |entry| is_it(entry.address()));
+        let found = self.search(
+            fragment,
+            #[inline(always)]
+            |entry| is_it(entry.address()),
+        );
         found.map(|(entry, _, _)| entry.address())
     }
 

@@ -514,6 +514,7 @@ impl Segments {
 
     /// Marks a record as dead whose place must not be reused, because something may still point to
     /// it.
+    #[inline(always)]
     pub(crate) fn abandon(&mut self, at: Address) {
         self.mark_dead(at);
     }

@@ -80,16 +80,17 @@ impl<E: Effects> Engine<E> {
     /// Returns the item of `key`. Counts as a hit or a miss, and as a use of the item.
     #[inline(always)]
     pub fn get(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Item<'_>> {
-        if self.hot_keys.is_sample() {
+        if self.hot_keys.is_sample() || self.forecaster.follows(key.fragment) {
             self.sample_read(key.hash(), key.bytes, now_ms);
-        }
-        if self.forecaster.follows(key) {
-            self.follow(key.hash(), key.bytes, true, now_ms);
         }
         // Use the parts of the key: without a borrow of the whole, it need not be written to
         // memory.
         let (segments, bytes) = (&self.segments, key.bytes);
-        let found = self.index.find(key.hash(), |at| segments.record(at).key() == bytes);
+        let found = self.index.find(
+            key.hash(),
+            #[inline(always)]
+            |at| segments.record(at).key() == bytes,
+        );
         if let Some(at) = found {
             if !self.segments.record(at).is_expired(now_ms) {
                 self.counters.hits += 1;
@@ -120,10 +121,15 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The address of the key's record, expired or not.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(&self, key: &Key<'_>) -> Option<Address> {
         let segments = &self.segments;
-        self.index.find(key.hash(), |at| segments.record(at).key() == key.bytes)
+        self.index.find(
+            key.hash(),
+            // Apart, it leaves its registers to a write.
+            #[inline(never)]
+            |at| segments.record(at).key() == key.bytes,
+        )
     }
 
     /// Number of records that are compared to find `key`. Tests use it to show that keys chosen by

@@ -104,7 +104,7 @@ impl<E: Effects> Engine<E> {
         }
         let (key_len, len) = (key.bytes.len(), write.value.len());
         let is_long = key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX;
-        if is_long || len > self.packing.longer_than || self.forecaster.follows(key) {
+        if is_long || len > self.packing.longer_than || self.forecaster.follows(key.fragment) {
             return self.set_long(key, write, now_ms);
         }
         self.set_checked::<false>(key, write, now_ms)

@@ -124,9 +124,9 @@ impl Sketches {
         self.countdown == 0
     }
 
-    /// For how many accesses the next sample stands.
-    pub(crate) fn weight(&self) -> u32 {
-        self.weight
+    /// For how many accesses the last one stands, if it must be sampled.
+    pub(crate) fn due(&self) -> Option<u32> {
+        (self.countdown == 0).then_some(self.weight)
     }
 
     /// Samples an access. Takes the parts of the key, because passing its address would force it
