@@ -4,6 +4,23 @@
  */
 
 export interface paths {
+    "/addresses": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Tells how clients connect to this node. */
+        get: operations["get_addresses"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/admin/health-check": {
         parameters: {
             query?: never;
@@ -202,7 +219,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the connections of Redis clients to this node. */
+        /** Lists the connections of Redis and memcached clients to this node. */
         get: operations["get_clients"];
         put?: never;
         post?: never;
@@ -226,7 +243,8 @@ export interface paths {
         delete: operations["delete_clients_id"];
         options?: never;
         head?: never;
-        patch?: never;
+        /** Slows a connection down. */
+        patch: operations["patch_clients_id"];
         trace?: never;
     };
     "/cluster/info": {
@@ -274,6 +292,23 @@ export interface paths {
         put?: never;
         /** Hands a node's keys over, moves its data away for good, stops that, or forgets a dead node. */
         post: operations["post_cluster_nodes_name_operation"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster/overview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Tells how many copies the keys have, and what each node did in the last second. Waits for no other node. */
+        get: operations["get_cluster_overview"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -365,6 +400,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/commands/base64": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Runs commands whose arguments and replies may be any bytes, one after the other. */
+        post: operations["post_commands_base64"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/flush": {
         parameters: {
             query?: never;
@@ -426,8 +478,25 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells what the node did in the last 15 minutes. */
+        /** Tells what the node or its cluster did in each second of the last 15 minutes. */
         get: operations["get_history"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/history/day": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Tells what the node or its cluster did in each minute of the last day. */
+        get: operations["get_history_day"];
         put?: never;
         post?: never;
         delete?: never;
@@ -479,6 +548,23 @@ export interface paths {
         };
         /** Lists keys. */
         get: operations["get_keys"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/keys/about": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Describes an item whose name may not fit into a path: an empty one, `..`, or any bytes. */
+        get: operations["get_keys_about"];
         put?: never;
         post?: never;
         delete?: never;
@@ -545,7 +631,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Follows the node: an event `sample` each second, and `alerts` when they change. */
+        /**
+         * Follows the node: an event `sample` each second, and `alerts` when they change.
+         * @description In a cluster, an event `cluster` follows each `sample`, with the totals of all nodes.
+         */
         get: operations["get_live"];
         put?: never;
         post?: never;
@@ -588,6 +677,23 @@ export interface paths {
         };
         /** Shows how items lie in memory: each segment of each core. */
         get: operations["get_memory_map"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/memory/sizes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Estimates the hit ratio with more or less memory, and which keys are worth theirs. */
+        get: operations["get_memory_sizes"];
         put?: never;
         post?: never;
         delete?: never;
@@ -920,6 +1026,25 @@ export interface components {
             valueBytes: number;
             version: string;
         };
+        /** @description Ports that are turned off are 0. */
+        Addresses: {
+            /** @description From `--announce`. Without it, use the host that you have sent this request to. */
+            host?: string | null;
+            /** Format: int32 */
+            memcachedPort: number;
+            /** @description Whether clients over TLS must show a certificate. */
+            needsCertificate: boolean;
+            /**
+             * Format: int32
+             * @description For Redis clients.
+             */
+            port: number;
+            /** @description Whether that port speaks TLS. */
+            tls: boolean;
+            unixSocket?: string | null;
+            /** @description Your name, if clients have to log in. */
+            user?: string | null;
+        };
         Alert: {
             /** @description What kind of alert it is; at most one of each kind is active. */
             name: string;
@@ -965,6 +1090,21 @@ export interface components {
         BigKeys: {
             keys: components["schemas"]["BigKey"][];
         };
+        BinaryCommands: {
+            /**
+             * @description Each command is a list of words in Base64.
+             * @example [
+             *       [
+             *         "UElORw=="
+             *       ]
+             *     ]
+             */
+            commands: string[][];
+        };
+        BinaryReplies: {
+            /** @description One for each command: a string in Base64, a number, `null`, `{"error": …}`, or a list of these. */
+            replies: components["schemas"]["Value"][];
+        };
         Checked: {
             message: string;
             results: components["schemas"]["HealthResult"][];
@@ -975,6 +1115,16 @@ export interface components {
             ageMs: number;
             /** @description The latest one. */
             command: string;
+            /**
+             * Format: int64
+             * @description In the last second, like the bytes.
+             */
+            commandsPerS: number;
+            /**
+             * Format: int64
+             * @description The commands a second that it was slowed down to; 0 if it was not.
+             */
+            commandsPerSMax: number;
             /** Format: int64 */
             core: number;
             /** Format: int64 */
@@ -983,10 +1133,19 @@ export interface components {
             id: number;
             /** Format: int64 */
             idleMs: number;
+            /** Format: int64 */
+            inputBytesPerS: number;
             library: string;
             /** Format: int64 */
             memoryBytes: number;
             name: string;
+            /** Format: int64 */
+            outputBytesPerS: number;
+            /** @description What it has sent most in the last seconds. */
+            topCommands: components["schemas"]["Favourite"][];
+            /** @description The keys that it has used most. Long ones are cut. */
+            topKeys: components["schemas"]["Favourite"][];
+            user: string;
         };
         Clients: {
             clients: components["schemas"]["Client"][];
@@ -1050,11 +1209,17 @@ export interface components {
         Commands: {
             commands: components["schemas"]["Description"][];
         };
+        /**
+         * @example {
+         *       "expected": 41,
+         *       "value": 42
+         *     }
+         */
         CompareAndSet: {
             expected?: components["schemas"]["AnyJson"] | null;
             ttl?: components["schemas"]["Span"] | null;
             ttlMs?: components["schemas"]["Span"] | null;
-            value?: components["schemas"]["AnyJson"] | null;
+            value: components["schemas"]["AnyJson"] | null;
             version?: components["schemas"]["Value"] | null;
         };
         /** @description The node that was asked. */
@@ -1066,6 +1231,18 @@ export interface components {
              * @description Seconds.
              */
             uptime: number;
+        };
+        /** @description How many copies of the keys are on nodes that are up, the primary's included. */
+        Copies: {
+            /** @description Every key has at least this many. */
+            fewest: number;
+            /**
+             * Format: double
+             * @description The share of slots (0 to 1) that have no more than that.
+             */
+            shareWithFewest: number;
+            /** @description `--replicas`. */
+            wanted: number;
         };
         Copy: {
             address: string;
@@ -1099,6 +1276,10 @@ export interface components {
             /** @description How long a request waited on average. */
             queuedUs: number[];
         };
+        Day: {
+            /** @description The oldest first. The last one is not over yet. */
+            minutes: components["schemas"]["Minute"][];
+        };
         Deleted: {
             /**
              * Format: int64
@@ -1111,11 +1292,18 @@ export interface components {
             deleted: number;
             matched: number;
         };
+        /**
+         * @example {
+         *       "dryRun": true,
+         *       "pattern": "user:*"
+         *     }
+         */
         Deletion: {
             /** @description Where the answer before ended. */
             cursor?: string | null;
             /** @description Only counts. */
             dryRun?: boolean;
+            /** @description As in Redis: `user:*`. */
             pattern: string;
         };
         Description: {
@@ -1132,7 +1320,15 @@ export interface components {
             status: string;
         };
         Entries: {
-            /** @description Values by key. */
+            /**
+             * @description Values by key.
+             * @example {
+             *       "user:1": {
+             *         "name": "Ann"
+             *       },
+             *       "visits": 41
+             *     }
+             */
             entries: {
                 [key: string]: components["schemas"]["AnyJson"];
             };
@@ -1142,6 +1338,14 @@ export interface components {
         Existence: {
             exists: boolean;
             key: string;
+        };
+        Favourite: {
+            name: string;
+            /**
+             * Format: double
+             * @description 0 to 1.
+             */
+            share: number;
         };
         /** @description The figures of one shard, or of all shards of a node. */
         Figures: {
@@ -1265,6 +1469,7 @@ export interface components {
             /**
              * Format: int64
              * @description 1 if it is missing.
+             * @example 5
              */
             delta?: number | null;
         };
@@ -1319,6 +1524,12 @@ export interface components {
             value: components["schemas"]["AnyJson"];
             version: string;
         };
+        /**
+         * @example {
+         *       "key": "visits",
+         *       "value": 41
+         *     }
+         */
         JsonPair: {
             key: string;
             ttl?: components["schemas"]["Span"] | null;
@@ -1382,7 +1593,10 @@ export interface components {
             slot: number;
         };
         Login: {
-            /** @description An API key, the password of the default user, or `USER:PASSWORD`. */
+            /**
+             * @description An API key, the password of the default user, or `USER:PASSWORD`.
+             * @example PASSWORD
+             */
             key: string;
         };
         Member: {
@@ -1409,17 +1623,58 @@ export interface components {
         Message: {
             message: string;
         };
+        /** @description What happened in a minute. */
+        Minute: {
+            /** @description How many neighbouring cores share each entry of `peak.cores`: 1 for up to 32 cores. */
+            coresPerRow: number;
+            /**
+             * Format: int64
+             * @description Reads in these seconds that found their key.
+             */
+            hits: number;
+            /**
+             * Format: int64
+             * @description Reads that did not.
+             */
+            misses: number;
+            /**
+             * Format: int64
+             * @description Commands in these seconds.
+             */
+            ops: number;
+            /**
+             * @description The highest value that each figure had in any second. `hits` are those of the second with the most
+             *     `misses`.
+             */
+            peak: components["schemas"]["Sample"];
+            /**
+             * Format: int64
+             * @description How many seconds were measured.
+             */
+            seconds: number;
+        };
         Names: {
             keys: string[];
         };
+        /**
+         * @example {
+         *       "ttl": "2h"
+         *     }
+         */
         NewTimeToLive: {
             ttl?: components["schemas"]["Span"] | null;
             ttlMs?: components["schemas"]["Span"] | null;
         };
+        /**
+         * @example {
+         *       "ttl": 3600,
+         *       "value": 41
+         *     }
+         */
         NewValue: {
             ttl?: components["schemas"]["Span"] | null;
             ttlMs?: components["schemas"]["Span"] | null;
-            value?: components["schemas"]["AnyJson"] | null;
+            value: components["schemas"]["AnyJson"] | null;
         };
         Node: {
             clustered: boolean;
@@ -1459,6 +1714,13 @@ export interface components {
             nodeId: string;
             nodeUrl: string;
         };
+        NodeNow: {
+            isDown: boolean;
+            latest?: components["schemas"]["Sample"] | null;
+            name: string;
+            /** @description `null` if it serves no HTTP. */
+            url?: string | null;
+        };
         NodeRemoved: {
             message: string;
             remainingNodes: number;
@@ -1486,11 +1748,18 @@ export interface components {
             zone?: string | null;
         };
         NodeUrl: {
-            /** @description The node's HTTP address, its address for Redis clients, or its name. */
-            url?: string | null;
+            /**
+             * @description The node's HTTP address, its address for Redis clients, or its name.
+             * @example NAME
+             */
+            url: string | null;
         };
         Operated: {
             message: string;
+        };
+        Overview: {
+            copies: components["schemas"]["Copies"];
+            nodes: components["schemas"]["NodeNow"][];
         };
         Past: {
             /** @description One a second, the oldest first. */
@@ -1500,6 +1769,30 @@ export interface components {
         PastAlert: components["schemas"]["Alert"] & {
             /** Format: int64 */
             endedMs: number;
+        };
+        /** @description What keys with one beginning take, and what they give. */
+        PrefixWorth: {
+            /** Format: int64 */
+            bytes: number;
+            /**
+             * Format: float
+             * @description `null` if nobody reads them.
+             */
+            hitRatio?: number | null;
+            /**
+             * Format: float
+             * @description Their share of all hits.
+             */
+            hitShare: number;
+            /** Format: int64 */
+            items: number;
+            /**
+             * Format: float
+             * @description Their share of what all keys take, 0 to 1.
+             */
+            memoryShare: number;
+            /** @description Up to the first colon; empty for all other keys. */
+            prefix: string;
         };
         /** @description Why a request was refused, and what to do about it. Small, as every result has room for it. */
         Problem: {
@@ -1520,9 +1813,18 @@ export interface components {
             message: string;
         };
         Request: {
-            /** @description The command and its arguments. */
+            /**
+             * @description The command and its arguments.
+             * @example [
+             *       "GET",
+             *       "visits"
+             *     ]
+             */
             args: string[];
-            /** Format: int32 */
+            /**
+             * Format: int32
+             * @description The database; 0 if it is missing.
+             */
             db?: number | null;
         };
         Ring: {
@@ -1669,6 +1971,50 @@ export interface components {
         };
         /** @enum {string} */
         Severity: "warning" | "critical";
+        SizeGoal: {
+            /**
+             * Format: int64
+             * @description The least memory limit that reaches it; `null` if none is known to.
+             */
+            bytes?: number | null;
+            /** Format: float */
+            hitRatio: number;
+            /** Format: int64 */
+            items?: number | null;
+        };
+        SizePoint: {
+            /** Format: float */
+            hitRatio: number;
+            /** Format: int64 */
+            size: number;
+        };
+        /** @description The hit ratio that this node would have had at other sizes. */
+        Sizes: {
+            /** @description What follows from all this, in words. */
+            advice: string;
+            /** @description By memory limit, ascending. Empty until there were enough reads. */
+            byBytes: components["schemas"]["SizePoint"][];
+            /** @description The same by the number of items. */
+            byItems: components["schemas"]["SizePoint"][];
+            /** @description What 90, 95 and 99 % take. */
+            goals: components["schemas"]["SizeGoal"][];
+            /**
+             * Format: float
+             * @description Their share that has hit, 0 to 1.
+             */
+            hitRatio: number;
+            /** Format: int64 */
+            items: number;
+            /** Format: int64 */
+            limitBytes: number;
+            /** @description The largest first. */
+            prefixes: components["schemas"]["PrefixWorth"][];
+            /**
+             * Format: int64
+             * @description The reads that the estimate rests on. A read loses half its weight in ten minutes.
+             */
+            reads: number;
+        };
         SlowCommand: {
             /** @description Long ones are cut. */
             args: string[];
@@ -1708,6 +2054,14 @@ export interface components {
              */
             uptime: number;
         };
+        Throttle: {
+            /**
+             * Format: int32
+             * @description Further commands wait. 0 lifts the limit.
+             * @example 100
+             */
+            commandsPerSMax: number;
+        };
         TimeToLive: {
             key: string;
             /**
@@ -1720,6 +2074,7 @@ export interface components {
         };
         Topology: {
             clustered: boolean;
+            copies: components["schemas"]["Copies"];
             copying: number;
             /** @description The core of each group's primary. */
             coresOf: number[];
@@ -1786,6 +2141,35 @@ export interface components {
 }
 export type $defs = Record<string, never>;
 export interface operations {
+    get_addresses: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Addresses"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_admin_health_check: {
         parameters: {
             query?: never;
@@ -1951,6 +2335,8 @@ export interface operations {
             query?: {
                 /** @description 10 if it is missing. */
                 count?: number;
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
             };
             header?: never;
             path?: never;
@@ -2558,6 +2944,48 @@ export interface operations {
             };
         };
     };
+    patch_clients_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: number;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Throttle"];
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description Not Found */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_cluster_info: {
         parameters: {
             query?: never;
@@ -2625,7 +3053,10 @@ export interface operations {
             header?: never;
             path: {
                 name: string;
-                /** @description failover, leave, stay or forget */
+                /**
+                 * @description failover, leave, stay or forget
+                 * @example failover
+                 */
                 operation: string;
             };
             cookie?: never;
@@ -2657,6 +3088,35 @@ export interface operations {
                 };
                 content: {
                     "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_cluster_overview: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Overview"];
                 };
             };
             /** @description What is wrong, and what to do */
@@ -2837,6 +3297,48 @@ export interface operations {
             };
         };
     };
+    post_commands_base64: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["BinaryCommands"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BinaryReplies"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_flush: {
         parameters: {
             query?: never;
@@ -2946,7 +3448,10 @@ export interface operations {
     };
     get_history: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` asks for the totals of all nodes, which have no figures of single cores. */
+                cluster?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -2960,6 +3465,56 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Past"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_history_day: {
+        parameters: {
+            query?: {
+                /** @description `true` asks for the totals of all nodes, which have no figures of single cores. */
+                cluster?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Day"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
                 };
             };
             /** @description What is wrong, and what to do */
@@ -2978,6 +3533,8 @@ export interface operations {
             query?: {
                 /** @description 10 if it is missing. */
                 count?: number;
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
             };
             header?: never;
             path?: never;
@@ -3037,12 +3594,17 @@ export interface operations {
     get_keys: {
         parameters: {
             query?: {
-                /** @description As in Redis: `user:*`. */
+                /**
+                 * @description As in Redis: `user:*`.
+                 * @example user:*
+                 */
                 pattern?: string;
                 /** @description Where the answer before ended. Empty: from the beginning. */
                 cursor?: string;
                 /** @description Keys to answer; 1000 if it is missing. */
                 limit?: number;
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
             };
             header?: never;
             path?: never;
@@ -3070,9 +3632,55 @@ export interface operations {
             };
         };
     };
+    get_keys_about: {
+        parameters: {
+            query: {
+                /** @description The name of the key. */
+                key: string;
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["About"];
+                };
+            };
+            /** @description Not Found */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_keys_delete: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -3118,6 +3726,10 @@ export interface operations {
                 prefix?: string;
                 /** @description What ends the name of a folder; `:` if it is missing. */
                 separator?: string;
+                /** @description No folders: the largest keys below the prefix, however deep they lie. */
+                flat?: boolean;
+                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                base64?: boolean;
             };
             header?: never;
             path?: never;
@@ -3215,7 +3827,10 @@ export interface operations {
     get_load: {
         parameters: {
             query?: {
-                /** @description The name of a snapshot. Without one, the latest is meant. */
+                /**
+                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @example monday
+                 */
                 file?: string;
             };
             header?: never;
@@ -3274,7 +3889,10 @@ export interface operations {
     post_load: {
         parameters: {
             query?: {
-                /** @description The name of a snapshot. Without one, the latest is meant. */
+                /**
+                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @example monday
+                 */
                 file?: string;
             };
             header?: never;
@@ -3346,6 +3964,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["MemoryMap"];
+                };
+            };
+            /** @description What is wrong, and what to do */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_memory_sizes: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Sizes"];
                 };
             };
             /** @description What is wrong, and what to do */
@@ -3584,8 +4231,16 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
+        /** @description The command and its arguments. */
         requestBody: {
             content: {
+                /**
+                 * @example [
+                 *       "SET",
+                 *       "visits",
+                 *       41
+                 *     ]
+                 */
                 "application/json": components["schemas"]["Value"][];
             };
         };
@@ -3626,8 +4281,22 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
+        /** @description The commands with their arguments. */
         requestBody: {
             content: {
+                /**
+                 * @example [
+                 *       [
+                 *         "INCR",
+                 *         "visits"
+                 *       ],
+                 *       [
+                 *         "EXPIRE",
+                 *         "visits",
+                 *         3600
+                 *       ]
+                 *     ]
+                 */
                 "application/json": components["schemas"]["Value"][][];
             };
         };
@@ -3668,8 +4337,22 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
+        /** @description The commands with their arguments. */
         requestBody: {
             content: {
+                /**
+                 * @example [
+                 *       [
+                 *         "INCR",
+                 *         "visits"
+                 *       ],
+                 *       [
+                 *         "EXPIRE",
+                 *         "visits",
+                 *         3600
+                 *       ]
+                 *     ]
+                 */
                 "application/json": components["schemas"]["Value"][][];
             };
         };
@@ -3706,7 +4389,10 @@ export interface operations {
     get_save: {
         parameters: {
             query?: {
-                /** @description The name of a snapshot. Without one, the latest is meant. */
+                /**
+                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @example monday
+                 */
                 file?: string;
             };
             header?: never;
@@ -3747,7 +4433,10 @@ export interface operations {
     post_save: {
         parameters: {
             query?: {
-                /** @description The name of a snapshot. Without one, the latest is meant. */
+                /**
+                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @example monday
+                 */
                 file?: string;
             };
             header?: never;
@@ -3856,6 +4545,7 @@ export interface operations {
         parameters: {
             query: {
                 key: string;
+                /** @example 41 */
                 value: string;
                 /** @description Seconds to live. */
                 ttl?: components["schemas"]["Span"];
@@ -3978,6 +4668,11 @@ export interface operations {
         /** @description Values by the names of settings */
         requestBody: {
             content: {
+                /**
+                 * @example {
+                 *       "alert-p99-ms": "10"
+                 *     }
+                 */
                 "application/json": {
                     [key: string]: string;
                 };

@@ -38,7 +38,8 @@ await check("reads give a curve of hits, by memory and by items", async (page) =
   await open(page, "sizes");
   await see(page, /^today: .* hits$/);
   await page.getByRole("cell", { name: FOLDER }).waitFor();
-  for (const unit of ["Items", "Memory"]) await page.getByRole("group", { name: "Size" }).getByText(unit).click();
+  for (const unit of ["Items", "Memory"])
+    await page.getByRole("group", { name: "Size" }).getByText(unit).click();
   await page.getByRole("img", { name: "Hit ratio by size" }).hover({ position: { x: 5, y: 50 } });
   await see(page, /B: .* hits$/);
 });

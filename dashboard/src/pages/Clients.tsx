@@ -40,8 +40,18 @@ export default function Clients() {
               </>
             ),
           },
-          { name: "in", value: (c) => c.inputBytesPerS, show: (c) => byteRate(c.inputBytesPerS), minor: true },
-          { name: "out", value: (c) => c.outputBytesPerS, show: (c) => byteRate(c.outputBytesPerS), minor: true },
+          {
+            name: "in",
+            value: (c) => c.inputBytesPerS,
+            show: (c) => byteRate(c.inputBytesPerS),
+            minor: true,
+          },
+          {
+            name: "out",
+            value: (c) => c.outputBytesPerS,
+            show: (c) => byteRate(c.outputBytesPerS),
+            minor: true,
+          },
           {
             name: "mostly",
             value: (c) => c.topCommands[0]?.name ?? "",

@@ -24,7 +24,7 @@ use velodrome_ring::planner::Progress;
 use crate::durability::saved;
 use crate::http::body::Parameters;
 use crate::http::problem::Problem;
-use crate::http::{Web, cluster, guard, keyspace, stopped};
+use crate::http::{Web, cluster, guard, keyspace, node, stopped};
 use crate::monitoring::alerts::{Alert, Alerts, ClusterFacts, PastAlert, Transition};
 use crate::monitoring::history::History;
 use crate::monitoring::minute::Minute;
@@ -272,6 +272,8 @@ async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
     // The other figures are worth having without them.
     let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(web, None)).await;
     let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
+    let sizes = tokio::time::timeout(INTERVAL, node::sizes(web)).await;
+    let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
     let directory = web.config.data_dir.clone().filter(|_| web.facts.snapshots.is_some());
     let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
     let (saved_at, log_bytes) = match state.await {
@@ -290,6 +292,7 @@ async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
         cluster: &state_of_cluster(web),
         process: &Process::read(),
         hot_keys: &hot_keys,
+        sizes: &sizes,
         answered: &web.answered,
         saved,
     })

@@ -1,6 +1,6 @@
 //! `/metrics`: the node's figures for Prometheus, and the same as JSON.
 //!
-//! Everything comes from what the shards publish, so a scrape costs them nothing. Beside Velodrome's
+//! Nearly all comes from what the shards publish, so a scrape costs them little. Beside Velodrome's
 //! own names stand those of redis_exporter and memcached_exporter, for which dashboards exist. Some of
 //! them break Prometheus's rules for names, and `prometheus-client` has neither summaries nor counters
 //! without `_total`. That is why the text is written here.
@@ -20,6 +20,7 @@ use velodrome_protocol::command::flags;
 use crate::monitoring::alerts::ClusterFacts;
 use crate::monitoring::by_command::{OfCommand, called_or_rejected};
 use crate::monitoring::sample::Reading;
+use crate::monitoring::sizes::Sizes;
 use crate::process::clock::wall_ms;
 use crate::process::usage::Process;
 use crate::shard::facts::{Facts, REDIS_VERSION};
@@ -36,6 +37,7 @@ pub(crate) struct Scrape<'a> {
     pub(crate) process: &'a Process,
     /// The keys with the most accesses, as last asked for.
     pub(crate) hot_keys: &'a [HotKey],
+    pub(crate) sizes: &'a Sizes,
     pub(crate) answered: &'a Answered,
     pub(crate) saved: Saved,
 }
@@ -279,6 +281,8 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         };
         (vec![which, ("db", hot.db.to_string())], hot.share)
     });
+    let sizes = (scrape.sizes.doublings())
+        .map(|point| (vec![("memory_bytes", point.size.to_string())], f64::from(point.hit_ratio)));
     let one = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
     vec![
         Family::new("velodrome_info", Gauge, "Version and setup of the node, in labels; always 1")
@@ -336,6 +340,12 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
             "Share of all accesses that a hot key gets, from 0 to 1",
         )
         .with(hot_keys),
+        Family::new(
+            "velodrome_predicted_hit_ratio",
+            Gauge,
+            "Share of recent reads that would have hit with this memory limit, from 0 to 1",
+        )
+        .with(sizes),
     ]
 }
 
@@ -705,6 +715,7 @@ mod tests {
     use velodrome_protocol::command::find;
 
     use super::*;
+    use crate::monitoring::sizes::SizePoint;
     use velodrome_metrics::calls::Calls;
     use velodrome_metrics::command_times::CommandTimes;
 
@@ -721,6 +732,7 @@ mod tests {
         busy.keys[3] = 7;
         facts.gauges[0].publish(&busy, 5_000);
         facts.gauges[0].publish_commands(&calls, &times);
+        let by_bytes = vec![SizePoint { size: 1024, hit_ratio: 0.5 }];
         let hot = HotKey { key: "a \"b\\\n".into(), db: 0, accesses: 5, share: 0.25 };
         look(&Scrape {
             facts: &facts,
@@ -729,6 +741,7 @@ mod tests {
             cluster: &ClusterFacts { nodes: 3, down: vec!["b".into()], misplaced: 2 },
             process: &Process::read(),
             hot_keys: &[hot],
+            sizes: &Sizes { by_bytes, ..Sizes::default() },
             answered: &Answered::default(),
             saved: Saved { at_s: Some(1_700_000_000), log_bytes: None },
         });
@@ -744,6 +757,7 @@ mod tests {
             }
             for line in [
                 "velodrome_uptime_seconds 60",
+                "velodrome_predicted_hit_ratio{memory_bytes=\"1024\"} 0.5",
                 "velodrome_hits_total{core=\"0\"} 20",
                 "velodrome_hits_total{core=\"1\"} 0",
                 "velodrome_database_items{db=\"3\"} 7",

@@ -39,7 +39,9 @@ export function HotKeys() {
   return (
     <>
       <p className={css.window}>
-        {data ? `Of ${exact(data.accesses)} accesses in the last ${span(data.windowMs)}` : "Counting"}
+        {data
+          ? `Of ${data.accesses ? exact(data.accesses) : "all"} accesses in the last ${span(data.windowMs)}`
+          : "Counting"}
       </p>
       <Notice error={error} stale={!!data} />
       <Table

@@ -42,7 +42,9 @@ export function Curve({ points, today, goals, format }: Props) {
     >
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
         <polygon points={`${x(points[0].size)},100 ${line} 100,100`} />
-        <path d={RATIOS.map((r) => `M0 ${y(r)}H100`).join("") + sizes.map((s) => `M${x(s)} 0V100`).join("")} />
+        <path
+          d={RATIOS.map((r) => `M0 ${y(r)}H100`).join("") + sizes.map((s) => `M${x(s)} 0V100`).join("")}
+        />
         <polyline points={line} />
       </svg>
       {RATIOS.map((ratio) => (
