@@ -9,33 +9,17 @@ if (!folder) {
   console.error("usage: npm run pictures -- http://127.0.0.1:8080 FOLDER");
   process.exit(2);
 }
-const PAGES = {
-  dashboard: "?last=1",
-  sizes: "sizes",
-  cores: "cores",
-  keys: "keys",
-  memory: "keys?tab=memory",
-  cluster: "cluster?key=greeting",
-  test: "test",
-  clients: "clients",
-  "slow-log": "slow-log",
-  configuration: "configuration",
-};
+const PAGES = { sizes: "sizes", clients: "clients", dashboard: "?last=1" };
 
 mkdirSync(folder, { recursive: true });
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
   args: ["--no-sandbox"],
 });
-const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, colorScheme: "light" });
+const page = await browser.newPage({ colorScheme: "light" });
 for (const [name, path] of Object.entries(PAGES)) {
   await page.goto(`${base}/ui/${path}`);
-  if (name === "test") {
-    for (const command of ["GET greeting", "MGET user:1:name user:2:name", "TTL session:1"]) {
-      await page.locator("#prompt").fill(command);
-      await page.locator("#prompt").press("Enter");
-    }
-  }
+  await page.setViewportSize({ width: 1280, height: name === "clients" ? 340 : 800 });
   // Live figures arrive each second.
   await page.waitForTimeout(2500);
   await page.screenshot({ path: `${folder}/${name}.png` });

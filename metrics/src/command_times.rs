@@ -24,14 +24,15 @@ pub const TIMED_PER_TICK: u64 = 400;
 const PERIODS: [u32; 8] = [1, 3, 7, 17, 37, 79, 149, 251];
 
 /// Commands that are fast if their requests have at most so many words.
-const LIGHT: [(u8, &str); 2] = [
+const LIGHT: [(u8, &str); 3] = [
     (
         8,
         "get set setex psetex setnx incr decr incrby decrby ping expire pexpire ttl pttl persist strlen type \
          del unlink exists touch getbit mcget mcset mctouch mccount mcdelete hget hset hsetnx hexists hdel \
          hincrby hstrlen hlen lpush rpush llen sadd sismember srem scard zadd zscore zincrby zrank zrem zcard",
     ),
-    (2, "lpop rpop spop zpopmin zpopmax"),
+    (5, "xadd"),
+    (2, "mget lpop rpop spop zpopmin zpopmax"),
 ];
 
 #[derive(Debug, Default)]

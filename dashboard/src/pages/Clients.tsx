@@ -27,7 +27,7 @@ export default function Clients() {
         empty={all?.length ? "No client matches the filter." : "No client is connected."}
         columns={[
           { name: "address", value: (c) => c.address, show: (c) => <code>{c.address}</code> },
-          { name: "name", value: (c) => c.name, minor: true },
+          { name: "name", value: (c) => c.name },
           { name: "user", value: (c) => c.user, minor: true },
           { name: "library", value: (c) => c.library, minor: true },
           {

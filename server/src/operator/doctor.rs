@@ -349,7 +349,10 @@ fn latency_us_max(patient: &Patient) -> Option<u64> {
 fn slow(patient: &Patient) -> Option<Finding> {
     let us_max = latency_us_max(patient)?;
     let is_slow = |command: &&CommandLatency| command.executed.is_some_and(|it| it.p99_us > us_max);
+    // These ask every core for its figures, so their time is that of the busiest one.
+    let only_asks = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
     let slow: Vec<String> = (patient.commands.iter().filter(is_slow))
+        .filter(|command| !only_asks(&command.name))
         .map(|command| command.name.replace('|', " ").to_uppercase())
         .collect();
     (!slow.is_empty()).then(|| {
@@ -472,7 +475,11 @@ mod tests {
             );
             serde_json::from_str(&text).expect("a command")
         };
-        patient.commands = vec![command("keys", 9000, 9000), command("get", 7000, 10)];
+        patient.commands = vec![
+            command("keys", 9000, 9000),
+            command("get", 7000, 10),
+            command("info", 9000, 9000),
+        ];
         let found = diagnose(&patient);
         assert!(found.len() == 2 && found[0].what.ends_with("KEYS."), "{found:?}");
         assert!(found[1].what.starts_with("One in a hundred GET takes 7 ms"), "{found:?}");

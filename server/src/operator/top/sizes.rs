@@ -36,8 +36,8 @@ fn prefixes(sizes: &Sizes) -> String {
     let mut rows = vec![titles.map(String::from)];
     rows.extend(sizes.prefixes.iter().map(|it| {
         [
-            number(it.items),
-            bytes(it.bytes),
+            if it.items > 0 { number(it.items) } else { "few".into() },
+            if it.items > 0 { bytes(it.bytes) } else { "-".into() },
             percent(it.memory_share),
             percent(it.hit_share),
             it.hit_ratio.map_or("-".into(), percent),
