@@ -4,20 +4,29 @@ import contextlib
 import itertools
 import threading
 
+from harness import eventually
 from wire import Wire, encode
 
 KEYS = 300_000
 BATCH = 1000
+PASSING = (b"-NOQUORUM", b"-TRYAGAIN", b"-UNCERTAIN", b"-CLUSTERDOWN", b"-ISOLATED")
 
 
 def fill(node):
     commands = itertools.islice(_commands(), KEYS)
     with Wire(node) as wire:
         while batch := list(itertools.islice(commands, BATCH)):
-            wire.send(b"".join(encode(*command) for command in batch))
-            for command in batch:
-                reply = wire.reply()
-                assert not reply.startswith(b"-"), (command[:2], reply)
+            eventually(lambda: _write(wire, batch), 60, "a batch is written")
+
+
+def _write(wire, batch):
+    """Leaves in the batch what a cluster on a busy machine wants to be sent again."""
+    wire.send(b"".join(encode(*command) for command in batch))
+    refused = [(command, reply) for command in batch if (reply := wire.reply()).startswith(b"-")]
+    for command, reply in refused:
+        assert reply.startswith(PASSING), (command[:2], reply)
+    batch[:] = [command for command, _ in refused]
+    return not batch
 
 
 def _commands():

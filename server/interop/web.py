@@ -190,7 +190,6 @@ def use_the_dashboard(program, *words, **variables):
 # The longest first.
 CHECKS = [
     the_dashboard_works_in_a_browser,
-    every_page_looks_right_with_many_keys_and_a_dead_node,
     the_description_is_true,
     the_dashboard_shows_a_cluster,
     the_dashboard_guides_through_the_first_day,
@@ -211,6 +210,10 @@ def main():
         for check in CHECKS:
             if options.only in check.__name__:
                 pool.submit(tally.run, check.__name__, check, options.velodrome)
+    # With three nodes and four browsers, it needs the machine for itself.
+    tour = every_page_looks_right_with_many_keys_and_a_dead_node
+    if options.only in tour.__name__:
+        tally.run(tour.__name__, tour, options.velodrome)
     tally.close()
 
 
