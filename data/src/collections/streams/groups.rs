@@ -182,7 +182,7 @@ pub(super) fn edits(
             let mut giving =
                 Giving { stream, group, consumer, claim, moment, last: BTreeMap::new() };
             for _ in 0..looks {
-                if given.len() as u64 == *count {
+                if (given.len() + deleted.len()) as u64 == *count {
                     break;
                 }
                 let Some(row) = rows.next() else { break };

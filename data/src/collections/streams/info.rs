@@ -83,7 +83,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         count(out, "lag", found.lag(stream).map(|lag| lag as u64));
         let pending = stream.count(&name(PENDING, &[&group]));
         count(out, "pel-count", Some(pending));
-        out.bulk_str("pel");
+        out.bulk_str("pending");
         out.array(most.min(pending as usize));
         for row in stream.rows(&name(PENDING, &[&group])).take(most) {
             let delivery = Delivery::read(&row);
@@ -104,7 +104,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
             count(out, "seen-time", Some(number(row.value, 0)));
             count(out, "active-time", Some(number(row.value, 1)));
             count(out, "pel-count", Some(stream.count(&own)));
-            out.bulk_str("pel");
+            out.bulk_str("pending");
             out.array(most.min(stream.count(&own) as usize));
             for row in stream.rows(&own).take(most) {
                 let id = id_of(row.name);

@@ -82,3 +82,14 @@ fn names_with_zeroes_keep_apart() {
     conversation.check(&[("XGROUP DESTROY s g", ":1"), ("XGROUP DESTROY s \"g\\x00\"", ":1")]);
     conversation.check(&[("XPENDING s \"\\x00\" - + 9", "*1 *4 $3 1-0 $1 c :0 :1")]);
 }
+
+#[test]
+fn deleted_entries_count_for_a_claim_and_keep_their_ids() {
+    let mut conversation = Conversation::new();
+    let requests = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g a STREAMS s >; XDEL s 1 2";
+    requests.split("; ").for_each(|request| _ = conversation.say(request));
+    conversation.check(&[("XAUTOCLAIM s g b 0 0 COUNT 1", "*3 $3 2-0 *0 *1 $3 1-0")]);
+    assert!(conversation.say("XSETID s 1").contains("smaller than current max_deleted_entry_id"));
+    let info = conversation.say("XINFO STREAM s FULL");
+    assert_eq!(info.matches("pel-count :1 $7 pending *1").count(), 2, "{info}");
+}
