@@ -265,7 +265,7 @@ fn memory_that_is_short() {
     let command: Command = binary_after("ulimit -v 400000");
     let args = ["--max-memory=8gb"];
     let mut node = Node::spawn(command, Shape { shards: 2, driver: "epoll" }, &args, free_port());
-    node.ended().check_refused(&["memory"]);
+    node.ended().check_refused(&["memory", "ulimit -v"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What the machine allows: the default memory limit and the number of file descriptors.
 
+use rustix::process::{Resource, getrlimit};
 use velodrome_config::{Config, RESERVE_BYTES};
 use velodrome_engine::limits::ADDRESS_SPACE_BYTES_MAX;
 use velodrome_tuning::{self as tuning, Host};
@@ -23,7 +24,7 @@ pub(crate) fn memory_default(host: &Host, config: &Config, shards: u64) -> u64 {
 /// for it.
 ///
 /// # Errors
-/// If the shards could never address so much.
+/// If the shards or the process could never address so much.
 pub(crate) fn check(
     memory_bytes: u64,
     client_bytes: u64,
@@ -36,6 +37,14 @@ pub(crate) fn check(
         return Err(format!(
             "--max-memory: {wanted} GiB are too much for the node's shards, of which there are {shards}: expected at \
              most {most}gb"
+        ));
+    }
+    // The shards would find out, too, but their threads may lack the memory to say so.
+    if let Some(allowed) = getrlimit(Resource::As).current.filter(|it| memory_bytes > *it) {
+        let (wanted, allowed) = (memory_bytes >> 20, allowed >> 20);
+        return Err(format!(
+            "--max-memory: {wanted} MiB are more than the {allowed} MiB of virtual memory that this process may \
+             have: lower it, or raise ulimit -v"
         ));
     }
     let needed = memory_bytes.saturating_add(client_bytes).saturating_add(RESERVE_BYTES);
