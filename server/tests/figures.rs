@@ -76,7 +76,8 @@ fn a_busy_client_is_found_and_slowed_down(shape: Shape) {
 }
 
 fn the_advised_memory_brings_the_promised_hits(shape: Shape) {
-    let node = Node::start(shape, &[]);
+    // With the segments of a large node, a shard may be left with a single one, from which no forecast sees so far.
+    let node = Node::start(shape, &["--max-memory=64mb"]);
     let mut client = node.connect();
     // Two rounds over 30 MB, of which the second one counts.
     let mut hits_with = |limit: u64| {
