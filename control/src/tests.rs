@@ -351,6 +351,9 @@ fn all_nodes_know_the_same_functions() {
     let founder = Node::start("a", 0, |setup| setup.programs.learn(brought).expect("it is alone"));
     let joins = |name| Node::start(name, 0, |setup| setup.join = vec![founder.address()]);
     let nodes = [&founder, &joins("b"), &joins("c")];
+    for node in nodes {
+        node.wait_cluster("three members", |cluster| cluster.nodes.len() == 3);
+    }
     let lesson = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
     let teach = |node: &Node, lesson: &Lesson| {
         node.operate(Operation::Teach(lesson.clone(), Done::Text("lib".to_owned())))
