@@ -351,9 +351,6 @@ fn all_nodes_know_the_same_functions() {
     let founder = Node::start("a", 0, |setup| setup.programs.learn(brought).expect("it is alone"));
     let joins = |name| Node::start(name, 0, |setup| setup.join = vec![founder.address()]);
     let nodes = [&founder, &joins("b"), &joins("c")];
-    for node in nodes {
-        node.wait_cluster("three members", |cluster| cluster.nodes.len() == 3);
-    }
     let lesson = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
     let teach = |node: &Node, lesson: &Lesson| {
         node.operate(Operation::Teach(lesson.clone(), Done::Text("lib".to_owned())))
@@ -366,6 +363,7 @@ fn all_nodes_know_the_same_functions() {
     }
     // Cluster clients ask every node.
     for node in nodes {
+        node.wait_cluster("functions", |cluster| cluster.programs.know(&lesson));
         assert_eq!(teach(node, &lesson), Ok(Done::Text("lib".to_owned())));
     }
     let late = joins("d");
