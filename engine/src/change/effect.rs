@@ -57,7 +57,19 @@ pub struct Effect<'a> {
     pub change: Change<'a>,
 }
 
-impl Effect<'_> {
+impl<'a> Effect<'a> {
+    /// The key that changed; `None` if all of the slot may have.
+    #[must_use]
+    pub fn key(&self) -> Option<&'a [u8]> {
+        match self.change {
+            Change::Written { key, .. }
+            | Change::Edited { key, .. }
+            | Change::Redated { key, .. }
+            | Change::Removed { key, .. } => Some(key),
+            Change::Flushed | Change::Swapped { .. } => None,
+        }
+    }
+
     /// The same change for someone whose time is `by_ms` ahead.
     #[must_use]
     pub fn shifted(mut self, by_ms: i64) -> Self {

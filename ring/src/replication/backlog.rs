@@ -81,7 +81,9 @@ impl<E: Clone + Weight> Backlog<E> {
             bytes += effect.bytes();
             is_first || bytes <= APPEND_BYTES_MAX
         };
-        let effects = self.effects.iter().skip(skipped).take(APPEND_EFFECTS_MAX);
-        effects.take_while(fits).cloned().collect()
+        let effects =
+            self.effects.range(skipped.min(self.effects.len())..).take(APPEND_EFFECTS_MAX);
+        let count = effects.clone().take_while(fits).count();
+        effects.take(count).cloned().collect()
     }
 }

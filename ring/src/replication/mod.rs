@@ -217,6 +217,17 @@ impl<E> Message<E> {
     }
 
     /// The effects and items in the message.
+    pub fn changes(&self) -> impl Iterator<Item = &E> {
+        let changes = match self {
+            Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
+                &changes[..]
+            }
+            Message::Ack { .. } => &[],
+        };
+        changes.iter().map(|(_, change)| change)
+    }
+
+    /// The same, to change them.
     pub fn changes_mut(&mut self) -> impl Iterator<Item = &mut E> {
         let changes = match self {
             Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
@@ -233,13 +244,7 @@ impl<E> Message<E> {
     where
         E: Weight,
     {
-        let changes = match self {
-            Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
-                &changes[..]
-            }
-            Message::Ack { .. } => &[],
-        };
-        changes.iter().map(|(_, change)| change.bytes()).sum()
+        self.changes().map(Weight::bytes).sum()
     }
 
     /// Whether its numbers are possible. A replica relies on that.

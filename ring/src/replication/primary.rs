@@ -62,9 +62,11 @@ pub(super) struct Primary<E> {
 }
 
 /// What the primary knows of another member.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Link {
     to: Member,
+    /// Otherwise it is a learner.
+    is_copy: bool,
     /// A learner that has not seen this configuration may still have to clear its store, if it left the
     /// slot before. Until then its acknowledgements mean nothing.
     revision: u64,
@@ -145,8 +147,11 @@ impl<E: Clone + Weight> Primary<E> {
         for to in others() {
             if self.links.iter().all(|link| link.to != to) {
                 let revision = if Some(to) == learner { configuration.revision } else { 0 };
-                self.links.push(Link::new(to, revision));
+                self.links.push(Link { to, revision, ..Link::default() });
             }
+        }
+        for link in &mut self.links {
+            link.is_copy = configuration.copies.contains(&link.to);
         }
     }
 
@@ -212,7 +217,14 @@ impl<E: Clone + Weight> Primary<E> {
         Ok(())
     }
 
-    pub(super) fn acknowledged(&mut self, now_ms: u64, from: Member, message: Message<E>) {
+    /// Learns what a member has, and answers the requests that waited for that.
+    pub(super) fn acknowledged(
+        &mut self,
+        now_ms: u64,
+        from: Member,
+        message: Message<E>,
+        actions: &mut Vec<Action<E>>,
+    ) {
         let Message::Ack { epoch, revision, seq, complete, barrier, range } = message else {
             return;
         };
@@ -231,6 +243,7 @@ impl<E: Clone + Weight> Primary<E> {
         if complete {
             link.held = link.held.max(Some(seq));
         }
+        self.answer(now_ms, actions);
     }
 
     /// The connection to `from` is alive. This counts only while the copy owes no answer: one that obeys
@@ -300,20 +313,22 @@ impl<E: Clone + Weight> Primary<E> {
             && self.links.iter().all(follows)
     }
 
+    /// Whether a member lacks something that was not sent yet, or a move is planned.
+    pub(super) fn has_to_send(&self) -> bool {
+        let last = Some(self.backlog.last());
+        self.configuration.wanted.is_some()
+            || self.links.iter().any(|link| link.sent != last || link.range.is_some())
+    }
+
     /// The other copies, with the number of effects that each still lacks. None if it has not been complete
     /// in this epoch.
     pub(super) fn lags(&self) -> impl Iterator<Item = (Member, Option<u64>)> + '_ {
-        let copies = self.links.iter().filter(|link| self.configuration.copies.contains(&link.to));
+        let copies = self.links.iter().filter(|link| link.is_copy);
         copies.map(|link| (link.to, link.held.map(|held| self.backlog.last() - held)))
     }
 
     /// Answers what can be answered, and sends each member all that is new.
     pub(super) fn end_turn(&mut self, now_ms: u64, beat: bool, actions: &mut Vec<Action<E>>) {
-        // Effects that every copy has are of no use, and their memory is better used again at once.
-        if let Some(held) = self.links.iter().map(|link| link.held).min().flatten() {
-            let unheld = self.backlog.last().saturating_sub(held) as usize;
-            self.backlog.shorten(unheld);
-        }
         self.answer(now_ms, actions);
         self.propose_move(now_ms, beat, actions);
         if beat {
@@ -392,7 +407,16 @@ impl<E: Clone + Weight> Primary<E> {
         self.backlog
     }
 
+    /// Answers the requests that are confirmed or late.
     fn answer(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
+        // Effects that every copy has are of no use, and their memory is better used again at once.
+        if let Some(held) = self.links.iter().map(|link| link.held).min().flatten() {
+            let unheld = self.backlog.last().saturating_sub(held) as usize;
+            self.backlog.shorten(unheld);
+        }
+        if self.waiting.is_empty() {
+            return;
+        }
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|&Waiting { ticket, level, seq, barrier, until_ms }| {
             let has = |link: &Link| link.held >= Some(seq) && link.barrier >= barrier;
@@ -466,27 +490,23 @@ impl<E: Clone + Weight> Primary<E> {
     /// Whether the copies that `count` are enough for `level`, this one included. While an admission may
     /// have been committed, they must be enough among the old copies and among the new ones.
     fn enough(&self, level: Level, counts: impl Fn(&Link) -> bool) -> bool {
+        let among = |copies: &[Member], others: usize| match level {
+            Level::One => true,
+            Level::Quorum => 1 + others >= majority(copies.len()),
+            Level::All => 1 + others >= copies.len(),
+            Level::Copies(count) => others >= count,
+        };
+        let counted = || self.links.iter().filter(|link| counts(link));
+        let any_counts = planted(Fault::CountedLearner);
+        let old = counted().filter(|link| link.is_copy || any_counts).count();
+        let new =
+            |next: &[Member]| counted().filter(|it| next.contains(&it.to) || any_counts).count();
         let next = self.next_copies.as_ref().filter(|_| !planted(Fault::SingleMajority));
-        [Some(&self.configuration.copies), next].into_iter().flatten().all(|copies| {
-            let is_copy = |to| copies.contains(to) || planted(Fault::CountedLearner);
-            let others = self.links.iter().filter(|link| is_copy(&link.to) && counts(link)).count();
-            match level {
-                Level::One => true,
-                Level::Quorum => 1 + others >= majority(copies.len()),
-                Level::All => 1 + others >= copies.len(),
-                Level::Copies(count) => others >= count,
-            }
-        })
+        among(&self.configuration.copies, old) && next.is_none_or(|next| among(next, new(next)))
     }
 }
 
 impl Link {
-    fn new(to: Member, revision: u64) -> Self {
-        let (sent, received, held, barrier) = (None, 0, None, 0);
-        let (heard_ms, resend_ms, long, range) = (None, 0, VecDeque::new(), None);
-        Self { to, revision, sent, received, held, barrier, heard_ms, resend_ms, long, range }
-    }
-
     /// How much longer than usual the copy may take to answer.
     fn slack_ms(&self) -> u64 {
         self.long.iter().map(|(_, takes_ms)| takes_ms).sum()

@@ -172,7 +172,7 @@ impl<E: Clone + Weight> Replica<E> {
                 let ack = copy.receive(now_ms, self.revision, message, backlog, actions);
                 actions.extend(ack.map(|ack| Action::Send(from, ack)));
             }
-            Role::Primary(primary) => primary.acknowledged(now_ms, from, message),
+            Role::Primary(primary) => primary.acknowledged(now_ms, from, message, actions),
         }
     }
 
@@ -297,6 +297,15 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
+    /// Whether `end_turn` has anything to do because of the messages that were received.
+    #[must_use]
+    pub fn has_to_send(&self) -> bool {
+        match &self.role {
+            Role::Copy(..) => self.report.is_some(),
+            Role::Primary(primary) => primary.has_to_send(),
+        }
+    }
+
     /// Whether the next `end_turn` will contact the copies.
     #[must_use]
     pub fn is_beat_due(&self, now_ms: u64) -> bool {
@@ -304,9 +313,9 @@ impl<E: Clone + Weight> Replica<E> {
         self.beaten_ms.is_none_or(|beaten_ms| now_ms >= beaten_ms + pause_ms)
     }
 
-    /// Sends what the turn produced, and repeats what may have got lost. Must be called after every turn in
-    /// which something happened, at least every `BEAT_MS` while the replica is not quiet, and at least every
-    /// `QUIET_BEAT_MS` otherwise.
+    /// Sends what the turn produced, and repeats what may have got lost. Must be called soon after something has
+    /// happened, but after a message only if the replica `has_to_send`. Beside that, it must be called at least every
+    /// `BEAT_MS` while the replica is not quiet, and at least every `QUIET_BEAT_MS` otherwise.
     pub fn end_turn(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         let beat = self.is_beat_due(now_ms);
         if beat {

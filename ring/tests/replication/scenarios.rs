@@ -344,6 +344,22 @@ fn effects(mail: &[(usize, Member, Message<()>)]) -> usize {
 }
 
 #[test]
+fn an_acknowledgement_answers_without_another_turn() {
+    let mut stage = Stage::new();
+    stage.write(0, 1);
+    assert!(stage.replicas[0].has_to_send());
+    stage.end_turns(&[0]);
+    stage.write(0, 2);
+    (0..2).for_each(|_| stage.deliver(&[0, 1]));
+    assert_eq!(stage.confirmed, [1]);
+    assert!(stage.replicas[0].has_to_send(), "the second write has not left");
+    stage.end_turns(&[0]);
+    (0..2).for_each(|_| stage.deliver(&[0, 1]));
+    assert_eq!(stage.confirmed, [1, 2]);
+    assert!(stage.replicas.iter().all(|replica| !replica.has_to_send()));
+}
+
+#[test]
 fn what_has_not_left_is_not_sent_again() {
     let mut stage = Stage::new();
     stage.write(0, 1);

@@ -1,13 +1,18 @@
 //! The state of the groups that a shard holds together with other nodes.
 
 use hashbrown::HashMap;
+use smallvec::SmallVec;
 use velodrome_collections::Builder;
 use velodrome_ring::cluster::GROUP_COUNT;
-use velodrome_ring::replication::{Action, Leases, Member, Replica, Standing};
+use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
 
 use crate::cluster::held_back::HeldBack;
 use crate::durability::standings::Standings;
+use crate::limits::{GATHERED_CHANGES_MIN, GATHERED_TURNS_MAX};
 use crate::mail::copies::Change;
+
+/// The groups that one request concerns.
+pub(crate) type Groups = SmallVec<[u16; 8]>;
 
 /// Why a command on keys of this shard does not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,11 @@ pub(crate) struct Copies {
     pub(crate) actions: Vec<Action<Change>>,
     /// Groups with something to send or to answer.
     pub(crate) changed: GroupSet,
+    /// For how many turns they have waited, and how many changes there were before this one.
+    gathered_turns: u32,
+    effects_before: u64,
+    /// What groups have found out about held answers, by the numbers of these.
+    pub(crate) decided: Vec<(u64, Outcome)>,
     /// Groups that were not quiet lately, so they must be asked at every beat.
     pub(crate) busy: GroupSet,
     /// The quiet groups are asked in turns; this one is next.
@@ -107,6 +117,14 @@ impl GroupSet {
         Some((at * 64) as u16 + bit as u16)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
     fn has(&self, group: usize) -> bool {
         self.0[group / 64] & 1 << (group % 64) != 0
     }
@@ -117,6 +135,31 @@ impl Copies {
     #[inline]
     pub(crate) fn are_kept(&self) -> bool {
         !self.replicas.is_empty()
+    }
+
+    pub(crate) fn begin_turn(&mut self) {
+        self.gathered_turns = if self.changed.is_empty() { 0 } else { self.gathered_turns + 1 };
+        self.effects_before = self.effects;
+    }
+
+    /// Whether this turn's changes wait for those of the next. While writes pour in, the next turn follows at once, and
+    /// a group's message costs about the same for several changes as for one.
+    pub(crate) fn gathers(&self) -> bool {
+        self.effects - self.effects_before >= GATHERED_CHANGES_MIN
+            && self.gathered_turns < GATHERED_TURNS_MAX
+    }
+
+    /// Whether there is something to send or to answer.
+    pub(crate) fn has_work(&self) -> bool {
+        self.are_kept() && !(self.changed.is_empty() && self.decided.is_empty())
+    }
+
+    /// The replica of a group, to let an answer wait for it.
+    #[inline]
+    pub(crate) fn asked(&mut self, group: u16) -> Option<&mut Replica<Change>> {
+        let replica = self.replicas.get_mut(usize::from(group))?.as_mut()?;
+        self.changed.add(group);
+        Some(replica)
     }
 
     /// Changes that the slowest copies still lack.

@@ -1,5 +1,8 @@
 //! Answers that wait until the log or other copies have what their requests did.
 
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
 use velodrome_data::Tail;
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::Outcome;
@@ -11,7 +14,8 @@ use crate::mail::parcel::Ticket;
 pub(crate) struct HeldAnswers {
     /// By number.
     places: Vec<Option<HeldAnswer>>,
-    free: Vec<u32>,
+    /// Used again in the order in which they became free, so that numbers mostly rise.
+    free: VecDeque<u32>,
     own: usize,
 }
 
@@ -22,7 +26,7 @@ pub(crate) struct HeldAnswer {
     pub(crate) to: u16,
     pub(crate) ticket: Ticket,
     pub(crate) proto: Proto,
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) bytes: SmallVec<[u8; 16]>,
     pub(crate) tail: Option<Tail>,
     /// How many have not confirmed it yet: groups, and the log.
     pub(crate) left: u32,
@@ -43,9 +47,10 @@ impl HeldAnswers {
     }
 
     /// Holds an answer back and returns its number.
+    #[inline]
     pub(crate) fn hold(&mut self, answer: HeldAnswer) -> u64 {
         self.own += usize::from(answer.is_own);
-        let place = self.free.pop().unwrap_or_else(|| {
+        let place = self.free.pop_front().unwrap_or_else(|| {
             self.places.push(None);
             self.places.len() as u32 - 1
         });
@@ -58,6 +63,7 @@ impl HeldAnswers {
     }
 
     /// Somebody has confirmed an answer, or never will. Returns it if nobody else is missing.
+    #[inline]
     pub(crate) fn confirmed(&mut self, number: u64, outcome: Outcome) -> Option<HeldAnswer> {
         let answer = self.get_mut(number)?;
         answer.left -= 1;
@@ -67,7 +73,12 @@ impl HeldAnswers {
         }
         let answer = self.places[number as usize].take()?;
         self.own -= usize::from(answer.is_own);
-        self.free.push(number as u32);
+        self.free.push_back(number as u32);
+        if self.free.len() == self.places.len() {
+            // The first places are the likeliest to be in the processor's cache.
+            self.free.clear();
+            self.places.clear();
+        }
         Some(answer)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! An answer leaves once the log and enough copies have what its request did, if the client or the node wants that.
 
+use smallvec::SmallVec;
 use velodrome_config::SyncChoice;
 use velodrome_data::Tail;
 use velodrome_protocol::command::Command;
@@ -9,6 +10,7 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
+use crate::cluster::copies::Groups;
 use crate::cluster::held_back::{Recorded, Unfinished};
 use crate::durability::handover::Undurable;
 use crate::durability::records::Records;
@@ -28,9 +30,9 @@ const UNREAD: &str =
     "TRYAGAIN Too few copies have confirmed in time that this is the latest; try again";
 
 /// The groups that a request has changed, each once.
-fn asked_groups(changes: &[Recorded]) -> Vec<u16> {
+fn asked_groups(changes: &[Recorded]) -> Groups {
     let asked = changes.iter().filter(|(.., is_asked)| *is_asked);
-    let mut groups: Vec<u16> = asked.map(|(slot, ..)| group_of(*slot)).collect();
+    let mut groups: Groups = asked.map(|(slot, ..)| group_of(*slot)).collect();
     groups.sort_unstable();
     groups.dedup();
     groups
@@ -98,7 +100,9 @@ impl Shard {
         if left == 0 {
             return self.mail.outbox[usize::from(to)].push_answer(request.ticket, tail);
         }
-        let bytes = self.mail.outbox[usize::from(to)].replies.split_off(start);
+        let replies = &mut self.mail.outbox[usize::from(to)].replies;
+        let bytes = SmallVec::from_slice(&replies[start..]);
+        replies.truncate(start);
         let doubt = if only_reads && !waits_for_rest { UNREAD } else { UNCERTAIN };
         let answer = HeldAnswer { bytes, tail, left, doubt, ..self.held_answer(to, request) };
         let number = self.held.hold(answer);
@@ -111,15 +115,13 @@ impl Shard {
         {
             unfinished.answers.push((number, level));
         }
-        for group in groups {
-            let mut waits = false;
-            let asks = request.caller.consistency.is_some() || !self.is_leased(group);
-            self.step(group, |replica, now_ms, _| {
-                let asked = match only_reads && asks {
-                    true => replica.read(now_ms, number, level),
-                    false => replica.confirm(now_ms, number, level),
-                };
-                waits = asked.is_ok();
+        let now_ms = self.moment.now_ms;
+        for &group in &groups {
+            let asks =
+                only_reads && (request.caller.consistency.is_some() || !self.is_leased(group));
+            let waits = self.copies.asked(group).is_some_and(|replica| match asks {
+                true => replica.read(now_ms, number, level).is_ok(),
+                false => replica.confirm(now_ms, number, level).is_ok(),
             });
             if !waits {
                 self.confirmed(number, Outcome::Uncertain);
@@ -157,10 +159,9 @@ impl Shard {
         }
         for (number, level) in answers {
             for group in groups.iter().filter(|_| level != Level::One) {
-                let mut waits = false;
-                self.step(*group, |replica, now_ms, _| {
-                    waits = replica.confirm(now_ms, number, level).is_ok();
-                });
+                let replica = self.copies.asked(*group);
+                let waits =
+                    replica.is_some_and(|it| it.confirm(self.moment.now_ms, number, level).is_ok());
                 if let Some(answer) = self.held.get_mut(number) {
                     answer.left += u32::from(waits);
                     answer.uncertain |= !waits;
@@ -176,7 +177,7 @@ impl Shard {
         let (ticket, proto) = (request.ticket, request.caller.proto);
         // Parts of an answer are counted by their transaction.
         let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
-        let (bytes, tail, doubt) = (Vec::new(), None, UNCERTAIN);
+        let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
         let (left, uncertain, counts) = (1, false, false);
         HeldAnswer { to, ticket, proto, bytes, tail, left, uncertain, doubt, counts, is_own }
     }
@@ -202,16 +203,27 @@ impl Shard {
             // More copies than there are would never confirm.
             let count = count.min(replica.lags().count());
             if replica.is_primary() && replica.copies_in_step() < count {
-                let mut waits = false;
-                self.step(group, |replica, _, _| {
-                    waits = replica.wait_for_copies(number, count, until_ms).is_ok();
-                });
+                let replica = self.copies.asked(group);
+                let waits =
+                    replica.is_some_and(|it| it.wait_for_copies(number, count, until_ms).is_ok());
                 if let Some(held) = self.held.get_mut(number) {
                     held.left += u32::from(waits);
                 }
             }
         }
         self.confirmed(number, Outcome::Confirmed);
+    }
+
+    /// Sends the answers that groups have decided. They are sorted first, because a client's answers cost least if they
+    /// come together and in order.
+    pub(crate) fn answer_decided(&mut self) {
+        if self.copies.decided.is_empty() {
+            return;
+        }
+        let mut decided = std::mem::take(&mut self.copies.decided);
+        decided.sort_unstable_by_key(|(number, _)| *number);
+        decided.drain(..).for_each(|(number, outcome)| self.confirmed(number, outcome));
+        self.copies.decided = decided;
     }
 
     /// Someone for whom an answer waits may never confirm it. The client hears `doubt` instead.

@@ -4,6 +4,7 @@
 //! the disk, unless [`Shard::restrict`] has found that nobody needs that. On the shard that has its keys,
 //! transactions may hold their slots, and then [`Shard::may_run`] asks the copies.
 
+use smallvec::smallvec;
 use velodrome_access::Rate;
 use velodrome_access::audit::Denial;
 use velodrome_access::user::Denied;
@@ -14,8 +15,7 @@ use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 
-use crate::cluster::copies::Copies;
-use crate::cluster::copies::Obstacle;
+use crate::cluster::copies::{Copies, Groups, Obstacle};
 use crate::durability::handover::UNLOGGED;
 use crate::durability::log::Pace;
 use crate::limits::PUBLISHED_BYTES_MAX;
@@ -81,13 +81,13 @@ pub(crate) fn slots_of(command: &Command<'_>, slot: u16) -> Option<SlotSet> {
 }
 
 /// The groups of a command's keys on this shard.
-pub(crate) fn groups_of(command: &Command<'_>, slot: u16) -> Vec<u16> {
+pub(crate) fn groups_of(command: &Command<'_>, slot: u16) -> Groups {
     match command.route() {
-        Route::Key(_) => vec![group_of(slot)],
+        Route::Key(_) => smallvec![group_of(slot)],
         Route::Keys(keys) => {
             keys.iter().map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
         }
-        _ => Vec::new(),
+        _ => Groups::new(),
     }
 }
 
@@ -358,19 +358,19 @@ impl Shard {
     }
 
     /// The groups that must confirm what a command has read before its answer leaves.
-    pub(crate) fn doubtful_groups(&self, request: &Request, command: &Command<'_>) -> Vec<u16> {
+    pub(crate) fn doubtful_groups(&self, request: &Request, command: &Command<'_>) -> Groups {
         if request.caller.consistency.is_some() {
             return groups_of(command, request.slot);
         }
         match command.route() {
-            Route::Key(key) if self.has_latest(request.slot, key) => Vec::new(),
-            Route::Key(_) => vec![group_of(request.slot)],
+            Route::Key(key) if self.has_latest(request.slot, key) => Groups::new(),
+            Route::Key(_) => smallvec![group_of(request.slot)],
             Route::Keys(keys) => {
                 let doubtful =
                     keys.iter().filter(|(key, _)| !self.has_latest(velodrome_ring::slot(key), key));
                 doubtful.map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
             }
-            _ => Vec::new(),
+            _ => Groups::new(),
         }
     }
 

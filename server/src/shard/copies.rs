@@ -10,9 +10,10 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
 use velodrome_collections::{Builder, Kind};
 use velodrome_control::Ask;
-use velodrome_engine::Limits;
+use velodrome_engine::{Key, Limits};
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
 use velodrome_ring::replication::{
     Action, BEAT_MS, Level, Member, Message, Outcome, QUIET_BEAT_MS, Refusal, Replica, Weight,
@@ -21,7 +22,10 @@ use velodrome_ring::replication::{
 use crate::cluster::copies::Copies;
 use crate::cluster::held_back::Recorded;
 use crate::durability::log::Pace;
-use crate::limits::{COPIES_HEADROOM_SHARE, COPY_SPARE_BYTES, JOINED_BYTES_MAX, RANGE_BYTES_MAX};
+use crate::limits::{
+    COMMANDS_PER_BATCH_MAX, COPIES_HEADROOM_SHARE, COPY_SPARE_BYTES, JOINED_BYTES_MAX,
+    RANGE_BYTES_MAX,
+};
 use crate::mail::copies::{Change, GroupMail, Slice};
 use crate::mail::parcel::{Item, Note};
 use crate::shard::{Engine, Shard};
@@ -68,6 +72,7 @@ impl Shard {
     /// Begins another life: nothing that this shard holds or has promised counts any more, except what a log
     /// has brought back.
     fn begin_anew(&mut self, me: Member, cluster: &Cluster) {
+        self.answer_decided();
         for number in self.held.numbers() {
             while self.held.get_mut(number).is_some() {
                 self.confirmed(number, Outcome::Uncertain);
@@ -182,7 +187,7 @@ impl Shard {
                     Ok(())
                 });
             }
-            Action::Answer(ticket, outcome) => self.confirmed(ticket, outcome),
+            Action::Answer(number, outcome) => self.copies.decided.push((number, outcome)),
             Action::Propose(command) => match self.asks.last_mut() {
                 Some(Ask::Propose(commands)) => commands.push((group, command)),
                 _ => self.asks.push(Ask::Propose(vec![(group, command)])),
@@ -233,37 +238,19 @@ impl Shard {
         {
             return mail.push((group, message));
         }
-        items.push_back(Item::Note(Box::new(Note::Copies(vec![(group, message)]))));
+        let mut mail = Vec::with_capacity(1 + self.copies.changed.len());
+        mail.push((group, message));
+        items.push_back(Item::Note(Box::new(Note::Copies(mail))));
     }
 
     /// Takes what copies on another node have sent.
     pub(crate) fn receive_copies(&mut self, address: u16, mail: Vec<GroupMail>) {
         let Some(from) = self.routes.peer(address).map(|peer| peer.member) else { return };
-        for (group, mut message) in mail {
-            let arriving = &mut self.copies.arriving;
-            let mut slices = |number| arriving.remove(&(address, number));
-            let mut is_whole = true;
-            message.changes_mut().for_each(|change| is_whole &= change.join(&mut slices));
-            if !is_whole {
-                // What comes without its slices is sent again.
-                continue;
-            }
-            // Whatever a slow disk has no room for is sent again.
-            if self.pace != Pace::Open && message.has_changes() {
-                continue;
-            }
-            let confirms = matches!(message, Message::Ack { .. });
-            let has_group = self.act(group, |replica, now_ms, actions| {
-                replica.receive(now_ms, from, message, actions);
-            });
-            if !has_group {
-                continue;
-            }
-            // After the last copy has confirmed a change, there is mostly nothing left to do.
-            let replica = self.copies.replicas.get(usize::from(group)).and_then(Option::as_ref);
-            match replica.is_some_and(|replica| confirms && replica.is_quiet()) {
-                true => self.settle_reads_of(group, &[]),
-                false => self.copies.changed.add(group),
+        let mut mail = mail.into_iter();
+        while !mail.as_slice().is_empty() {
+            let count = self.prefetch_changes(mail.as_slice());
+            for (group, message) in mail.by_ref().take(count) {
+                self.receive_message((address, from), group, message);
             }
         }
         let memory_bytes_max = self.engine.limits().memory_bytes_max;
@@ -272,6 +259,49 @@ impl Shard {
         let left_bytes = self.engine.headroom_for_copies() + spare_bytes;
         if left_bytes < wanted_bytes {
             self.send(address, Note::Short { bytes: wanted_bytes - left_bytes });
+        }
+    }
+
+    /// Prefetches for the changes in the first messages, and returns for how many messages.
+    fn prefetch_changes(&self, mail: &[GroupMail]) -> usize {
+        let (mut keys, mut count) = (SmallVec::<[Key<'_>; COMMANDS_PER_BATCH_MAX]>::new(), 0);
+        while keys.len() < COMMANDS_PER_BATCH_MAX / 2
+            && let Some((_, message)) = mail.get(count)
+        {
+            let effects = message.changes().flat_map(Change::effects);
+            let hashed =
+                effects.filter_map(|it| Some(self.engine.hasher().key(it.db, it.slot, it.key()?)));
+            keys.extend(hashed.take(COMMANDS_PER_BATCH_MAX / 2));
+            count += 1;
+        }
+        self.engine.prefetch(keys.iter());
+        count
+    }
+
+    fn receive_message(
+        &mut self,
+        (address, from): (u16, Member),
+        group: u16,
+        mut message: Message<Change>,
+    ) {
+        let arriving = &mut self.copies.arriving;
+        let mut slices = |number| arriving.remove(&(address, number));
+        let mut is_whole = true;
+        message.changes_mut().for_each(|change| is_whole &= change.join(&mut slices));
+        // What comes without its slices is sent again, and so is what a slow disk has no room for.
+        if !is_whole || self.pace != Pace::Open && message.has_changes() {
+            return;
+        }
+        let mut has_to_send = false;
+        let has_group = self.act(group, |replica, now_ms, actions| {
+            replica.receive(now_ms, from, message, actions);
+            has_to_send = replica.has_to_send();
+        });
+        if has_to_send {
+            self.copies.changed.add(group);
+        }
+        if has_group {
+            self.settle_reads_of(group, &[]);
         }
     }
 
@@ -384,6 +414,20 @@ impl Shard {
         }
         self.follow();
         self.renew_reads();
+        if !self.copies.gathers() {
+            self.mark_beats();
+            self.end_turn_of_groups();
+        }
+        self.answer_decided();
+        let serve_again =
+            self.have_copies_joined() | std::mem::take(&mut self.copies.reads.have_begun);
+        if serve_again && !self.detours.is_empty() {
+            self.retry_detours();
+        }
+    }
+
+    /// Marks the groups that may have to contact their copies although nothing has happened.
+    fn mark_beats(&mut self) {
         if self.moment.now_ms >= self.copies.beat_ms + BEAT_MS {
             self.copies.beat_ms = self.moment.now_ms;
             while let Some(group) = self.copies.busy.take() {
@@ -402,6 +446,9 @@ impl Shard {
                 self.copies.next_quiet = (self.copies.next_quiet + 1) % GROUP_COUNT as u16;
             }
         }
+    }
+
+    fn end_turn_of_groups(&mut self) {
         let mut actions = std::mem::take(&mut self.copies.actions);
         while let Some(group) = self.copies.changed.take() {
             let Some(replica) = &mut self.copies.replicas[usize::from(group)] else { continue };
@@ -419,10 +466,5 @@ impl Shard {
             actions.drain(..).for_each(|action| self.carry_out(group, action));
         }
         self.copies.actions = actions;
-        let serve_again =
-            self.have_copies_joined() | std::mem::take(&mut self.copies.reads.have_begun);
-        if serve_again && !self.detours.is_empty() {
-            self.retry_detours();
-        }
     }
 }

@@ -6,7 +6,6 @@
 
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
-use velodrome_engine::Change as What;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Action, Promise};
 
@@ -17,13 +16,7 @@ use crate::shard::Shard;
 
 /// Whether a change concerns a key.
 fn touches(change: &Change, key: &[u8]) -> bool {
-    change.effects().any(|effect| match effect.change {
-        What::Written { key: changed, .. }
-        | What::Edited { key: changed, .. }
-        | What::Redated { key: changed, .. }
-        | What::Removed { key: changed, .. } => changed == key,
-        What::Flushed | What::Swapped { .. } => true,
-    })
+    change.effects().any(|effect| effect.key().is_none_or(|changed| changed == key))
 }
 
 impl Shard {

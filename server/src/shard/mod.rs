@@ -192,6 +192,7 @@ impl Shard {
             || !self.engine.effects().events.is_empty()
             || self.engine.effects().readers.has_stale()
             || self.has_durable()
+            || self.copies.has_work()
             || !self.mail.outbox[usize::from(self.id)].is_empty()
     }
 
@@ -205,6 +206,7 @@ impl Shard {
         self.keep_pace(now_ns);
         self.answer_durable();
         self.is_followed = self.copies.are_kept() || self.log.is_some();
+        self.copies.begin_turn();
         self.restrict();
         self.flow.begin_turn(now_ns);
         self.metrics.looks.look(now_ns);

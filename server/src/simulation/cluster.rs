@@ -714,6 +714,14 @@ impl<A: Actor> World<A> {
         items(&mut self.nodes[at].as_mut().expect("it lives").shards.turns)
     }
 
+    /// After the troubles, all copies must become equal.
+    pub(super) fn recover_and_check_copies(&mut self) {
+        self.run_until("recovery", World::is_whole);
+        let settled_ms = self.now_ms + 3_000;
+        self.run_until("settling", |world| world.now_ms >= settled_ms);
+        self.check_copies();
+    }
+
     fn check_copies(&mut self) {
         let all: Vec<_> = (0..self.nodes.len()).map(|at| self.items(at)).collect();
         for group in 0..GROUP_COUNT as u16 {
@@ -781,10 +789,7 @@ fn run_in(mut world: World<Historian>) -> bool {
         world.troubles = true;
     }
     world.work_amid_troubles(6_000);
-    world.run_until("recovery", World::is_whole);
-    let settled_ms = world.now_ms + 3_000;
-    world.run_until("settling", |world| world.now_ms >= settled_ms);
-    world.check_copies();
+    world.recover_and_check_copies();
     let book = book.borrow();
     assert!(book.iter().any(|event| event.heard.is_some()), "nobody was served");
     is_serializable(&book, KEYS)

@@ -6,6 +6,7 @@
 
 mod actor;
 mod atomicity;
+mod bursts;
 mod cluster;
 pub(crate) mod conversation;
 mod conversations;
