@@ -46,7 +46,7 @@ pub use counts::{Counts, Event};
 pub use dump::{DAMAGED_PAYLOAD, dump_functions, dumps_of, dumps_of_object, file, functions_of};
 pub use keyspace::{Page, on_shard, scan_page};
 pub use lcs::answer as answer_lcs;
-pub use many::{existing, lengths, on_keys, refuse_pairs};
+pub use many::{existing, has_long_values, lengths, on_keys, refuse_pairs};
 pub use memcached::{ONLY_MEMCACHED, end_of, is_void};
 pub use ranking::{combine_big, combine_hot};
 pub use transfer::{Carried, NO_DATABASE, NO_KEY, refuse_copy};

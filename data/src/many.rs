@@ -84,9 +84,8 @@ fn get(
     moment: &Moment,
     out: &mut Encoder<'_>,
 ) {
-    // Only large or compressed values can add up to more than a reply may hold.
-    let stats = engine.stats();
-    if stats.large_bytes + stats.packed_items > 0 {
+    // Only those can add up to more than a reply may hold.
+    if has_long_values(engine) {
         let (_, len) = lengths(engine, keys, db, moment.now_ms);
         if len > MGET_REPLY_BYTES_MAX {
             return out.error(&format!(
@@ -100,6 +99,12 @@ fn get(
         Some(item) if !Kind::is_any(item.tag) => copied(item.value, out),
         _ => out.null(),
     });
+}
+
+/// Whether some values are large or compressed.
+pub fn has_long_values(engine: &Engine<impl Listener>) -> bool {
+    let stats = engine.stats();
+    stats.large_bytes + stats.packed_items > 0
 }
 
 /// Returns the uncompressed length of the compressed values among these keys, and the length of all

@@ -29,6 +29,11 @@ pub(crate) const UPKEEP_WAITS_NS_MAX: u64 = 100_000;
 
 /// Commands that are parsed and prefetched before the first of them runs.
 pub(crate) const COMMANDS_PER_BATCH_MAX: usize = 64;
+/// A batch also ends with the request that brings it to so many arguments.
+pub(crate) const ARGUMENTS_PER_BATCH_MAX: usize = 320;
+
+/// A shard gets the connections whose packets arrive on its CPU until it has a quarter more than another, and so many.
+pub(crate) const NEAR_CONNECTIONS_MORE_MAX: usize = 4;
 
 /// For this long after a piece of a large value arrives, turns receive small amounts at a time.
 pub(crate) const COLLECTING_MS: u64 = 1_000;
@@ -36,8 +41,8 @@ pub(crate) const COLLECTING_MS: u64 = 1_000;
 /// Most keys of a command that one shard processes in one step.
 pub(crate) const KEYS_IN_ONE_PIECE_MAX: usize = 256;
 
-/// Most bytes that an MGET may decompress in one step.
-pub(crate) const UNPACKED_IN_ONE_PIECE_BYTES_MAX: usize = 256 << 10;
+/// Most bytes of values that one piece of an MGET reads, as far as their lengths are looked at.
+pub(crate) const VALUES_IN_ONE_PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// Pieces of held transactions that a shard runs in one turn.
 pub(crate) const PIECES_PER_TURN_MAX: usize = 256;

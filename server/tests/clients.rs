@@ -20,6 +20,7 @@ on_every_shape! {
     commands_about_the_connection,
     commands_about_the_cluster,
     pipelines_agree_with_a_model,
+    thousands_of_keys_keep_their_order,
     transactions,
     transactions_of_two_clients_meet,
     a_cluster_client_reaches_every_slot,
@@ -30,6 +31,31 @@ on_every_shape! {
     subscribers_hear_messages,
     slow_commands_are_found,
     a_pause_removes_nothing,
+}
+
+fn thousands_of_keys_keep_their_order(shape: Shape) {
+    let node = Node::start(shape, &[]);
+    let (mut connection, mut rng) = (node.connect(), SmallRng::seed_from_u64(1));
+    // Some values are so large that a shard reads their piece key by key.
+    let len_of = |number: usize| if number % 1000 == 7 { 2 << 20 } else { number % 40 };
+    let value_of = |number: usize| vec![b'a' + (number % 26) as u8; len_of(number)];
+    let pairs: Vec<_> = (0..3000).map(|number| (number, value_of(number))).collect();
+    redis::cmd("MSET").arg(0).arg("replaced").arg(&pairs).exec(&mut connection).unwrap();
+    check(&mut connection, &[("RPUSH 3000 no string", ":2")]);
+    for count in [2, 255, 256, 257, 5000] {
+        let keys: Vec<usize> = (0..count).map(|_| rng.random_range(0..3500)).collect();
+        let values: Vec<_> = keys.iter().map(|key| (*key < 3000).then(|| value_of(*key))).collect();
+        let found: Vec<Option<Vec<u8>>> =
+            redis::cmd("MGET").arg(&keys).query(&mut connection).unwrap();
+        assert!(found == values, "{count} keys");
+        let mut both = redis::pipe();
+        both.atomic().cmd("EXISTS").arg(&keys).cmd("MGET").arg(&keys);
+        let (existing, found): (usize, Vec<Option<Vec<u8>>>) = both.query(&mut connection).unwrap();
+        assert_eq!(existing, keys.iter().filter(|key| **key <= 3000).count());
+        assert!(found == values, "{count} keys in a transaction");
+    }
+    let twice: Vec<usize> = (0..3500).chain(0..3500).collect();
+    assert_eq!(redis::cmd("DEL").arg(twice).query(&mut connection), Ok(3001));
 }
 
 fn subscribers_hear_messages(shape: Shape) {

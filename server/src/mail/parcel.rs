@@ -77,6 +77,21 @@ pub(crate) enum Ticket {
     Reply { conn: ConnId, place: u32 },
     /// As one part of a command that was split over several shards.
     Part { transaction: TransactionId, part: u32 },
+    /// As `count` parts of an MGET, one for each value. Only within one node.
+    #[serde(skip)]
+    Values { transaction: TransactionId, first: u32, count: u16 },
+}
+
+impl Ticket {
+    /// The transaction that wants the answer, and which of its parts that is.
+    pub(crate) fn parts(self) -> Option<(TransactionId, Range<u32>)> {
+        let (transaction, first, count) = match self {
+            Self::Reply { .. } => return None,
+            Self::Part { transaction, part } => (transaction, part, 1),
+            Self::Values { transaction, first, count } => (transaction, first, count),
+        };
+        Some((transaction, first..first.saturating_add(count.into())))
+    }
 }
 
 /// What another shard needs to know about the client whose command it runs.
@@ -137,6 +152,23 @@ pub(crate) struct Batch {
     pub(crate) shares: u16,
     pub(crate) args: ArgumentBuffer,
     pub(crate) pieces: Vec<Piece>,
+}
+
+impl Batch {
+    /// Replaces a piece that reads several values by one piece for each.
+    pub(crate) fn split_values(&mut self, at: usize) {
+        let whole = self.pieces[at].request;
+        let Some((transaction, parts)) = whole.ticket.parts() else { return };
+        let words = ArgumentBuffer::of(self.args.get(whole.args));
+        let words = words.all();
+        let singles = parts.zip(words.slice(1).iter()).map(|(first, key)| {
+            let ticket = Ticket::Values { transaction, first, count: 1 };
+            let args = self.args.push([words.get(0), key].into_iter());
+            let request = Request { ticket, args, slot: velodrome_ring::slot(key), ..whole };
+            Piece { request, deed: Deed::Run }
+        });
+        self.pieces.splice(at..=at, singles);
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -116,6 +116,11 @@ impl Routes {
         self.addresses[usize::from(slot)]
     }
 
+    /// Whether this is a node alone whose only shard has every key.
+    pub(crate) fn has_one_shard(&self) -> bool {
+        self.cluster.is_none() && self.shards == 1 && self.core(0) != NOWHERE
+    }
+
     /// Whether the address is that of an own shard.
     #[inline]
     pub(crate) fn is_own(&self, address: u16) -> bool {

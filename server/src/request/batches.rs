@@ -5,12 +5,12 @@
 
 use velodrome_data::{self as data, Carried};
 use velodrome_metrics::command_times::Extent;
-use velodrome_protocol::command::{Command, Route, Spec, find, flags};
+use velodrome_protocol::command::{Command, Keys, Route, Spec, find, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 use velodrome_ring::group_of;
 use velodrome_ring::replication::Level;
 
-use crate::limits::ABANDONED_MAX;
+use crate::limits::{ABANDONED_MAX, PIECES_PER_TURN_MAX};
 use crate::mail::parcel::{
     Batch, Deed, Enter, Note, Piece, Request, SlotSet, Ticket, TransactionId,
 };
@@ -80,7 +80,7 @@ impl Shard {
         self.transactions.running.push_back(running);
     }
 
-    /// Runs up to `pieces_max` pieces of all batches; returns how many.
+    /// Runs up to `pieces_max` pieces of all batches; returns how many. A long piece counts as several.
     pub(crate) fn run_batches(&mut self, pieces_max: usize, wire: &mut impl Wire) -> usize {
         let mut pieces = 0;
         while pieces < pieces_max
@@ -112,12 +112,20 @@ impl Shard {
             self.metrics.command_times.begin_run(running.since_ns, curious);
         }
         self.transactions.part = Some((running.transaction, running.keep));
-        let end = running.batch.pieces.len().min(first + pieces_max);
-        while running.next < end && !self.flow.late() {
+        let mut pieces = 0;
+        while running.next < running.batch.pieces.len() && !self.flow.late() {
             if running.next > first && self.flow.spent() {
                 break;
             }
-            if (running.next - first).is_multiple_of(PIECES_PREFETCHED) && running.next + 1 < end {
+            if self.reads_long_values(&running.batch, running.next) {
+                running.batch.split_values(running.next);
+            }
+            let weight = weight_of(&running.batch, running.next);
+            if pieces + weight > pieces_max {
+                pieces = pieces_max;
+                break;
+            }
+            if weight == 1 && (running.next - first).is_multiple_of(PIECES_PREFETCHED) {
                 self.prefetch_pieces(&running.batch, running.next);
             }
             let Piece { request, deed } = &mut running.batch.pieces[running.next];
@@ -129,7 +137,7 @@ impl Shard {
             if !has_room {
                 break;
             }
-            running.next += 1;
+            (running.next, pieces) = (running.next + 1, pieces + weight);
             let (request, deed) = (*request, std::mem::replace(deed, Deed::Run));
             if !matches!(deed, Deed::Run) {
                 self.carry(running.from, &request, args, deed);
@@ -147,14 +155,12 @@ impl Shard {
                 shard.run_admitted(running.from, &request, (spec, &command), args, None);
             });
             if matches!(command, Command::Keys { .. } | Command::KeyTree(_)) {
-                let pieces = running.next - first;
                 (self.transactions.stage, self.transactions.part) = (Stage::Alone, None);
                 self.wait_for_sweep(running);
                 return pieces;
             }
         }
         (self.transactions.stage, self.transactions.part) = (Stage::Alone, None);
-        let pieces = running.next - first;
         if running.next < running.batch.pieces.len() {
             self.transactions.running.push_front(running);
         } else if !running.keep {
@@ -165,8 +171,18 @@ impl Shard {
         pieces
     }
 
+    /// Whether a piece reads several values that are too long for one step.
+    fn reads_long_values(&mut self, batch: &Batch, at: usize) -> bool {
+        let Request { ticket, caller, args, .. } = batch.pieces[at].request;
+        matches!(ticket, Ticket::Values { count: 2.., .. })
+            && self.are_long(caller.db, &Keys::plain(batch.args.get(args).slice(1)))
+    }
+
     /// Prefetches for the next pieces. Nearly all have a key behind their name, and a wrong guess does no harm.
     fn prefetch_pieces(&self, batch: &Batch, first: usize) {
+        if first + 1 == batch.pieces.len() {
+            return;
+        }
         let keys = batch.pieces[first..].iter().take(PIECES_PREFETCHED).filter_map(|piece| {
             let Request { caller, slot, args, .. } = piece.request;
             Some(self.engine.hasher().key(caller.db, slot, batch.args.get(args).try_get(1)?))
@@ -255,6 +271,11 @@ impl Shard {
             }
         }
     }
+}
+
+/// For how many short pieces one counts. The longest fills a turn.
+fn weight_of(batch: &Batch, at: usize) -> usize {
+    (batch.args.get(batch.pieces[at].request.args).len() / 2).clamp(1, PIECES_PER_TURN_MAX)
 }
 
 /// The slots of a piece.

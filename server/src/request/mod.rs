@@ -17,6 +17,7 @@
 //! | `serve` | runs it where its keys are, whoever has sent it |
 //! | `answers` | sends the answer back, once the log and enough copies have what it did |
 //! | `several_shards`, `rounds`, `multi` | one command, or a transaction, on several shards |
+//! | `many_keys` | how MGET, MSET and DEL are cut into pieces for that |
 //! | `batches` | what such a command does on one shard |
 //! | `scripts`, `calls` | EVAL and its relatives, and what scripts call |
 //! | `sweeps` | commands that look at every item |
@@ -27,6 +28,7 @@ pub(crate) mod batches;
 mod between;
 mod calls;
 pub(crate) mod gates;
+mod many_keys;
 pub(crate) mod multi;
 pub(crate) mod rounds;
 pub(crate) mod run;

@@ -17,6 +17,9 @@ use crate::shard::upkeep::value_len_of;
 impl Shard {
     /// The shard that has all these keys, if there is one.
     pub(crate) fn only_shard_of(&self, keys: Keys<'_>) -> Option<u16> {
+        if self.routes.has_one_shard() {
+            return Some(self.id);
+        }
         let mut cores = keys.iter().map(|(key, _)| self.routes.core(velodrome_ring::slot(key)));
         let first = cores.next()?;
         cores.all(|core| core == first).then_some(first)

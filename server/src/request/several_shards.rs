@@ -4,9 +4,8 @@
 //! ascending order, and the answers are combined when all have arrived. Every command that starts
 //! also ends, with exactly one reply.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
-use velodrome_data::limits::{LCS_LEN_BYTES_MAX, MGET_REPLY_BYTES_MAX};
 use velodrome_data::{self as data, Carried, Event, Listener as _, Tail};
 use velodrome_protocol::command::{
     ClientCommand, Command, Keys, MemcachedCommand, ScriptCommand, flags,
@@ -16,7 +15,6 @@ use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, Reply};
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::{KEYS_IN_ONE_PIECE_MAX, UNPACKED_IN_ONE_PIECE_BYTES_MAX};
 use crate::mail::parcel::{Batch, Caller, Enter, Note, Scope, SlotSet, TransactionId};
 use crate::request::batches::CROWDED;
 use crate::session::outlet::settle;
@@ -51,7 +49,7 @@ impl Shard {
         work: Scattered,
         place: u32,
     ) {
-        session.scattering = true;
+        (session.scattering, session.has_scattered) = (true, true);
         self.metrics.crossed +=
             u64::from(work.members.iter().any(|member| member.shard != self.id));
         let mut gather = Gather::new(id, session.conn, place, session.proto, work);
@@ -169,35 +167,39 @@ impl Shard {
         }
     }
 
-    /// A part's answer has arrived.
-    pub(crate) fn part_came(
+    /// The answer of a part has arrived, or one for several.
+    pub(crate) fn parts_came(
         &mut self,
         id: TransactionId,
-        part: u32,
+        parts: Range<u32>,
         bytes: &[u8],
         tail: Option<Tail>,
         wire: &mut impl Wire,
     ) {
-        let gather = self.transactions.gathers.get(id).filter(|gather| gather.awaits(part));
+        let gather = self.transactions.gathers.get(id).filter(|gather| gather.awaits(parts.start));
         let Some(gather) = gather else { return };
         let held = gather.held_bytes();
         let complete = if self.may_gather(held, bytes.len(), wire) {
-            self.transactions.gathers.fill(id, part, bytes, tail)
+            self.transactions.gathers.fill(id, parts, bytes, tail)
         } else {
-            self.leave_out(id, part)
+            self.leave_out(id, parts)
         };
         if complete {
             self.round_over(id, wire);
         }
     }
 
-    /// There is no memory for a part's answer, so an error replaces it.
+    /// There is no memory for the answer of these parts, so each gets an error.
     #[cold]
-    fn leave_out(&mut self, id: TransactionId, part: u32) -> bool {
+    fn leave_out(&mut self, id: TransactionId, parts: Range<u32>) -> bool {
         let Some(gather) = self.transactions.gathers.get(id) else { return false };
         gather.left_out = true;
         let error = encoded(gather.proto, |out| out.error(LEFT_OUT));
-        self.transactions.gathers.fill(id, part, &error, None)
+        let mut complete = false;
+        for part in parts {
+            complete = self.transactions.gathers.fill(id, part..part + 1, &error, None);
+        }
+        complete
     }
 
     /// A part has fetched an item, or found none.
@@ -210,7 +212,7 @@ impl Shard {
     ) {
         let Some(gather) = self.transactions.gathers.get(id) else { return };
         gather.fetched.extend(item.map(|item| (part, item)));
-        self.part_came(id, part, b"", None, wire);
+        self.parts_came(id, part..part.saturating_add(1), b"", None, wire);
     }
 
     /// Continues commands whose current round needed no other shard, as far as this turn's time
@@ -348,12 +350,16 @@ impl Shard {
             return self.reply_to_memcached(gather, (first, count), &how, form);
         }
         match how {
-            Combine::Same => gather.pass_on(first, count, b""),
-            Combine::Array | Combine::Values => {
-                let header = Reply::Array(count as usize);
-                Encoder::new(&mut gather.reply.bytes, proto).write(header);
-                let within: &[u8] = if how == Combine::Values { b"*1\r\n" } else { b"" };
-                gather.pass_on(first, count, within);
+            Combine::Same => gather.pass_on(first, count),
+            Combine::Array => {
+                Encoder::new(&mut gather.reply.bytes, proto).write(Reply::Array(count as usize));
+                gather.pass_on(first, count);
+            }
+            Combine::Values(order) => {
+                Encoder::new(&mut gather.reply.bytes, proto).write(Reply::Array(count as usize));
+                for run in order.chunk_by(|part, next| part + 1 == *next) {
+                    gather.pass_on_values(first + run[0], run.len() as u32);
+                }
             }
             how => {
                 let mut bytes = std::mem::take(&mut gather.reply.bytes);
@@ -493,99 +499,6 @@ impl Shard {
         let shards = || work.members.iter().filter(holds).map(|member| member.shard);
         let Some(first) = shards().next() else { return false };
         !shards().all(|shard| self.routes.are_neighbours(first, shard))
-    }
-
-    /// Whether a command that one shard could run would decompress so much that it must be spread
-    /// over turns, one piece per key. A command that is refused because of its length is not
-    /// spread.
-    pub(crate) fn unpacks_much(
-        &mut self,
-        db: u8,
-        command: &Command<'_>,
-        keys: Keys<'_>,
-        core: u16,
-    ) -> bool {
-        let (packed_items, packed_raw_bytes) = self.engine.packed();
-        if packed_items == 0 || !matches!(command, Command::MGet { .. }) {
-            return false;
-        }
-        let (unpacked, all) = if core == self.id {
-            data::lengths(&mut self.engine, &keys, db, self.moment.now_ms)
-        } else {
-            // Assumes that the values on other shards are like this shard's.
-            let len = keys.len() * (packed_raw_bytes / packed_items) as usize;
-            (len, len)
-        };
-        unpacked > UNPACKED_IN_ONE_PIECE_BYTES_MAX && all <= MGET_REPLY_BYTES_MAX
-    }
-
-    /// Adds the pieces for these keys and the step that combines them.
-    pub(crate) fn plan_keys(
-        &self,
-        caller: Caller,
-        command: &Command<'_>,
-        keys: Keys<'_>,
-        planner: &mut Planner,
-    ) {
-        let mut refusal = Vec::new();
-        let mut out = Encoder::new(&mut refusal, caller.proto);
-        if data::refuse_pairs(&self.engine, command, &mut out) {
-            return planner.step(Step::Known(refusal));
-        }
-        // Words behind the key and its value.
-        let (mut options, mut number): ([&[u8]; 2], _) = ([b"", b""], String::new());
-        let (name, how): (&[u8], Combine) = match command {
-            Command::MGet { .. } => (b"MGET", Combine::Values),
-            Command::MSet { .. } => (b"SET", Combine::Ok),
-            Command::MSetEx { expiry, .. } => {
-                let (word, time) = expiry.words();
-                number = time.map_or(number, |time| time.to_string());
-                options = [word.as_bytes(), number.as_bytes()];
-                (b"SET", Combine::Number(1))
-            }
-            Command::Del { .. } => (b"DEL", Combine::Sum),
-            Command::Exists { .. } => (b"EXISTS", Combine::Sum),
-            Command::Touch { .. } => (b"TOUCH", Combine::Sum),
-            // One byte more than the limit shows that the value is too long.
-            Command::Lcs { lcs, .. } => {
-                number = LCS_LEN_BYTES_MAX.to_string();
-                options = [b"0", number.as_bytes()];
-                (b"GETRANGE", Combine::Lcs(*lcs))
-            }
-            _ => unreachable!("no other command has keys on several shards"),
-        };
-        // In a cluster a key may be refused while others are served.
-        if how == Combine::Sum && !self.copies.are_kept() {
-            return self.plan_count(caller, name, keys, planner);
-        }
-        for (key, value) in keys.iter() {
-            let slot = velodrome_ring::slot(key);
-            let core = self.routes.core(slot);
-            let value = value.filter(|_| name == b"SET");
-            let options = options.into_iter().filter(|word| !word.is_empty());
-            let args = [name, key].into_iter().chain(value).chain(options);
-            planner.piece(core, slot, caller, args);
-        }
-        planner.step_of_last(keys.len() as u32, how);
-    }
-
-    /// Adds the pieces of a command that counts keys. Each has as many as its shard takes in one step.
-    fn plan_count(&self, caller: Caller, name: &[u8], keys: Keys<'_>, planner: &mut Planner) {
-        let mut by_shard = BTreeMap::<u16, Vec<&[u8]>>::new();
-        for (key, _) in keys.iter() {
-            let slot = velodrome_ring::slot(key);
-            planner.touch(self.routes.core(slot), slot);
-            by_shard.entry(self.routes.core(slot)).or_default().push(key);
-        }
-        let mut count = 0;
-        for (shard, keys) in by_shard {
-            for keys in keys.chunks(KEYS_IN_ONE_PIECE_MAX) {
-                let args = [name].into_iter().chain(keys.iter().copied());
-                planner.piece(shard, velodrome_ring::slot(keys[0]), caller, args);
-                count += 1;
-            }
-        }
-        planner.step_of_last(count, Combine::Sum);
     }
 
     /// Splits a command that concerns every shard.

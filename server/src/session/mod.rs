@@ -183,6 +183,8 @@ pub(crate) struct Session {
     pub(crate) blocked: Option<Box<Blocked>>,
     /// A command on several shards is in progress. The next one runs only after its reply.
     pub(crate) scattering: bool,
+    /// The last command was one, so the next may well be, too.
+    pub(crate) has_scattered: bool,
     /// The peer does not read its replies.
     pub(crate) output_stalled: bool,
     /// The log has told that its commands wait for the peer to read.
@@ -251,6 +253,7 @@ impl Session {
             reply_mode: ReplyMode::On,
             blocked: None,
             scattering: false,
+            has_scattered: false,
             output_stalled: false,
             told_unread: false,
             monitors: false,

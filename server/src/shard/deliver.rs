@@ -64,14 +64,12 @@ impl Shard {
                 }
                 Item::Answer { .. } | Item::Note(_) => match parcel.items.pop_front() {
                     Some(Item::Note(note)) => self.note(from, *note, wire),
-                    Some(Item::Answer {
-                        ticket: Ticket::Part { transaction, part },
-                        end,
-                        tail,
-                    }) => {
+                    Some(Item::Answer { ticket, end, tail })
+                        if let Some((transaction, parts)) = ticket.parts() =>
+                    {
                         let bytes = parcel.next_answer(end);
-                        self.flow.answer_came(bytes.len());
-                        self.part_came(transaction, part, bytes, tail, wire);
+                        self.flow.answer_came(bytes.len() / parts.len().max(1));
+                        self.parts_came(transaction, parts, bytes, tail, wire);
                     }
                     _ => unreachable!("the front is a note or a part's answer"),
                 },

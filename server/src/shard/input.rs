@@ -15,8 +15,8 @@ use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Args, Parsed, ProtocolError, RequestLimits};
 
 use crate::limits::{
-    COLLECTING_MS, COMMANDS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX,
-    COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS,
+    ARGUMENTS_PER_BATCH_MAX, COLLECTING_MS, COMMANDS_PER_BATCH_MAX,
+    COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS,
 };
 use crate::mail::parcel::Run;
 use crate::session::Session;
@@ -106,6 +106,13 @@ pub(crate) fn emptied<Old, New>(mut list: Vec<Old>) -> Vec<New> {
     list.clear();
     // Both types have the same size and alignment, so `collect` keeps the memory.
     list.into_iter().map(|_| unreachable!("the list is empty")).collect()
+}
+
+/// Whether a batch is long enough. What a turn has no time for is parsed again in the next.
+#[inline]
+fn is_full(jobs: &[Job], jobs_max: usize) -> bool {
+    jobs.len() == jobs_max
+        || jobs.last().is_some_and(|job| job.spans.end >= ARGUMENTS_PER_BATCH_MAX)
 }
 
 impl Shard {
@@ -210,7 +217,7 @@ impl Shard {
             }
             budget -= jobs.len();
             self.execute(inputs, &arguments, &jobs, wire);
-            if jobs.len() == batch_max {
+            if is_full(&jobs, batch_max) {
                 self.flow.look(wire.now_ns());
             }
         }
@@ -269,17 +276,16 @@ impl Shard {
                 continue;
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
-            // the next one.
-            let alone = session.user.is_none();
-            let limits = if alone { &strangers } else { &friends };
-            while jobs.len() < jobs_max && !input.ended {
-                let parsed_all = !input.parse_one(index, session, arguments, jobs, limits);
-                if parsed_all || alone {
+            // the next one. What follows a command on several shards would be parsed in vain.
+            let limits = if session.user.is_none() { &strangers } else { &friends };
+            let alone = session.user.is_none() || std::mem::take(&mut session.has_scattered);
+            while !input.ended && input.parse_one(index, session, arguments, jobs, limits) {
+                if is_full(jobs, jobs_max) {
+                    return;
+                }
+                if alone {
                     break;
                 }
-            }
-            if jobs.len() == jobs_max {
-                return;
             }
         }
     }

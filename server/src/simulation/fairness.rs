@@ -8,7 +8,7 @@ use super::node::Weather;
 use super::stage::Stage;
 use crate::limits::{
     COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX, PIECES_PER_TURN_MAX,
-    UNPACKED_IN_ONE_PIECE_BYTES_MAX,
+    VALUES_IN_ONE_PIECE_BYTES_MAX,
 };
 
 #[test]
@@ -98,7 +98,7 @@ fn values_that_take_long_to_unpack_are_read_in_slices() {
     let mut stage = Stage::new(Weather { compression, ..Weather::default() });
     let conn = stage.open(0);
     let value = "v".repeat(VALUE_LEN);
-    let few = UNPACKED_IN_ONE_PIECE_BYTES_MAX / VALUE_LEN;
+    let few = VALUES_IN_ONE_PIECE_BYTES_MAX / VALUE_LEN;
     for count in [few, PIECES_PER_TURN_MAX + 1] {
         let keys: Vec<String> = (0..count).map(|n| format!("k{n}")).collect();
         for key in &keys {

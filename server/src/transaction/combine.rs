@@ -22,8 +22,8 @@ pub(crate) enum Combine {
     Longest,
     /// An array of the parts' answers: MEMORY MAP.
     Array,
-    /// An array of the values in the parts, each of which is an array of one: MGET.
-    Values,
+    /// An array of the parts' values, in this order of the parts: MGET.
+    Values(Vec<u32>),
     /// The sum of integers: DEL, EXISTS, DBSIZE.
     Sum,
     /// OK unless a part failed: MSET, FLUSHALL.
@@ -145,7 +145,7 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
         Combine::KeyTree(count) => combine_tree(parts, *count, &mut out),
         Combine::Same
         | Combine::Array
-        | Combine::Values
+        | Combine::Values(_)
         | Combine::Info(_)
         | Combine::Histograms(_)
         | Combine::Memory(_)

@@ -11,7 +11,7 @@ use std::ops::Range;
 use velodrome_data::{Carried, Tail};
 use velodrome_engine::Cursor;
 use velodrome_net::ConnId;
-use velodrome_protocol::resp::{Encoder, Proto, Reply};
+use velodrome_protocol::resp::{Elements, Encoded, Encoder, Proto, Reply};
 
 use crate::mail::argument_buffer::ArgumentBuffer;
 use crate::mail::parcel::{Batch, Caller, Request, SlotSet, TransactionId};
@@ -124,6 +124,8 @@ pub(crate) struct Gather {
 struct Part {
     bytes: Range<usize>,
     value: Option<Tail>,
+    /// For how many parts it stands. More than one only in an MGET, where the next places stay empty.
+    count: u32,
 }
 
 impl Gather {
@@ -178,14 +180,14 @@ impl Gather {
         matches!(self.parts.get(part as usize), Some(None))
     }
 
-    /// Stores one part's answer; true if it was the last one missing.
-    fn fill(&mut self, part: u32, bytes: &[u8], value: Option<Tail>) -> bool {
-        let start = self.bytes.len();
+    /// Stores the answer of these parts; true if it was the last one missing.
+    fn fill(&mut self, parts: Range<u32>, bytes: &[u8], value: Option<Tail>) -> bool {
+        let (start, count) = (self.bytes.len(), parts.len() as u32);
         self.bytes.extend_from_slice(bytes);
-        let slot = &mut self.parts[part as usize];
+        let slot = &mut self.parts[parts.start as usize];
         assert!(slot.is_none(), "a part answers once");
-        *slot = Some(Part { bytes: start..self.bytes.len(), value });
-        self.missing -= 1;
+        *slot = Some(Part { bytes: start..self.bytes.len(), value, count });
+        self.missing -= count;
         self.missing == 0
     }
 
@@ -211,14 +213,37 @@ impl Gather {
         answers.into_iter().find(|answer| answer.first() == Some(&b'-'))
     }
 
-    /// Appends the answers of these parts to the reply, without the header `within` that some begin
-    /// with. Large values are passed on by reference.
-    pub(crate) fn pass_on(&mut self, first: u32, count: u32, within: &[u8]) {
-        for part in &mut self.parts[first as usize..(first + count) as usize] {
-            let part = part.take().expect("every part has answered and was not taken before");
-            let bytes = &self.bytes[part.bytes];
-            self.reply.extend(bytes.strip_prefix(within).unwrap_or(bytes), part.value);
+    /// Appends the answers of these parts to the reply. Large values are passed on by reference.
+    pub(crate) fn pass_on(&mut self, first: u32, count: u32) {
+        for part in first..first + count {
+            let Part { bytes, value, .. } = self.take(part);
+            self.reply.extend(&self.bytes[bytes], value);
         }
+    }
+
+    /// The same for parts of an MGET, whose answers are arrays of values. Those of one shard must be passed on in
+    /// ascending order.
+    pub(crate) fn pass_on_values(&mut self, mut next: u32, mut wanted: u32) {
+        while wanted > 0 {
+            let Part { bytes, value, count } = self.take(next);
+            let answer = &self.bytes[bytes.clone()];
+            // An error has no header, and neither has what is left of an array.
+            let values =
+                if answer.starts_with(b"*") { Encoded(answer).elements().rest } else { answer };
+            let (taken, mut left) = (count.min(wanted), Elements { count: 0, rest: b"" });
+            (next, wanted) = (next + taken, wanted - taken);
+            if taken < count {
+                left = Elements { count: count as usize, rest: values };
+                left.nth(taken as usize - 1);
+                let bytes = bytes.end - left.rest.len()..bytes.end;
+                self.parts[next as usize] = Some(Part { bytes, value: None, count: count - taken });
+            }
+            self.reply.extend(&values[..values.len() - left.rest.len()], value);
+        }
+    }
+
+    fn take(&mut self, part: u32) -> Part {
+        self.parts[part as usize].take().expect("every part has answered and was not taken before")
     }
 
     /// Starts another round.
@@ -269,16 +294,16 @@ impl Gathers {
         self.places[place] = Some(gather);
     }
 
-    /// Stores one part's answer; true if it was the last one missing.
+    /// Stores the answer of these parts; true if it was the last one missing.
     pub(crate) fn fill(
         &mut self,
         id: TransactionId,
-        part: u32,
+        parts: Range<u32>,
         bytes: &[u8],
         value: Option<Tail>,
     ) -> bool {
         let Some(gather) = self.get(id) else { return false };
-        let complete = gather.fill(part, bytes, value);
+        let complete = gather.fill(parts, bytes, value);
         self.held_bytes += bytes.len();
         complete
     }
@@ -325,13 +350,27 @@ mod tests {
     }
 
     #[test]
+    fn values_of_two_shards_are_put_back_into_order() {
+        let (id, conn) = (Gathers::default().next_id(0), ConnId::new(1, 1));
+        let mut gather = Gather::new(id, conn, 0, Proto::Resp2, scattered(6));
+        assert!(!gather.fill(3..5, b"*2\r\n$1\r\nb\r\n$2\r\n*e\r\n", None));
+        assert!(!gather.fill(5..6, b"-ERR f\r\n", None));
+        assert!(gather.fill(0..3, b"*3\r\n$1\r\na\r\n$-1\r\n$1\r\nd\r\n", None));
+        for (first, count) in [(0, 1), (3, 1), (1, 2), (4, 2)] {
+            gather.pass_on_values(first, count);
+        }
+        let reply = String::from_utf8(gather.reply.bytes).unwrap().replace("\r\n", " ");
+        assert_eq!(reply, "$1 a $1 b $-1 $1 d $2 *e -ERR f ");
+    }
+
+    #[test]
     fn parts_come_in_any_order() {
         let mut gathers = Gathers::default();
         let id = gathers.next_id(3);
         let conn = ConnId::new(1, 1);
         gathers.put(Gather::new(id, conn, 0, Proto::Resp2, scattered(2)));
-        assert!(!gathers.fill(id, 1, b":2\r\n", None));
-        assert!(gathers.fill(id, 0, b":1\r\n", None));
+        assert!(!gathers.fill(id, 1..2, b":2\r\n", None));
+        assert!(gathers.fill(id, 0..1, b":1\r\n", None));
         assert_eq!(gathers.held_bytes(), 8);
         let gather = gathers.lend(id).expect("it is there");
         assert_eq!(gather.parts(0, 2), [&b":1\r\n"[..], b":2\r\n"]);

@@ -14,6 +14,7 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::limits::HOLD_WAITERS_MAX;
 use crate::mail::parcel::{SlotSet, TransactionId};
+use crate::transaction::slot_bits::SlotBits;
 
 /// Too many commands are already waiting for held slots.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,7 +39,9 @@ struct Waiter<W> {
 /// The held slots of one shard, and the work that waits for them.
 #[derive(Debug)]
 pub(crate) struct Holds<W> {
-    held: HashMap<u16, TransactionId>,
+    /// The slots of each transaction that holds some, and all of these together.
+    held: HashMap<TransactionId, Vec<u16>>,
+    taken: Box<SlotBits>,
     all: Option<TransactionId>,
     growing: Option<TransactionId>,
     waiters: VecDeque<Waiter<W>>,
@@ -53,8 +56,8 @@ impl<W> Default for Holds<W> {
 
 impl<W> Holds<W> {
     pub(crate) fn with_waiters_max(waiters_max: usize) -> Self {
-        let (held, waiters) = (HashMap::new(), VecDeque::new());
-        Self { held, all: None, growing: None, waiters, waiters_max }
+        let (held, taken, waiters) = (HashMap::new(), Box::default(), VecDeque::new());
+        Self { held, taken, all: None, growing: None, waiters, waiters_max }
     }
 
     /// Whether nothing is held and nothing waits, so that commands need no check.
@@ -81,15 +84,10 @@ impl<W> Holds<W> {
     /// Gives the slots to a transaction that [`Holds::admits`] or [`Holds::next_ready`] allowed.
     pub(crate) fn take(&mut self, transaction: TransactionId, slots: &SlotSet) {
         assert!(self.is_free(Who::Transaction, slots), "a slot has one holder");
-        match slots {
-            SlotSet::One(slot) => drop(self.held.insert(*slot, transaction)),
-            SlotSet::Many(slots) => self.held.extend(slots.iter().map(|slot| (*slot, transaction))),
-            SlotSet::All => self.all = Some(transaction),
-            SlotSet::Growing(_) => {
-                self.growing = Some(transaction);
-                self.grow(transaction, slots);
-            }
+        if may_grow(slots) {
+            self.growing = Some(transaction);
         }
+        self.give(transaction, slots);
     }
 
     /// Whether a script takes slots as it goes on.
@@ -103,12 +101,17 @@ impl<W> Holds<W> {
 
     /// Gives further slots to a transaction, if it is the one that grows.
     pub(crate) fn grow(&mut self, transaction: TransactionId, slots: &SlotSet) {
-        if !self.is_growing(transaction) {
-            return;
+        if self.is_growing(transaction) {
+            self.give(transaction, slots);
         }
-        match slots {
-            SlotSet::All => self.all = Some(transaction),
-            slots => self.held.extend(slots.named().iter().map(|slot| (*slot, transaction))),
+    }
+
+    fn give(&mut self, transaction: TransactionId, slots: &SlotSet) {
+        if *slots == SlotSet::All {
+            self.all = Some(transaction);
+        } else if !slots.named().is_empty() {
+            let new = slots.named().iter().filter(|slot| self.taken.add(**slot));
+            self.held.entry(transaction).or_default().extend(new);
         }
     }
 
@@ -123,12 +126,16 @@ impl<W> Holds<W> {
 
     /// The transactions that hold slots.
     pub(crate) fn transactions(&self) -> HashSet<TransactionId> {
-        self.held.values().copied().chain(self.all).chain(self.growing).collect()
+        self.held.keys().copied().chain(self.all).chain(self.growing).collect()
     }
 
     /// Releases all slots of a transaction, if it holds any.
     pub(crate) fn release(&mut self, transaction: TransactionId) {
-        self.held.retain(|_, holder| *holder != transaction);
+        self.held
+            .remove(&transaction)
+            .into_iter()
+            .flatten()
+            .for_each(|slot| self.taken.remove(slot));
         for whole in [&mut self.all, &mut self.growing] {
             whole.take_if(|holder| *holder == transaction);
         }
@@ -179,8 +186,8 @@ impl<W> Holds<W> {
         self.all.is_none()
             && (who == Who::Command || self.growing.is_none())
             && match slots {
-                SlotSet::One(slot) => !self.held.contains_key(slot),
-                SlotSet::Many(slots) => !slots.iter().any(|slot| self.held.contains_key(slot)),
+                SlotSet::One(slot) => !self.taken.has(*slot),
+                SlotSet::Many(slots) => !slots.iter().any(|slot| self.taken.has(*slot)),
                 SlotSet::All | SlotSet::Growing(_) => self.held.is_empty(),
             }
     }

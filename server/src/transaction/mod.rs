@@ -9,6 +9,7 @@ pub(crate) mod exec;
 pub(crate) mod gather;
 pub(crate) mod holds;
 pub(crate) mod planner;
+mod slot_bits;
 pub(crate) mod sweep;
 pub(crate) mod undo;
 pub(crate) mod watch;

@@ -11,6 +11,7 @@ use crate::mail::parcel::{Batch, Caller, Deed, Piece, Request, SlotSet, Ticket, 
 use crate::transaction::combine::{Combine, Step};
 use crate::transaction::evaluation::Wanted;
 use crate::transaction::gather::{Member, Scattered};
+use crate::transaction::slot_bits::in_order;
 
 /// A key of a command with several rounds, and the shard that holds its slot throughout.
 #[derive(Debug)]
@@ -183,6 +184,24 @@ impl Planner {
         self.add(shard, 0, caller, args, Deed::Run);
     }
 
+    /// Adds a piece that reads the values of keys whose slots have already been added; `slot` is that of the first.
+    /// Each value is a part.
+    pub(crate) fn values<'a>(
+        &mut self,
+        shard: u16,
+        slot: u16,
+        caller: Caller,
+        keys: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
+        let (first, count) = (self.part_count, keys.len() as u16);
+        let batch = &mut self.shares.entry(shard).or_default().batch;
+        let args = batch.args.push([&b"MGET"[..]].into_iter().chain(keys));
+        let ticket = Ticket::Values { transaction: self.id, first, count };
+        let request = Request { ticket, caller, slot, args };
+        batch.pieces.push(Piece { request, deed: Deed::Run });
+        self.part_count += u32::from(count);
+    }
+
     fn add<'a>(
         &mut self,
         shard: u16,
@@ -222,9 +241,7 @@ impl Planner {
     /// duplicates.
     pub(crate) fn finish(self) -> Scattered {
         let members = self.shares.into_iter().map(|(shard, share)| {
-            let mut slots = share.slots;
-            slots.sort_unstable();
-            slots.dedup();
+            let slots = in_order(share.slots);
             let slots = match (share.all, share.grows) {
                 (true, _) => SlotSet::All,
                 (false, true) => SlotSet::Growing(slots),
