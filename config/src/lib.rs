@@ -69,6 +69,8 @@ pub struct Config {
     pub cores: Option<String>,
     /// The kernel interface for network I/O.
     pub driver: DriverChoice,
+    /// How long an idle shard polls the network card before it sleeps; 0 turns that off.
+    pub busy_poll_us: u32,
 
     /// Addresses to listen on; never empty.
     pub bind: Vec<IpAddr>,
@@ -206,6 +208,7 @@ impl Default for Config {
             shards: None,
             cores: None,
             driver: DriverChoice::Auto,
+            busy_poll_us: 0,
             bind: vec![IpAddr::V4(Ipv4Addr::LOCALHOST)],
             resp_port: 6379,
             memcached_port: 11211,

@@ -22,6 +22,9 @@ use super::size::{self, MemoryLimit};
 use super::size::{parse_ms, show_seconds};
 use super::thresholds::{parse_fine_ms, parse_share, show_fine_ms, show_share};
 
+/// The kernel polls a network card for no longer.
+const BUSY_POLL_US_MAX: u32 = 10_000;
+
 /// A heading in `--help` and its settings.
 pub type Group = (&'static str, &'static [Setting]);
 
@@ -357,7 +360,7 @@ const MEMORY: [Setting; 8] = [
     ),
 ];
 
-const PROCESSORS: [Setting; 3] = [
+const PROCESSORS: [Setting; 4] = [
     Setting::new(
         "shards",
         "N",
@@ -380,6 +383,14 @@ const PROCESSORS: [Setting; 3] = [
         "Kernel interface: io_uring, epoll, or auto for io_uring if the host allows it",
         |c, text| DriverChoice::parse(text).map(|driver| c.driver = driver),
         |c| c.driver.name().into(),
+    ),
+    Setting::new(
+        "busy-poll-us",
+        "N",
+        "Microseconds for which an idle shard polls the network card before it sleeps, such as 50; \
+         0 waits for interrupts. Needs io_uring and Linux 6.9",
+        |c, text| count(text, 0, BUSY_POLL_US_MAX).map(|us| c.busy_poll_us = us),
+        |c| c.busy_poll_us.to_string(),
     ),
 ];
 

@@ -79,6 +79,18 @@ impl Driver {
         self.fallback_reason.as_deref()
     }
 
+    /// From now on, a wait first polls the network card's queues of this driver's connections, for up to `us`
+    /// microseconds. Loopback has no such queues, so nothing changes there.
+    ///
+    /// # Errors
+    /// With epoll, and where the kernel does not offer it.
+    pub fn poll_busily(&mut self, us: u32) -> io::Result<()> {
+        match &mut self.backend {
+            Backend::Uring(uring) => uring.poll_busily(us),
+            Backend::Epoll(_) => Err(io::Error::other("epoll follows sysctl net.core.busy_poll")),
+        }
+    }
+
     /// Accepts connections from a listening socket. Events refer to it as `listener`.
     pub fn listen(&mut self, socket: OwnedFd, listener: u16) -> io::Result<()> {
         both!(self.listen(socket, listener))

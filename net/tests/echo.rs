@@ -42,6 +42,21 @@ fn echo_with(mut rig: Rig, clients: usize, len: usize, piece: usize) {
 }
 
 #[test]
+fn a_driver_that_polls_busily_serves_as_before() {
+    both(|choice| {
+        let mut rig = Rig::new(choice);
+        match rig.driver.poll_busily(50) {
+            Ok(()) => assert_eq!(choice, DriverChoice::IoUring),
+            Err(error) if choice == DriverChoice::Epoll => {
+                assert!(error.to_string().contains("net.core.busy_poll"), "{error}");
+            }
+            Err(error) => assert!(error.to_string().contains("Linux 6.9"), "{error}"),
+        }
+        echo_with(rig, 4, 10_000, 100);
+    });
+}
+
+#[test]
 fn one_small_message() {
     both(|choice| echo(choice, 1, 5, 5));
 }

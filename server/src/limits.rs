@@ -166,16 +166,16 @@ pub(crate) const FRAME_BYTES_MAX: usize = 1 << 30;
 /// which nobody waits.
 pub(crate) const LONG_COLLECTION_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 
-/// What is at least this long travels to other nodes in pieces of this length.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
-
-/// A link that has been idle for this long carries an empty frame.
-pub(crate) const LINK_BEAT_MS: u64 = 200;
 /// A turn with at least so many changes sends them to the copies together with those of the next turn.
 pub(crate) const GATHERED_CHANGES_MIN: u64 = 16;
 /// A change waits for at most so many further turns.
 pub(crate) const GATHERED_TURNS_MAX: u32 = 3;
 
+/// What is at least this long travels to other nodes in pieces of this length.
+pub(crate) const PIECE_BYTES: usize = 64 << 10;
+
+/// A link that has been idle for this long carries an empty frame.
+pub(crate) const LINK_BEAT_MS: u64 = 200;
 
 /// A node that has sent nothing for this long is taken for dead.
 pub(crate) const LINK_SILENCE_MS_MAX: u64 = 1_000;

@@ -13,6 +13,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
+use io_uring::types::Napi;
 use rustix::io::Errno;
 use socket2::SockAddr;
 
@@ -95,6 +96,13 @@ impl UringDriver {
     pub(crate) fn attach(&mut self, waker: &Waker) {
         waker.set_ring(self.ring.fd());
         self.ring.watch_readable(waker.eventfd().as_raw_fd(), Token::Eventfd);
+    }
+
+    pub(crate) fn poll_busily(&mut self, us: u32) -> io::Result<()> {
+        let registered =
+            self.ring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(us));
+        registered
+            .map_err(|error| io::Error::new(error.kind(), format!("it needs Linux 6.9: {error}")))
     }
 
     pub(crate) fn listen(&mut self, hub: &mut Hub, socket: OwnedFd, number: u16) -> io::Result<()> {

@@ -475,6 +475,9 @@ fn blueprint(
     };
     let node = NodeId::of_name(&node_id);
     let mut facts = Facts::new(shards, clock.now_ms());
+    if plan.pinned && config.busy_poll_us > 0 {
+        facts.polling_cpus.clone_from(&plan.shard_cpus);
+    }
     facts.certificates.configure(&config)?;
     facts.run_id = random.hex();
     facts.node_id = format!("{node}{node}{:.8}", node.to_string());
@@ -590,7 +593,13 @@ fn build(
     let memory_bytes_max = &blueprint.memory_bytes_max;
     let origin = Origin { config, facts, hasher, memory_bytes_max: *memory_bytes_max };
     let engine = dataset::engine(id, &origin).map_err(|error| error.to_string())?;
-    let driver = Driver::new(driver_config(config)).map_err(|error| error.to_string())?;
+    let mut driver = Driver::new(driver_config(config)).map_err(|error| error.to_string())?;
+    if config.busy_poll_us > 0
+        && let Err(error) = driver.poll_busily(config.busy_poll_us)
+        && id == 0
+    {
+        tracing::warn!("busy-poll-us has no effect: {error}");
+    }
     if id == 0 {
         match driver.fallback_reason() {
             Some(reason) => tracing::warn!(reason, "epoll instead of io_uring"),

@@ -270,7 +270,7 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Hands an accepted socket to the shard with the fewest connections.
+    /// Hands an accepted socket to the shard that shall serve it.
     fn accepted(&mut self, socket: OwnedFd, listener: u16) {
         if self.mailboxes.stopping() {
             return;
@@ -278,15 +278,14 @@ impl<W: Wire> Turn<W> {
         let entrance = Entrance::of_listener(listener);
         let connections = &self.shard.facts.connections;
         let shards = 0..self.shard.facts.shard_count() as u16;
-        let open: usize = shards.clone().map(|shard| connections.of(shard)).sum();
+        let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.config.maxclients {
             self.shard.sessions.rejected += 1;
             return clients::turn_away(&socket, entrance);
         }
-        let least = shards.min_by_key(|shard| connections.of(*shard));
         let to = match entrance.scope() {
             Scope::Core => self.shard.id,
-            _ => least.expect("a node has shards"),
+            _ => clients::shard_for(&self.shard.facts, || clients::receiving_cpu(&socket)),
         };
         connections.add(to, 1);
         if to == self.shard.id {

@@ -8,6 +8,7 @@ use socket2::{SockAddr, SockRef};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
+use crate::limits::NEAR_CONNECTIONS_MORE_MAX;
 use crate::mail::entrance::{Entrance, Serves};
 use crate::mail::parcel::Scope;
 use crate::session::outlet::settle;
@@ -16,6 +17,7 @@ use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;
 use crate::shard::client_memory::ClientMemory;
+use crate::shard::facts::Facts;
 use crate::shard::monitors::Shown;
 
 /// The clients of one shard and their counters.
@@ -132,6 +134,24 @@ impl Shard {
     }
 }
 
+/// The shard for a new connection: the one that has the fewest. But shards that poll the network card should not poll
+/// each other's queues. So the shard on the CPU that receives the connection's packets gets it, unless it has far more.
+pub(crate) fn shard_for(facts: &Facts, receiving_cpu: impl FnOnce() -> Option<usize>) -> u16 {
+    let count = |shard: &u16| facts.connections.of(*shard);
+    let least = (0..facts.shard_count() as u16).min_by_key(count).expect("a node has shards");
+    if facts.polling_cpus.is_empty() {
+        return least;
+    }
+    let near = receiving_cpu().and_then(|cpu| facts.polling_cpus.iter().position(|it| *it == cpu));
+    let count_max = count(&least) + count(&least) / 4 + NEAR_CONNECTIONS_MORE_MAX;
+    near.map(|shard| shard as u16).filter(|shard| count(shard) < count_max).unwrap_or(least)
+}
+
+/// The CPU on which the kernel has received the last packet of a socket.
+pub(crate) fn receiving_cpu(socket: &OwnedFd) -> Option<usize> {
+    SockRef::from(socket).cpu_affinity().ok()
+}
+
 /// Tells a client that there are too many connections. The caller closes the socket.
 pub(crate) fn turn_away(socket: &OwnedFd, entrance: Entrance) {
     let text: &[u8] = match entrance.serves {
@@ -171,4 +191,30 @@ pub(crate) fn profile_of_http() -> Profile {
 
 fn text(address: Option<&SockAddr>) -> String {
     address.and_then(SockAddr::as_socket).map_or("?:0".into(), |address| address.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of 1000 connections each of three shards gets.
+    fn dealt(polling_cpus: &[usize], receiving_cpu: impl Fn(usize) -> usize) -> [usize; 3] {
+        let mut facts = Facts::new(3, 0);
+        facts.polling_cpus = polling_cpus.to_vec();
+        for number in 0..1000 {
+            facts.connections.add(shard_for(&facts, || Some(receiving_cpu(number))), 1);
+        }
+        [0, 1, 2].map(|shard| facts.connections.of(shard))
+    }
+
+    #[test]
+    fn a_connection_goes_where_its_packets_arrive_unless_too_many_do() {
+        let uneven =
+            |number| [4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5][number % 20];
+        assert_eq!(dealt(&[4, 5, 6], uneven), [350, 350, 300]);
+        assert_eq!(dealt(&[], uneven), [334, 333, 333], "nobody polls");
+        assert_eq!(dealt(&[4, 5, 6], |_| 0), [334, 333, 333], "no shard runs there");
+        let [other, near, _] = dealt(&[4, 5, 6], |_| 5);
+        assert!(other < near && near < 400, "a card with one queue: {near} beside {other}");
+    }
 }

@@ -58,6 +58,8 @@ pub(crate) struct Facts {
     /// The kernel interface in use and why it is not the preferred one; set by the first shard that
     /// starts.
     driver: OnceLock<(&'static str, String)>,
+    /// The CPU of each shard, if they are pinned and poll the network card; otherwise empty.
+    pub(crate) polling_cpus: Vec<usize>,
     pub(crate) executable: String,
     pub(crate) config_file: String,
     pub(crate) machine_memory_bytes: u64,
@@ -120,6 +122,7 @@ impl Facts {
             has_settled: AtomicBool::new(false),
             resp_port: 0,
             driver: OnceLock::new(),
+            polling_cpus: Vec::new(),
             executable: String::new(),
             config_file: String::new(),
             machine_memory_bytes: 0,

@@ -32,7 +32,7 @@ pub(super) const NETWORK: &[Check] = &[
         wanted: "0, or up to 100 µs for latency",
         why: "a thread that waits spins on the device that long before it sleeps: some \
               microseconds less at light load, for a CPU that is never idle. Yours to weigh: apply \
-              leaves it alone",
+              leaves it alone. It counts only for epoll; with io_uring, give the node --busy-poll-us",
         look: busy_poll,
     },
     Check {
