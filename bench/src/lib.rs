@@ -12,6 +12,8 @@ pub mod suite;
 pub mod compare;
 // What a cluster costs beside a node alone.
 pub mod cluster;
+// Commands on one string and on many, beside another server.
+pub mod commands;
 // Commands on collections, beside another server.
 pub mod collections;
 // What a log and snapshots cost, beside Redis.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
+use velodrome_bench::commands::Commands;
 use velodrome_bench::compare::Compare;
 use velodrome_bench::density::{Density, Weigh};
 use velodrome_bench::durability::Durability;
@@ -29,6 +30,8 @@ enum Command {
     Load(Box<Load>),
     /// Starts Velodrome and the installed Redis, Valkey, memcached and Dragonfly, and compares them
     Compare(Box<Compare>),
+    /// Measures MGET, DEL and other commands on strings beside another server, with up to 100,000 keys
+    Commands(Commands),
     /// Measures commands on lists, sets, hashes, sorted sets and streams beside other servers
     Collections(Collections),
     /// Starts three nodes, and measures what the cluster costs beside a node alone
@@ -56,6 +59,7 @@ fn main() -> ExitCode {
     let ended = signals::watch().map_err(Into::into).and_then(|()| match command {
         Command::Load(it) => it.run(),
         Command::Compare(it) => it.run(),
+        Command::Commands(it) => it.run(),
         Command::Collections(it) => it.run(),
         Command::Cluster(it) => it.run(),
         Command::Durability(it) => it.run(),

@@ -15,7 +15,7 @@ const FLAGS: &str = "--preload -c 20 -t 2 -P 5 --keys 500 --size 8-3000 --timeou
 /// Fills the server and measures once.
 fn load(server: &Fake, flags: &str) -> Outcome {
     let (address, protocol) = (Address::Tcp(server.address), Protocol::Resp);
-    let target = Target { address, protocol, pid: None };
+    let target = Target::at(address, protocol);
     let plan = Plan::of(&format!("{FLAGS} {flags}"));
     plan.measure(&target, &mut |_| {}).unwrap().remove(0)
 }

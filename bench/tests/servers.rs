@@ -2,6 +2,7 @@
 
 use velodrome_bench::load::{Plan, Target};
 use velodrome_bench::protocol::Protocol;
+use velodrome_bench::server::tls::Certificate;
 use velodrome_bench::server::{Kind, Server};
 
 /// Fills a server and sends it ten thousand requests of a mix. None of them may fail.
@@ -30,4 +31,18 @@ fn memcached_answers_in_all_its_protocols() {
 #[test]
 fn redis_answers_every_command() {
     load(Kind::Redis, None, "get=5,set=2,delete=1,incr=1,mget=1,mset=1");
+}
+
+#[test]
+fn redis_answers_over_tls_on_connections_that_come_and_go() {
+    let kind = Kind::Redis;
+    if !kind.is_installed() {
+        return println!("skipped: {} is not installed", kind.program());
+    }
+    let (certificate, program) = (Certificate::new().unwrap(), kind.program().as_ref());
+    let server = Server::start_encrypted(&certificate, "it", kind, program, &[0], &[]).unwrap();
+    let plan = Plan::of("--preload --keys 100 -n 400 -c 4 -P 2 --reconnect-after 10");
+    let outcomes = plan.measure(&Target::of(&server), &mut |_| {}).unwrap();
+    outcomes[0].check().unwrap();
+    assert_eq!(outcomes[0].answered, 400);
 }

@@ -132,6 +132,17 @@ impl Driver {
         both!(self.connect(to))
     }
 
+    /// Like [`Driver::connect`], but encrypts. Output leaves after the handshake.
+    pub fn connect_encrypted(
+        &mut self,
+        to: &Address,
+        session: rustls::Connection,
+    ) -> io::Result<ConnId> {
+        let conn = self.connect(to)?;
+        self.hub.encrypt(conn, session);
+        Ok(conn)
+    }
+
     /// Sends queued output, waits as requested, and collects events. Does not wait if there are
     /// events to take.
     pub fn poll(&mut self, wait: Wait) -> io::Result<()> {

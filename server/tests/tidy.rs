@@ -20,7 +20,7 @@ const WALLS: [(&str, &[&str]); 16] = [
     ("ring", &[]),
     ("scripts", &["protocol"]),
     ("tuning", &[]),
-    ("bench", &["engine", "net", "protocol"]),
+    ("bench", &["engine", "net", "protocol", "tls"]),
     ("client", &[]),
     (
         "server",

@@ -4,6 +4,7 @@
 //! within one round count.
 
 mod nodes;
+mod owned;
 mod pauses;
 
 use std::net::Ipv4Addr;
@@ -27,7 +28,8 @@ use crate::server::{Cores, Kind, LOOK_EVERY, Server, ask};
 use crate::signals;
 use crate::trace::Trace;
 use crate::units::{count, seconds};
-use nodes::{Place, places, start_three};
+use nodes::{places, start_three};
+use owned::Owned;
 
 const GET: &str = "-c 50 -P 16 --size 32 --read 1";
 const SET: &str = "-c 50 -P 16 --size 32 --read 0";
@@ -52,7 +54,7 @@ pub struct Cluster {
     /// How long idle nodes are watched
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = seconds)]
     idle: f64,
-    /// Number of keys on each of two nodes; a node alone has them all
+    /// About how many keys each node is the primary of; a node alone has them all
     #[arg(long, default_value = "500k", value_parser = count)]
     keys: u64,
     #[command(flatten)]
@@ -68,9 +70,12 @@ struct Row<'a> {
     by_latency: bool,
     /// Our goal: the highest ratio.
     goal: f64,
-    sides: [Side<'a>; 2],
+    sides: Box<Sides<'a>>,
     rounds: Vec<[f64; 2]>,
 }
+
+/// Makes both loads of a row from the keys of the first node and of the second.
+type Sides<'a> = dyn Fn(&[Arc<Trace>; 2]) -> Result<[Side<'a>; 2]> + 'a;
 
 struct Side<'a> {
     /// They are sent one after the other.
@@ -97,82 +102,79 @@ impl Cluster {
         self.idle([one, two, three, alone])?.into_iter().for_each(|row| table.row(row));
 
         eprintln!("filling the nodes");
-        let places_of_three = places(one)?;
-        let keys_of = |node: &Server| {
-            let place = places_of_three.iter().find(|it| it.port == node.address().port());
-            place
-                .map(|it| self.keys(it))
-                .with_context(|| format!("node {} has no slots", node.name))
-        };
-        let (keys_of_one, keys_of_two) = (&keys_of(one)?, &keys_of(two)?);
+        let all_keys = shuffled_keys(3 * self.keys);
+        let mut owned = Owned::new([one, two], all_keys.clone())?;
+        let [keys_of_one, keys_of_two] = &owned.keys.clone();
         self.fill(one, keys_of_one)?;
         self.fill(two, keys_of_two)?;
-        let own_ports = ["--port-per-core".to_owned()];
-        let two_shards = &start("two shards", &self.velodrome, &two_cores, &own_ports)?;
-        let other = self.against.as_ref();
-        let other = other.map(|program| start("other build", program, core, &[]));
-        let other = other.transpose()?;
-        for server in [alone, two_shards].into_iter().chain(&other) {
-            self.fill(server, keys_of_one)?;
-            self.fill(server, keys_of_two)?;
-        }
+        self.fill(alone, keys_of_one)?;
+        self.fill(alone, keys_of_two)?;
 
         // The third node has copies of all these keys, and is the primary of none.
-        let items = (self.keys * 2) as f64;
+        let items = (keys_of_one.keys.len() + keys_of_two.keys.len()) as f64;
         let weights = [used_bytes(three)? / items, used_bytes(alone)? / items];
         table.row(single(["item on a copy", "on a node alone"], "bytes", weights));
         let filled = [resident_mib(three)?, resident_mib(alone)?];
         table.row(single(["node with all keys", "node alone"], "MiB", filled));
 
-        let side = |to, keys, flags| self.side(to, keys, flags, &[to]);
+        let own_ports = ["--port-per-core".to_owned()];
+        let two_shards = &start("two shards", &self.velodrome, &two_cores, &own_ports)?;
+        let other = self.against.as_ref();
+        let other = other.map(|program| start("other build", program, core, &[]));
+        let other = other.transpose()?;
+        for server in [three, alone, two_shards].into_iter().chain(&other) {
+            self.fill(server, &all_keys)?;
+        }
+
+        // The same load on two servers, with the keys of one node.
+        let both = |servers: [_; 2], node: usize, flags| {
+            move |keys: &[Arc<Trace>; 2]| {
+                Ok(servers.map(|to| self.side(to, &keys[node], flags, &[to])))
+            }
+        };
         let mut rows = vec![
-            Row::new(
-                ["GET at a node without the key", "at the node with it"],
-                2.5,
-                [two, one].map(|to| self.side(to, keys_of_one, GET, &[one, two])),
-            ),
-            Row::new(
-                ["GET at a node of three", "node alone"],
-                1.03,
-                [two, alone].map(|to| side(to, keys_of_two, GET)),
-            ),
+            Row::new(["GET at a node without the key", "at the node with it"], 2.5, |[keys, _]| {
+                Ok([two, one].map(|to| self.side(to, keys, GET, &[one, two])))
+            }),
+            Row::new(["GET at a node of three", "node alone"], 1.03, both([two, alone], 1, GET)),
             Row::new(
                 ["SET at ONE, two more copies", "node alone"],
                 2.0,
-                [one, alone].map(|to| side(to, keys_of_one, SET)),
+                both([one, alone], 0, SET),
             ),
             Row::new(
                 ["SET at QUORUM, two more copies", "node alone"],
                 2.0,
-                [two, alone].map(|to| side(to, keys_of_two, SET)),
+                both([two, alone], 1, SET),
             ),
             Row {
                 by_latency: true,
                 ..Row::new(
                     ["SET at QUORUM, one at a time", "node alone"],
                     f64::NAN,
-                    [two, alone].map(|to| side(to, keys_of_two, SET_ONE_AT_A_TIME)),
+                    both([two, alone], 1, SET_ONE_AT_A_TIME),
                 )
             },
-            Row::new(
-                ["GET, two shards with own ports", "one shard"],
-                1.15,
-                [self.core_by_core(two_shards, keys_of_one)?, side(alone, keys_of_one, GET)],
-            ),
+            Row::new(["GET, two shards with own ports", "one shard"], 1.15, |[keys, _]| {
+                Ok([self.core_by_core(two_shards, keys)?, self.side(alone, keys, GET, &[alone])])
+            }),
         ];
         if let Some(other) = &other {
-            let both = |flags| [alone, other].map(|to| side(to, keys_of_one, flags));
-            rows.push(Row::new(["GET, node alone", "other build"], 1.02, both(GET)));
-            rows.push(Row::new(["SET, node alone", "other build"], 1.02, both(SET)));
+            rows.push(Row::new(
+                ["GET, node alone", "other build"],
+                1.02,
+                both([alone, other], 0, GET),
+            ));
+            rows.push(Row::new(
+                ["SET, node alone", "other build"],
+                1.02,
+                both([alone, other], 0, SET),
+            ));
         }
         for round in 0..self.rounds {
             for row in &mut rows {
-                let mut found = [0.0; 2];
-                for step in 0..2 {
-                    let turn = (round + step) % 2;
-                    let measured = row.sides[turn].measure(row.by_latency);
-                    found[turn] = measured.with_context(|| row.names.join(" beside "))?;
-                }
+                let measured = owned.unmoved(|keys| row.measure(keys, round % 2));
+                let found = measured.with_context(|| row.names.join(" beside "))?;
                 let (name, [it, beside]) = (row.names[0], found);
                 eprintln!("round {} of {}, {name}: {it:.0}, {beside:.0}", round + 1, self.rounds);
                 row.rounds.push(found);
@@ -218,7 +220,7 @@ impl Cluster {
         let alone =
             &Server::start("full node", Kind::Velodrome, &self.velodrome, &[core], &[limit])?;
         // With their values, they take twice the limit.
-        let keys = &keys_where(FULL_BYTES / 40, |_| true);
+        let keys = &shuffled_keys(FULL_BYTES / 40);
         let bytes_per_item = |node: &Server| {
             self.fill(node, keys)?;
             let items = ask(node.address(), &[b"CLUSTER", b"STATS"])?;
@@ -237,7 +239,7 @@ impl Cluster {
     /// For how long a key cannot be written while nodes come and go.
     fn pauses(&self) -> Result<[[Cell; 8]; 2]> {
         eprintln!("letting a fourth node join and leave");
-        let keys = &keys_where(self.keys, |_| true);
+        let keys = &shuffled_keys(self.keys);
         let fill = |node: &Server| self.fill(node, keys);
         let cores = [self.cores.server_core, self.cores.load_core];
         let pauses = pauses::measure(&self.velodrome, cores, fill)?;
@@ -248,17 +250,12 @@ impl Cluster {
         ])
     }
 
-    /// As many keys as wanted that lie in one place.
-    fn keys(&self, place: &Place) -> Arc<Trace> {
-        keys_where(self.keys, |key| place.has(key))
-    }
-
     fn load(&self, port: u16, keys: &Arc<Trace>, flags: &str, core: usize) -> (Target, Plan) {
         let address = Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
         let mut plan = Plan::of(flags);
         (plan.duration, plan.cores) = (self.seconds, vec![core]);
         plan.workload.trace = Some(keys.clone());
-        (Target { address, protocol: Protocol::Resp, pid: None }, plan)
+        (Target::at(address, Protocol::Resp), plan)
     }
 
     /// Writes all keys.
@@ -284,19 +281,30 @@ impl Cluster {
         let mut cores = [self.cores.server_core, self.cores.load_core];
         // Shards take their cores in ascending order.
         cores.sort_unstable();
-        let loads = places(node)?.into_iter().zip(cores.into_iter().rev()).map(|(place, core)| {
-            let is_there = |number: &&u32| place.has(&keys.keys[**number as usize]);
-            let requests = keys.requests.iter().filter(is_there).copied().collect();
-            let keys = Trace { keys: keys.keys.clone(), requests, sizes: Vec::new() };
-            self.load(place.port, &Arc::new(keys), GET, core)
-        });
+        let loads = places(node)?
+            .into_iter()
+            .zip(cores.into_iter().rev())
+            .map(|(place, core)| self.load(place.port, &place.part_of(keys), GET, core));
         Ok(Side { loads: loads.collect(), nodes: vec![node] })
     }
 }
 
 impl<'a> Row<'a> {
-    fn new(names: [&'static str; 2], goal: f64, sides: [Side<'a>; 2]) -> Row<'a> {
-        Row { names, by_latency: false, goal, sides, rounds: Vec::new() }
+    fn new(
+        names: [&'static str; 2],
+        goal: f64,
+        sides: impl Fn(&[Arc<Trace>; 2]) -> Result<[Side<'a>; 2]> + 'a,
+    ) -> Row<'a> {
+        Row { names, by_latency: false, goal, sides: Box::new(sides), rounds: Vec::new() }
+    }
+
+    /// Measures both sides, beginning with `first`.
+    fn measure(&self, keys: &[Arc<Trace>; 2], first: usize) -> Result<[f64; 2]> {
+        let (sides, mut found) = ((self.sides)(keys)?, [0.0; 2]);
+        for side in [first, 1 - first] {
+            found[side] = sides[side].measure(self.by_latency)?;
+        }
+        Ok(found)
     }
 
     fn cells(&self) -> [Cell; 8] {
@@ -324,9 +332,8 @@ impl Side<'_> {
 }
 
 /// Different keys, requested in random order.
-fn keys_where(count: u64, is_wanted: impl Fn(&[u8]) -> bool) -> Arc<Trace> {
-    let keys = (0..).map(|number: u64| format!("key:{number:020}").into_bytes());
-    let keys = keys.filter(|key| is_wanted(key)).take(count as usize);
+fn shuffled_keys(count: u64) -> Arc<Trace> {
+    let keys = (0..count).map(|number| format!("key:{number:020}").into_bytes());
     let keys: Vec<_> = keys.map(Vec::into_boxed_slice).collect();
     let mut requests: Vec<u32> = (0..keys.len() as u32).collect();
     requests.shuffle(&mut SmallRng::seed_from_u64(1));

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -11,6 +12,7 @@ use serde_json::Value;
 use crate::limits::JOIN_WAIT_MAX;
 use crate::server::{Kind, LOOK_EVERY, Server, ask};
 use crate::signals;
+use crate::trace::Trace;
 use crate::workload::slot_of;
 
 /// What cluster clients take for a node: a node, or one of its cores if each has a port.
@@ -21,7 +23,21 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn has(&self, key: &[u8]) -> bool {
+    /// The keys that lie here. They are requested in the same order as before.
+    pub(super) fn part_of(&self, all: &Trace) -> Arc<Trace> {
+        let mut part = Trace::default();
+        let numbers: Vec<Option<u32>> = (all.keys.iter())
+            .map(|key| {
+                let number = self.has(key).then_some(part.keys.len() as u32);
+                part.keys.extend(number.map(|_| key.clone()));
+                number
+            })
+            .collect();
+        part.requests = all.requests.iter().filter_map(|it| numbers[*it as usize]).collect();
+        Arc::new(part)
+    }
+
+    fn has(&self, key: &[u8]) -> bool {
         let slot = slot_of(key);
         self.slots.iter().any(|range| range.contains(&slot))
     }
@@ -69,21 +85,25 @@ pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> R
         Server::start(name, Kind::Velodrome, program, &[cores[index]], &flags)
     };
     let nodes = [start(0, "one", "one")?, start(1, "two", "quorum")?, start(2, "three", "quorum")?];
-    let deadline = Instant::now() + JOIN_WAIT_MAX;
-    for node in &nodes {
-        // A node refuses to answer until it has joined.
-        let status = || ask(node.address(), &[b"CLUSTER", b"STATUS"]);
-        let is_complete = |status: String| {
-            let status: Value = serde_json::from_str(&status).unwrap_or_default();
-            status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3) && is_complete(&status)
-        };
-        while !status().is_ok_and(is_complete) {
-            signals::check()?;
-            ensure!(Instant::now() < deadline, "the nodes did not form a cluster in time");
-            std::thread::sleep(LOOK_EVERY);
-        }
-    }
+    nodes.iter().try_for_each(await_calm)?;
     Ok(nodes)
+}
+
+/// Waits until a node knows of two others, and of nothing that will move.
+pub(super) fn await_calm(node: &Server) -> Result<()> {
+    let deadline = Instant::now() + JOIN_WAIT_MAX;
+    // A node refuses to answer until it has joined.
+    let status = || ask(node.address(), &[b"CLUSTER", b"STATUS"]);
+    let is_complete = |status: String| {
+        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3) && is_complete(&status)
+    };
+    while !status().is_ok_and(is_complete) {
+        signals::check()?;
+        ensure!(Instant::now() < deadline, "the nodes did not form a cluster in time");
+        std::thread::sleep(LOOK_EVERY);
+    }
+    Ok(())
 }
 
 /// Whether every group of slots has three copies, and nothing will move any more.

@@ -15,6 +15,7 @@ use clap::{Args, ValueEnum};
 use crate::load::{Figures, Outcome, Plan, Stage, Target, run};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
+use crate::server::tls::Certificate;
 use crate::server::{Cores, Kind, Server};
 use crate::signals;
 use crate::units::{count, seconds};
@@ -42,6 +43,9 @@ pub struct Compare {
     /// Compare a node of two shards, on both cores, with one of one shard
     #[arg(long, conflicts_with = "peers")]
     two_shards: bool,
+    /// Encrypt all connections, and also measure handshakes
+    #[arg(long, conflicts_with_all = ["memcached", "redis_benchmark"])]
+    tls: bool,
     /// Only loads whose names contain these words, such as P16 or "GET 32"
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -74,7 +78,7 @@ pub struct Compare {
 struct Load {
     name: String,
     plan: Plan,
-    /// Our goal: the most processor time per operation, relative to Redis.
+    /// Our goal: the most processor time per operation, relative to Redis and Valkey.
     goal: f64,
 }
 
@@ -125,15 +129,28 @@ fn loads(scale: f64) -> Vec<Load> {
         ("GET", "32", 500, 1, 0.82),
         ("SET", "32", 500, 1, 0.82),
         ("GET", "32", 50, 16, 0.45),
-        ("SET", "32", 50, 16, 0.45),
-        ("GET", "32", 50, 64, 0.32),
-        ("SET", "32", 50, 64, 0.34),
+        ("SET", "32", 50, 16, 0.37),
+        ("GET", "32", 50, 64, 0.36),
+        ("SET", "32", 50, 64, 0.32),
         ("GET", "32", 1, 1, f64::NAN),
-        ("GET", "1024", 50, 64, 0.40),
-        ("SET", "1024", 50, 64, 0.40),
+        ("GET", "1024", 50, 64, 0.5),
+        ("SET", "1024", 50, 64, 0.5),
         ("ZIPF", "100-1000", 50, 16, 0.45),
     ];
     loads.map(load).into()
+}
+
+/// The loads over TLS. In the last one, each connection has its handshake, reads once and ends.
+fn encrypted_loads(scale: f64) -> Vec<Load> {
+    let is_wanted =
+        |load: &Load| load.name.ends_with("32 c50 P1") || load.name.ends_with("32 c50 P16");
+    let mut loads: Vec<Load> = loads(scale).into_iter().filter(is_wanted).collect();
+    let plan = Plan { connections: 8, reconnect_after: Some(1), ..loads[0].plan.clone() };
+    loads.push(Load { name: "handshake c8".to_owned(), plan, goal: 1.0 });
+    loads
+        .into_iter()
+        .map(|load| Load { name: format!("TLS {}", load.name), goal: 1.0, ..load })
+        .collect()
 }
 
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
@@ -168,7 +185,7 @@ impl Compare {
     /// # Errors
     /// If a server does not start, answers wrongly or loses its keys.
     pub fn run(&self) -> Result<()> {
-        let mut loads = loads(self.scale);
+        let mut loads = if self.tls { encrypted_loads(self.scale) } else { loads(self.scale) };
         let has = |name: &str, words: &String| format!("{name} ").contains(&format!("{words} "));
         loads.retain(|load| {
             let is_wanted = self.only.is_empty() || self.only.iter().any(|it| has(&load.name, it));
@@ -181,21 +198,25 @@ impl Compare {
         for load in &mut loads {
             (load.plan.duration, load.plan.cores) = (self.seconds, vec![self.cores.load_core]);
         }
+        let certificate = self.tls.then(Certificate::new).transpose()?;
         let record = match self.p99 {
-            Some(p99) => self.ceilings(&loads, p99 * 1e6)?,
-            None => self.rounds(loads)?,
+            Some(p99) => self.ceilings(&loads, p99 * 1e6, certificate.as_ref())?,
+            None => self.rounds(loads, certificate.as_ref())?,
         };
         self.output.write(&record)
     }
 
     /// Starts and fills all servers. The one under test comes first.
-    fn servers(&self, load: &Load) -> Result<Vec<(Kind, Server)>> {
+    fn servers(&self, load: &Load, tls: Option<&Certificate>) -> Result<Vec<(Kind, Server)>> {
         let installed = Kind::value_variants().iter().copied().filter(|kind| kind.is_installed());
         let peers = match self.memcached.is_none()
             && self.peers.is_empty()
             && self.velodrome.len() == 1
             && !self.two_shards
         {
+            true if self.tls => {
+                installed.filter(|it| matches!(it, Kind::Redis | Kind::Valkey)).collect()
+            }
             true => {
                 installed.filter(|kind| !self.redis_benchmark || *kind != Kind::Memcached).collect()
             }
@@ -221,15 +242,16 @@ impl Compare {
             let has_two = self.two_shards && servers.is_empty();
             let cores = [self.cores.server_core, self.cores.load_core];
             let cores = if has_two { &cores[..] } else { &cores[..1] };
-            let server = match self.memcached {
-                None => Server::start(&name, kind, &program, cores, flags)?,
-                Some(it) => Server::start_speaking(it, &name, kind, &program, cores, flags)?,
+            let server = match (self.memcached, tls) {
+                (Some(it), _) => Server::start_speaking(it, &name, kind, &program, cores, flags)?,
+                (_, Some(it)) => Server::start_encrypted(it, &name, kind, &program, cores, flags)?,
+                (None, None) => Server::start(&name, kind, &program, cores, flags)?,
             };
             eprintln!("filling {name} with {} keys", load.plan.workload.keys);
             if self.redis_benchmark {
                 redis_benchmark::fill(&server, load, self.cores.load_core)?;
             } else {
-                load.plan.fill(&Target::of(&server))?;
+                Plan { reconnect_after: None, ..load.plan.clone() }.fill(&Target::of(&server))?;
             }
             servers.push((kind, server));
         }
@@ -237,14 +259,14 @@ impl Compare {
         Ok(servers)
     }
 
-    fn rounds(&self, loads: Vec<Load>) -> Result<Record> {
+    fn rounds(&self, loads: Vec<Load>, tls: Option<&Certificate>) -> Result<Record> {
         let (mut rows, mut names) = (Vec::new(), Vec::new());
         let mut loads = loads.into_iter().peekable();
         while let Some(first) = loads.next() {
             // The length of the values decides the size of the dataset, so servers hold only one
             // dataset at a time.
             let size = first.plan.workload.size.clone();
-            let servers = self.servers(&first)?;
+            let servers = self.servers(&first, tls)?;
             let mut group = vec![first];
             while let Some(load) = loads.next_if(|load| load.plan.workload.size == size) {
                 group.push(load);
@@ -282,13 +304,13 @@ impl Compare {
 
     /// Finds every server's highest rate with a p99 below `p99_us`, and records every step of the
     /// search.
-    fn ceilings(&self, loads: &[Load], p99_us: f64) -> Result<Record> {
+    fn ceilings(&self, loads: &[Load], p99_us: f64, tls: Option<&Certificate>) -> Result<Record> {
         let title = format!("Highest rate with a p99 below {p99_us} µs");
         let mut table = Table::new(&title, ["load", "server"].into_iter().chain(Figures::COLUMNS));
         let mut record = Record::new();
         for load in loads {
             let mut lines = Vec::new();
-            for (_, server) in self.servers(load)? {
+            for (_, server) in self.servers(load, tls)? {
                 let mut tried: Vec<(u64, Figures)> = Vec::new();
                 let highest = ceiling::search(|rate| {
                     let (figures, is_served) = best(load, &server, rate, p99_us)?;
@@ -361,7 +383,10 @@ fn record(servers: &[(Kind, String)], rows: &[Row], as_memcached: bool) -> Recor
             |row: &Row| (row.load.plan.pipeline as f64, row.median(server, |it| it.k_per_s));
         Line { name: name.clone(), points: reads.map(point).collect() }
     };
-    let lines = servers.iter().enumerate().map(line).collect();
+    let lines: Vec<Line> = servers.iter().enumerate().map(line).collect();
+    if lines[0].points.is_empty() {
+        return record;
+    }
     let (x, y) = ("requests at once on each connection", "thousand answers a second");
     record.plots.push(Plot::new("Reads of 32 bytes over 50 connections", x, y, lines));
     record

@@ -22,6 +22,7 @@ use crate::limits::{CONNECTIONS_MAX, PIPELINE_MAX};
 use crate::protocol::{Command, Protocol};
 use crate::report::{Line, Output, Plot, Record, Table};
 use crate::server::Server;
+use crate::server::tls::TlsClient;
 use crate::units::{count, seconds};
 use crate::workload::Workload;
 
@@ -87,18 +88,25 @@ pub struct Target {
     pub protocol: Protocol,
     /// The server's process, if it runs on this host.
     pub pid: Option<u32>,
+    /// Set if the address speaks TLS.
+    pub tls: Option<TlsClient>,
 }
 
 impl Target {
+    /// A server of which nothing else is known.
+    pub fn at(address: Address, protocol: Protocol) -> Target {
+        Target { address, protocol, pid: None, tls: None }
+    }
+
     pub fn of(server: &Server) -> Target {
         let address = Address::Tcp(server.address());
-        Target { address, protocol: server.protocol(), pid: Some(server.pid()) }
+        Target { address, protocol: server.protocol(), pid: Some(server.pid()), tls: server.tls() }
     }
 
     fn parse(url: &str) -> Result<Target, String> {
         if let Some(path) = url.strip_prefix("unix:") {
             let address = Address::Unix(path.trim_start_matches("//").into());
-            return Ok(Target { address, protocol: Protocol::Resp, pid: None });
+            return Ok(Target::at(address, Protocol::Resp));
         }
         let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
         let protocol = Protocol::of_scheme(scheme).ok_or_else(|| {
@@ -113,7 +121,7 @@ impl Target {
         let found = rest.to_socket_addrs().or_else(|_| (rest, port).to_socket_addrs());
         let address = found.ok().and_then(|mut found| found.next());
         let address = address.ok_or_else(|| format!("`{rest}` is not host:port"))?;
-        Ok(Target { address: Address::Tcp(address), protocol, pid: None })
+        Ok(Target::at(Address::Tcp(address), protocol))
     }
 }
 
@@ -280,7 +288,7 @@ mod tests {
     fn urls_say_where_and_how() {
         let check = |url: &str, address: &str, protocol| {
             let address = Address::Tcp(address.parse().unwrap());
-            assert_eq!(Target::parse(url), Ok(Target { address, protocol, pid: None }), "{url}");
+            assert_eq!(Target::parse(url), Ok(Target::at(address, protocol)), "{url}");
         };
         check("127.0.0.1:7000", "127.0.0.1:7000", Protocol::Resp);
         check("127.0.0.1", "127.0.0.1:6379", Protocol::Resp);

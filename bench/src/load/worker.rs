@@ -304,7 +304,12 @@ impl<'a> Worker<'a> {
 
     fn open_connection(&mut self, slot: usize) {
         self.connecting += 1;
-        match self.driver.connect(&self.target.address) {
+        let connected = match &self.target.tls {
+            None => self.driver.connect(&self.target.address),
+            Some(tls) => (tls.begin().map_err(std::io::Error::other))
+                .and_then(|session| self.driver.connect_encrypted(&self.target.address, session)),
+        };
+        match connected {
             Ok(id) => {
                 self.connections[slot].id = Some(id);
                 self.places.resize(self.places.len().max(id.index() + 1), 0);

@@ -1,6 +1,7 @@
 //! Starts the servers that are measured: on loopback, pinned to cores, without persistence.
 
 pub mod process;
+pub mod tls;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,6 +16,7 @@ use tempfile::TempDir;
 
 use crate::limits::{ANSWER_WAIT_MAX, MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, START_WAIT_MAX};
 use crate::protocol::Protocol;
+use crate::server::tls::{Certificate, TlsClient};
 use velodrome_protocol::resp::encode_command;
 
 /// Interval at which servers are checked while something must happen.
@@ -95,6 +97,8 @@ pub struct Server {
     pub name: String,
     address: SocketAddr,
     protocol: Protocol,
+    /// Set if its address speaks TLS.
+    tls: Option<TlsClient>,
     child: Child,
     /// Contains the server's output and its files.
     folder: TempDir,
@@ -128,8 +132,7 @@ impl Server {
         cores: &[usize],
         more_flags: &[String],
     ) -> Result<Server> {
-        // The kernel chooses a free port, which is released again at once.
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let address = free_address()?;
         let folder = TempDir::with_prefix("velodrome-bench-")?;
         let output = File::create(folder.path().join("output"))?;
         let cores: Vec<String> = cores.iter().map(usize::to_string).collect();
@@ -151,7 +154,32 @@ impl Server {
             .stdout(output)
             .spawn()
             .context("cannot run taskset, of util-linux")?;
-        let mut server = Server { name: name.to_owned(), address, protocol, child, folder };
+        let mut server =
+            Server { name: name.to_owned(), address, protocol, tls: None, child, folder };
+        server.wait()?;
+        Ok(server)
+    }
+
+    /// The same for a server that will be spoken to in RESP over TLS.
+    ///
+    /// # Errors
+    /// Those of [`Server::start`].
+    pub fn start_encrypted(
+        certificate: &Certificate,
+        name: &str,
+        kind: Kind,
+        program: &Path,
+        cores: &[usize],
+        more_flags: &[String],
+    ) -> Result<Server> {
+        ensure!(
+            kind.protocol() == Protocol::Resp && kind != Kind::Dragonfly,
+            "{name} is not measured with TLS"
+        );
+        let address = free_address()?;
+        let flags = [more_flags, &certificate.flags(address.port())].concat();
+        let mut server = Server::start(name, kind, program, cores, &flags)?;
+        (server.address, server.tls) = (address, Some(certificate.client()));
         server.wait()?;
         Ok(server)
     }
@@ -178,6 +206,10 @@ impl Server {
         self.protocol
     }
 
+    pub fn tls(&self) -> Option<TlsClient> {
+        self.tls.clone()
+    }
+
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -189,6 +221,11 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// The kernel chooses a free port, which is released again at once.
+fn free_address() -> Result<SocketAddr> {
+    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
 /// Sends one command that is answered with a status or a text.

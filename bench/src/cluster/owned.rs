@@ -1,0 +1,51 @@
+//! Which keys two nodes are the primaries of. That changes while they are measured, because a busy node exchanges groups
+//! with idle ones. The load follows, as a cluster client would.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+
+use super::nodes::{Place, await_calm, places};
+use crate::server::Server;
+use crate::trace::Trace;
+
+/// How often a measurement is made before the nodes count as restless.
+const TRIES: usize = 5;
+
+pub(super) struct Owned<'a> {
+    nodes: [&'a Server; 2],
+    all: Arc<Trace>,
+    places: Vec<Place>,
+    /// The keys of each node.
+    pub(super) keys: [Arc<Trace>; 2],
+}
+
+impl<'a> Owned<'a> {
+    pub(super) fn new(nodes: [&'a Server; 2], all: Arc<Trace>) -> Result<Owned<'a>> {
+        nodes.into_iter().try_for_each(await_calm)?;
+        let places = places(nodes[0])?;
+        let keys_of = |node: &Server| {
+            let place = places.iter().find(|it| it.port == node.address().port());
+            place
+                .map(|it| it.part_of(&all))
+                .with_context(|| format!("node {} has no slots", node.name))
+        };
+        let keys = [keys_of(nodes[0])?, keys_of(nodes[1])?];
+        Ok(Owned { nodes, all, places, keys })
+    }
+
+    /// Measures with the keys of both nodes, and again if some have moved meanwhile.
+    pub(super) fn unmoved<T>(
+        &mut self,
+        measure: impl Fn(&[Arc<Trace>; 2]) -> Result<T>,
+    ) -> Result<T> {
+        for _ in 0..TRIES {
+            let found = measure(&self.keys)?;
+            if places(self.nodes[0])? == self.places {
+                return Ok(found);
+            }
+            *self = Owned::new(self.nodes, self.all.clone())?;
+        }
+        bail!("keys moved during every measurement: choose shorter --seconds")
+    }
+}

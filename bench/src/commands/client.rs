@@ -1,0 +1,89 @@
+//! A client that sends requests which were encoded before, and only looks whether they are refused.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::Instant;
+
+use anyhow::{Result, anyhow, ensure};
+use velodrome_protocol::resp::{ReplyParser, encode_command};
+
+use crate::limits::ANSWER_WAIT_MAX;
+use crate::server::Server;
+
+pub(super) struct Client {
+    connections: Vec<TcpStream>,
+    block: Vec<u8>,
+}
+
+impl Client {
+    pub(super) fn connect(server: &Server, connections: usize) -> Result<Client> {
+        let connect = |_| {
+            let stream = TcpStream::connect(server.address())?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(ANSWER_WAIT_MAX))?;
+            Ok(stream)
+        };
+        let connections = (0..connections).map(connect).collect::<Result<_>>()?;
+        Ok(Client { connections, block: vec![0; 256 << 10] })
+    }
+
+    /// Sends `pipeline` requests on each connection. Each gets the next ones once it has their answers.
+    pub(super) fn exchange(&mut self, requests: &[Vec<u8>], pipeline: usize) -> Result<()> {
+        let count = self.connections.len();
+        let mut owed = vec![0; count];
+        let batches = requests.chunks(pipeline).chain(std::iter::repeat_n(&[][..], count));
+        for (at, batch) in (0..count).cycle().zip(batches) {
+            self.receive(at, std::mem::replace(&mut owed[at], batch.len()))?;
+            self.connections[at].write_all(&batch.concat())?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, at: usize, mut answers: usize) -> Result<()> {
+        let (mut parser, mut bytes, mut start) = (ReplyParser::new(), Vec::new(), 0);
+        while answers > 0 {
+            let Some(skipped) = parser.skip(&bytes[start..]).map_err(|error| anyhow!("{error}"))?
+            else {
+                let len = self.connections[at].read(&mut self.block)?;
+                ensure!(len > 0, "the server closed a connection");
+                bytes.extend_from_slice(&self.block[..len]);
+                continue;
+            };
+            let answer = &bytes[start..start + skipped.consumed];
+            ensure!(!answer.starts_with(b"-"), "the answer was {}", answer.escape_ascii());
+            (start, answers) = (start + answer.len(), answers - 1);
+        }
+        Ok(())
+    }
+
+    /// Whether the first connection has received something.
+    fn has_answer(&self) -> Result<bool> {
+        let stream = &self.connections[0];
+        stream.set_nonblocking(true)?;
+        let peeked = stream.peek(&mut [0]);
+        stream.set_nonblocking(false)?;
+        Ok(!peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
+    }
+}
+
+/// Sends one request. Until its answer begins, another client reads key after key. Returns the longest of those reads.
+pub(super) fn longest_wait_us(server: &Server, request: &[u8]) -> Result<f64> {
+    let (mut one, mut other) = (Client::connect(server, 1)?, Client::connect(server, 1)?);
+    let mut read_us = |number: u32| {
+        let (mut read, began) = (Vec::new(), Instant::now());
+        encode_command(&mut read, &[b"GET", format!("other:{number}").as_bytes()]);
+        other.exchange(&[read], 1).map(|()| began.elapsed().as_secs_f64() * 1e6)
+    };
+    // After this the server has accepted both connections.
+    read_us(0)?;
+    one.connections[0].write_all(request)?;
+    let (mut longest_us, began) = (0.0_f64, Instant::now());
+    for number in 1.. {
+        longest_us = longest_us.max(read_us(number)?);
+        if one.has_answer()? || began.elapsed() > ANSWER_WAIT_MAX {
+            break;
+        }
+    }
+    one.receive(0, 1)?;
+    Ok(longest_us)
+}

@@ -1,0 +1,219 @@
+//! Measures commands on strings other than GET and SET beside another server, with one key and with many.
+//!
+//! Each measurement takes the next keys of a million in random order, so they are not in the processor's caches.
+
+mod client;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use velodrome_protocol::resp::encode_command;
+
+use self::client::{Client, longest_wait_us};
+use crate::compare::{median, ratio_cells};
+use crate::report::{Cell, Output, Record, Table};
+use crate::server::process::cpu_ns;
+use crate::server::{Cores, Kind, LOOK_EVERY, Server};
+use crate::signals;
+use crate::units::count;
+
+const VALUE: &[u8] = b"a value with thirty-two bytes...";
+/// Commands on one key, and what stands behind the key.
+const SINGLES: [(&str, &[&[u8]]); 4] =
+    [("TTL", &[]), ("GETRANGE", &[b"4", b"19"]), ("APPEND", &[b"more"]), ("PUBLISH", &[VALUE])];
+/// The same for commands on many keys. MSET brings back what DEL has removed.
+const MULTIPLES: [(&str, &[&[u8]]); 4] =
+    [("MGET", &[]), ("EXISTS", &[]), ("DEL", &[]), ("MSET", &[VALUE])];
+/// Our goal for these: the most processor time for a key, as a share of the peer's.
+const GOAL: f64 = 0.5;
+/// Keys of one measurement, unless one request has more.
+const KEYS_MEASURED: usize = 100_000;
+/// A server has done what requests left for later once it works for less than a tenth of the time. After so many looks it
+/// counts as done anyway.
+const LOOKS_MAX: usize = 100;
+/// About so many keys are asked for at a time, in up to 16 requests on each of up to 50 connections.
+const KEYS_AT_ONCE: usize = 8_000;
+
+#[derive(Args, Debug)]
+pub struct Commands {
+    /// The velodrome binary
+    #[arg(long, default_value = Kind::Velodrome.program())]
+    velodrome: PathBuf,
+    /// The server to compare with
+    #[arg(long, default_value = "valkey")]
+    peer: Kind,
+    /// Numbers of keys in one request; 1 measures the commands on one key
+    #[arg(long, value_delimiter = ',', default_value = "10,100,1k,10k,100k,1", value_parser = count)]
+    counts: Vec<u64>,
+    /// Number of rounds
+    #[arg(long, default_value_t = 7)]
+    rounds: usize,
+    /// Number of keys in each server
+    #[arg(long, default_value = "1m", value_parser = count)]
+    keys: u64,
+    #[command(flatten)]
+    cores: Cores,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A command with so many keys.
+#[derive(Clone, Copy)]
+struct Request {
+    name: &'static str,
+    behind_key: &'static [&'static [u8]],
+    keys: usize,
+}
+
+/// What a request costs one server in one round.
+#[derive(Clone, Copy)]
+struct Cost {
+    ns_per_key: f64,
+    /// The longest wait of another client while one such request runs.
+    wait_us: f64,
+}
+
+impl Commands {
+    /// # Errors
+    /// If a server does not start, or refuses a request.
+    pub fn run(&self) -> Result<()> {
+        let fits = |count: &u64| (1..=self.keys).contains(count);
+        ensure!(self.counts.iter().all(fits), "--counts must be 1 to --keys");
+        ensure!(self.rounds > 0, "--rounds must be at least 1");
+        let start = |name, kind, program| {
+            Server::start(name, kind, program, &[self.cores.server_core], &[])
+        };
+        let own = start("velodrome", Kind::Velodrome, &self.velodrome)?;
+        let servers = [own, start("peer", self.peer, Path::new(self.peer.program()))?];
+        let mut core = CpuSet::new();
+        core.set(self.cores.load_core);
+        sched_setaffinity(None, &core).context("cannot run on --load-core")?;
+
+        let mut keys: Vec<u64> = (0..self.keys).collect();
+        let fill = Request { name: "MSET", behind_key: &[VALUE], keys: 100 }.encode(&keys);
+        for server in &servers {
+            eprintln!("filling {}", server.name);
+            Client::connect(server, 1)?.exchange(&fill, 16)?;
+        }
+        let mut rng = SmallRng::seed_from_u64(1);
+        let peer = format!("{:?}", self.peer).to_lowercase();
+        let columns =
+            ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "others wait µs", &peer];
+        let mut table = Table::new(&format!("Commands on {} strings", self.keys), columns);
+        for count in self.counts.iter().map(|count| *count as usize) {
+            let commands = if count == 1 { SINGLES } else { MULTIPLES };
+            let requests =
+                commands.map(|(name, behind_key)| Request { name, behind_key, keys: count });
+            let mut rounds: [Vec<[Cost; 2]>; 4] = Default::default();
+            for round in 0..self.rounds {
+                keys.shuffle(&mut rng);
+                let requests_each = (KEYS_MEASURED.div_ceil(count) + 1).min(keys.len() / count);
+                let drawn = &keys[..requests_each * count];
+                for (request, rounds) in requests.iter().zip(&mut rounds) {
+                    let (encoded, first) = (request.encode(drawn), round % 2);
+                    let measure = |turn: usize| request.measure(&servers[turn], &encoded);
+                    let mut costs = [measure(first)?, measure(1 - first)?];
+                    costs.rotate_left(first);
+                    rounds.push(costs);
+                }
+            }
+            requests
+                .iter()
+                .zip(&rounds)
+                .for_each(|(request, rounds)| table.row(request.cells(rounds)));
+            eprintln!("measured requests with {count} keys");
+        }
+        self.output.write(&Record { tables: vec![table], ..Record::new() })
+    }
+}
+
+impl Request {
+    /// As many requests as these keys need.
+    fn encode(self, keys: &[u64]) -> Vec<Vec<u8>> {
+        let encode = |keys: &[u64]| {
+            let names: Vec<String> = keys.iter().map(|key| format!("key:{key:020}")).collect();
+            let mut words = vec![self.name.as_bytes()];
+            for name in &names {
+                words.push(name.as_bytes());
+                words.extend(self.behind_key);
+            }
+            let mut request = Vec::new();
+            encode_command(&mut request, &words);
+            request
+        };
+        keys.chunks(self.keys).map(encode).collect()
+    }
+
+    /// Sends the last request alone, to see how long others wait, and the rest as fast as they are answered.
+    fn measure(self, server: &Server, requests: &[Vec<u8>]) -> Result<Cost> {
+        signals::check()?;
+        let (last, rest) =
+            requests.split_last().filter(|(_, rest)| !rest.is_empty()).context("too few --keys")?;
+        let at_once = (KEYS_AT_ONCE / self.keys).max(1);
+        let pipeline = at_once.min(16);
+        let mut client = Client::connect(server, (at_once / pipeline).min(50))?;
+        let before_ns = spent_at_rest_ns(server)?;
+        client
+            .exchange(rest, pipeline)
+            .with_context(|| format!("{}: {}", server.name, self.name))?;
+        let ns_per_key =
+            (spent_at_rest_ns(server)? - before_ns) as f64 / (rest.len() * self.keys) as f64;
+        Ok(Cost { ns_per_key, wait_us: longest_wait_us(server, last)? })
+    }
+
+    fn cells(self, rounds: &[[Cost; 2]]) -> Vec<Cell> {
+        let both = |figure: fn(&Cost) -> f64| {
+            [0, 1]
+                .map(|server| Cell::from(median(rounds.iter().map(|round| figure(&round[server])))))
+        };
+        let ratios = rounds.iter().map(|[own, peer]| own.ns_per_key / peer.ns_per_key);
+        let goal = if self.keys > 1 { GOAL } else { f64::NAN };
+        let names = [self.name.into(), (self.keys as f64).into()].into_iter();
+        let costs = both(|it| it.ns_per_key).into_iter().chain(ratio_cells(ratios, goal));
+        names.chain(costs).chain(both(|it| it.wait_us)).collect()
+    }
+}
+
+/// A server's processor time once it has nothing left to do, such as freeing memory.
+fn spent_at_rest_ns(server: &Server) -> Result<u64> {
+    let spent_ns = || cpu_ns(server.pid()).context("the server ended");
+    let mut last_ns = spent_ns()?;
+    for _ in 0..LOOKS_MAX {
+        std::thread::sleep(LOOK_EVERY);
+        let before_ns = std::mem::replace(&mut last_ns, spent_ns()?);
+        if u128::from(last_ns.saturating_sub(before_ns)) < LOOK_EVERY.as_nanos() / 10 {
+            break;
+        }
+    }
+    Ok(last_ns)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::ask;
+
+    #[test]
+    fn every_request_is_sent_once_and_a_refusal_is_an_error() {
+        let kind = Kind::Redis;
+        if !kind.is_installed() {
+            return println!("skipped: {} is not installed", kind.program());
+        }
+        let server = Server::start("it", kind, kind.program().as_ref(), &[0], &[]).unwrap();
+        let keys: Vec<u64> = (0..10_000).collect();
+        let measure = |name, behind_key| {
+            let request = Request { name, behind_key, keys: 10 };
+            request.measure(&server, &request.encode(&keys))
+        };
+        assert!(measure("MSET", &[VALUE]).unwrap().wait_us > 0.0);
+        let told = ask(server.address(), &[b"INFO", b"keyspace", b"commandstats"]).unwrap();
+        assert!(told.contains("keys=10000,") && told.contains("mset:calls=1000,"), "{told}");
+        let refusal = format!("{:#}", measure("GET", &[]).err().unwrap());
+        assert!(refusal.contains("wrong number of arguments"), "{refusal}");
+    }
+}

@@ -1,0 +1,71 @@
+//! A certificate for the servers of one measurement, and the client that trusts it.
+
+use std::fs;
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::client::Resumption;
+use rustls::{ClientConfig, ClientConnection, Connection};
+use tempfile::TempDir;
+
+const NAME: &str = "localhost";
+const CERTIFICATE: &str = "server.pem";
+const KEY: &str = "server.key";
+
+/// A new certificate with a key on the curve P-256. Dropping it removes its files.
+pub struct Certificate {
+    folder: TempDir,
+    client: TlsClient,
+}
+
+/// Begins the encryption of connections. None resumes an earlier one, so each has a whole handshake.
+#[derive(Clone, Debug)]
+pub struct TlsClient(Arc<ClientConfig>);
+
+impl Certificate {
+    /// # Errors
+    /// If its files cannot be written.
+    pub fn new() -> Result<Certificate> {
+        let folder = TempDir::with_prefix("velodrome-bench-")?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let certificate = CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?;
+        fs::write(folder.path().join(CERTIFICATE), certificate.pem())?;
+        fs::write(folder.path().join(KEY), key.serialize_pem())?;
+        let config = velodrome_tls::client_config(&folder.path().join(CERTIFICATE), None);
+        let mut config = Arc::unwrap_or_clone(config.map_err(|error| anyhow!(error))?);
+        config.resumption = Resumption::disabled();
+        Ok(Certificate { folder, client: TlsClient(Arc::new(config)) })
+    }
+
+    /// The flags that open a port with this certificate. Velodrome, Redis and Valkey have the same.
+    pub(super) fn flags(&self, port: u16) -> Vec<String> {
+        let file = |name| self.folder.path().join(name).display().to_string();
+        let flags = [
+            ("--tls-port", port.to_string()),
+            ("--tls-cert-file", file(CERTIFICATE)),
+            ("--tls-key-file", file(KEY)),
+            ("--tls-auth-clients", "no".to_owned()),
+        ];
+        flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
+    }
+
+    pub(super) fn client(&self) -> TlsClient {
+        self.client.clone()
+    }
+}
+
+impl TlsClient {
+    pub(crate) fn begin(&self) -> Result<Connection, rustls::Error> {
+        let name = NAME.try_into().expect("it is a name");
+        ClientConnection::new(self.0.clone(), name).map(Into::into)
+    }
+}
+
+impl PartialEq for TlsClient {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for TlsClient {}
