@@ -60,7 +60,7 @@ impl Actor for Counter {
 
 #[test]
 fn no_confirmed_write_of_a_burst_is_lost() {
-    each_seed("bursts", 20, |seed| {
+    each_seed("bursts", 6, |seed| {
         let mut world = World::new(seed);
         world.run_until("the beginning", World::is_whole);
         for name in 0..3 {

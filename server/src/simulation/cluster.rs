@@ -717,6 +717,11 @@ impl<A: Actor> World<A> {
     /// After the troubles, all copies must become equal.
     pub(super) fn recover_and_check_copies(&mut self) {
         self.run_until("recovery", World::is_whole);
+        // With tiny pieces, one copy may be many seconds behind the majority.
+        self.run_until("the last pieces", |world| {
+            let mut turns = world.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
+            turns.all(|turn| turn.shard.links.lanes_bytes == 0)
+        });
         let settled_ms = self.now_ms + 3_000;
         self.run_until("settling", |world| world.now_ms >= settled_ms);
         self.check_copies();
