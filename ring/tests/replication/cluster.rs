@@ -239,7 +239,9 @@ impl Cluster {
         };
         if let Some(node) = self.nodes.get(paused).filter(|node| node.paused_until_ms > self.now_ms)
         {
-            return self.after(node.paused_until_ms - self.now_ms, event);
+            // It was paused in the middle of a turn, so it handles what waits before it begins the next.
+            let later_ms = u64::from(matches!(event, Event::Turn(_)));
+            return self.after(node.paused_until_ms - self.now_ms + later_ms, event);
         }
         let now_ms = self.now_ms;
         match event {
