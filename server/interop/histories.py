@@ -141,6 +141,8 @@ class Duel:
             wire.call("HELLO", self.protocol)
         for first, _ in self.sides:
             first.call("FLUSHALL")
+            # SORT of Redis 7.0 fails while errno is ERANGE, which an earlier history may have left. This clears it.
+            first.call("ZADD", "none", "XX", 1, "none")
             first.call("CONFIG", "RESETSTAT")
         queued, done = ([], []), 0
         while done < len(history):
