@@ -104,7 +104,7 @@ impl Cluster {
         eprintln!("filling the nodes");
         let all_keys = shuffled_keys(3 * self.keys);
         let mut owned = Owned::new([one, two], all_keys.clone())?;
-        let [keys_of_one, keys_of_two] = &owned.keys.clone();
+        let [keys_of_one, keys_of_two] = &owned.keys.each_ref().map(|keys| only_requested(keys));
         self.fill(one, keys_of_one)?;
         self.fill(two, keys_of_two)?;
         self.fill(alone, keys_of_one)?;
@@ -338,6 +338,12 @@ fn shuffled_keys(count: u64) -> Arc<Trace> {
     let mut requests: Vec<u32> = (0..keys.len() as u32).collect();
     requests.shuffle(&mut SmallRng::seed_from_u64(1));
     Arc::new(Trace { keys, requests, sizes: Vec::new() })
+}
+
+/// Without the keys that are never requested, which a filling would write as well.
+fn only_requested(all: &Trace) -> Arc<Trace> {
+    let keys: Vec<_> = all.requests.iter().map(|it| all.keys[*it as usize].clone()).collect();
+    Arc::new(Trace { requests: (0..keys.len() as u32).collect(), keys, sizes: Vec::new() })
 }
 
 /// A row of something that was measured once.

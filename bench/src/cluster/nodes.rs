@@ -23,18 +23,11 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The keys that lie here. They are requested in the same order as before.
+    /// The requests for keys that lie here. All keys keep their numbers, on which their values depend.
     pub(super) fn part_of(&self, all: &Trace) -> Arc<Trace> {
-        let mut part = Trace::default();
-        let numbers: Vec<Option<u32>> = (all.keys.iter())
-            .map(|key| {
-                let number = self.has(key).then_some(part.keys.len() as u32);
-                part.keys.extend(number.map(|_| key.clone()));
-                number
-            })
-            .collect();
-        part.requests = all.requests.iter().filter_map(|it| numbers[*it as usize]).collect();
-        Arc::new(part)
+        let is_here: Vec<bool> = all.keys.iter().map(|key| self.has(key)).collect();
+        let requests = all.requests.iter().copied().filter(|it| is_here[*it as usize]).collect();
+        Arc::new(Trace { keys: all.keys.clone(), requests, sizes: Vec::new() })
     }
 
     fn has(&self, key: &[u8]) -> bool {
