@@ -35,6 +35,8 @@ CONTAINERS = {"client", "command", "latency", "object", "script", "xgroup", "xin
 COUNTING = {"cmdstat_info", "cmdstat_config|resetstat"}
 # A script that calls its arguments as a command.
 THROUGH_LUA = "return redis.pcall(unpack(ARGV))"
+# SORT of Redis 7.0 fails while errno is ERANGE, as any number out of range leaves it. This changes nothing but errno.
+CLEAR_ERRNO = ("ZADD", "none", "XX", 1, "none")
 # Shorter histories that are tried to find the shortest.
 SHORTER_MAX = 400
 
@@ -61,7 +63,10 @@ def random_history(rng, grammar):
         at = at if rng.random() < 0.8 else 1 - at
         if rng.random() < 0.005:
             history.append((at, (BRIEF, rng.choice(KEYS))))
-        history.append((at, tuple(grammar.request(rng))))
+        words = tuple(grammar.request(rng))
+        if str(words[0]).lower() in ("sort", "sort_ro"):
+            history.append((at, CLEAR_ERRNO))
+        history.append((at, words))
     for key in KEYS:
         history += [(1, (name, key)) for name in ("GET", "HGETALL", "SMEMBERS", "PTTL")]
         history += [(1, (*words, key, 0, -1)) for words in (("LRANGE",), ("ZRANGE",))]
@@ -141,8 +146,6 @@ class Duel:
             wire.call("HELLO", self.protocol)
         for first, _ in self.sides:
             first.call("FLUSHALL")
-            # SORT of Redis 7.0 fails while errno is ERANGE, which an earlier history may have left. This clears it.
-            first.call("ZADD", "none", "XX", 1, "none")
             first.call("CONFIG", "RESETSTAT")
         queued, done = ([], []), 0
         while done < len(history):
@@ -205,6 +208,9 @@ class Duel:
             verdicts = [self._alike(name, parsed(found), parsed(expected))]
         if name == "exec":
             queued.clear()
+        # Equal members are stored in any order, so later replies may differ though this one does not.
+        if name == "sort|by" and "STORE" in words and not expected.startswith(b"-"):
+            verdicts.append(None)
         return next((verdict for verdict in verdicts if verdict is not True), True)
 
     def _alike(self, name, found, expected):
