@@ -65,9 +65,9 @@ class Tally:
             self.skips.append(name)
             print(f"skipped: {name}: {reason}", flush=True)
         except Exception:
-            self.failures.append(name)
-            text = traceback.format_exc(limit=-6)
-            print(f"FAILED {name}\n{indent(text)}", flush=True)
+            failure = f"FAILED {name}\n{indent(traceback.format_exc(limit=-6))}"
+            self.failures.append(failure)
+            print(failure, flush=True)
         else:
             self.passes.append(name)
             took_s = time.monotonic() - started
@@ -75,8 +75,9 @@ class Tally:
                 print(f"  {name} took {took_s:.1f} s", flush=True)
 
     def close(self):
-        for name in self.failures:
-            print(f"failed: {name}")
+        # Once more, for those who see only the end of a long log.
+        for failure in self.failures:
+            print(failure)
         print(f"{len(self.passes)} passed, {len(self.failures)} failed", flush=True)
         sys.exit(1 if self.failures else 0)
 
