@@ -64,6 +64,10 @@ impl Shard {
         keys: Keys<'_>,
         planner: &mut Planner,
     ) -> Option<Then> {
+        if keys_of_rounds(command).is_none() {
+            self.plan_keys(caller, command, keys, planner);
+            return None;
+        }
         if let Some(then) = self.plan_between(caller, command, args, keys, planner) {
             return Some(then);
         }
