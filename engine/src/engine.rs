@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use crate::change::{Effects, LoadedDeadlines, SlotVersions, Version};
 use crate::compression::Packing;
 use crate::config::{Config, Limits};
-use crate::eviction::{AgeWalk, Policy, PolicyState, Pool, Victim};
+use crate::eviction::{AgeWalk, Policy, PolicyState, Pool, Respite, Victim};
 use crate::expiry::{FieldHints, Wheel};
 use crate::forecast::Forecaster;
 use crate::index::{Directory, Index};
@@ -49,6 +49,7 @@ pub struct Engine<E: Effects> {
     pub(crate) policy: PolicyState,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
+    pub(crate) respite: Option<Respite>,
     pub(crate) age_walk: Option<AgeWalk>,
     pub(crate) hot_keys: Sketches,
     pub(crate) big_keys: BigKeys,
@@ -96,6 +97,7 @@ impl<E: Effects> Engine<E> {
             policy: PolicyState::new(config.policy),
             pool: Pool::default(),
             victim: Victim::default(),
+            respite: None,
             age_walk: None,
             hot_keys: Sketches::new(config.seed),
             big_keys: BigKeys::default(),

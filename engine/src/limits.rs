@@ -44,6 +44,8 @@ pub const REUSED_RECORD_BYTES_MAX: usize = 4096;
 /// While memory is plentiful, segments are compacted only if this many segments' worth of bytes are
 /// dead.
 pub const COMPACT_SEGMENTS_MIN: u64 = 4;
+/// Compaction waits this long for writes that take the places of dead records.
+pub const COMPACT_WAIT_MS_MAX: u64 = 3000;
 
 /// A key or an inline value may take one part in this many of a segment. Longer values get their
 /// own mapping.
@@ -136,6 +138,8 @@ pub const BIG_KEY_CHECK_MS: u64 = 64;
 pub const INDEX_SHARE_BYTES: usize = 9;
 /// Bytes of a record that are prefetched before its command runs.
 pub const PREFETCH_RECORD_BYTES_MAX: usize = 2048;
+/// The index of fewer items lies in a core's own cache, so a walk through a segment does not prefetch it.
+pub const PREFETCH_WALK_ITEMS_MIN: u64 = 100_000;
 
 /// The longest values that the shard packs itself, so that packing one takes at most 200 us. Times
 /// were measured with text and with text mixed with random bytes; the slower one counts. LZ4 takes

@@ -6,13 +6,8 @@
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::eviction::Policy;
-use crate::limits::{COMPACT_SEGMENTS_MIN, STEP_BYTES_MAX};
 use crate::stats::Progress;
 
-/// Compaction starts when more than one part in this many of the memory in use is dead.
-const DEAD_SHARE_MAX: u64 = 10;
-/// A segment is compacted only if at least one part in this many is dead.
-const COMPACT_SHARE: usize = 16;
 /// Items evicted per step after the item limit was lowered.
 const ITEM_STEP: usize = 8;
 
@@ -32,8 +27,9 @@ impl<E: Effects> Engine<E> {
                 break;
             }
         }
-        let due_ms = self.wheel.next_due_ms().into_iter().chain(self.fields_due_ms());
-        Progress { more, next_due_ms: due_ms.min() }
+        let due_ms =
+            [self.wheel.next_due_ms(), self.fields_due_ms(), self.compaction_due_ms(now_ms)];
+        Progress { more, next_due_ms: due_ms.into_iter().flatten().min() }
     }
 
     fn maintain_step(&mut self, now_ms: u64) -> bool {
@@ -83,18 +79,6 @@ impl<E: Effects> Engine<E> {
             }
         }
         self.index.items() < before
-    }
-
-    /// Compacts segments when more than a tenth of the memory is dead.
-    fn compact_step(&mut self, now_ms: u64) -> bool {
-        if self.victim.is_any() {
-            return self.walk(STEP_BYTES_MAX, now_ms);
-        }
-        let (totals, segment_len) = (self.segments.totals(), self.segments.segment_len());
-        let dead = totals.dead_bytes();
-        dead >= COMPACT_SEGMENTS_MIN * segment_len as u64
-            && dead * DEAD_SHARE_MAX > totals.charged_bytes()
-            && self.compact_deadest(segment_len / COMPACT_SHARE)
     }
 
     /// Frees the ghost's memory when there is nothing to remember.

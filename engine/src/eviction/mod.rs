@@ -18,6 +18,7 @@
 //! operation that it was called for stays within the limit.
 
 mod ages;
+mod compaction;
 mod items;
 mod outlook;
 mod policy;
@@ -26,6 +27,7 @@ mod victim;
 mod walk;
 
 pub(crate) use ages::AgeWalk;
+pub(crate) use compaction::Respite;
 pub(crate) use items::Pool;
 pub use outlook::Outlook;
 pub use policy::Policy;

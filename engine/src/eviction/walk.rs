@@ -9,7 +9,7 @@ use crate::engine::Engine;
 use crate::eviction::policy::Order;
 use crate::eviction::victim::Rule;
 use crate::key::KeyHash;
-use crate::limits::{STEP_BYTES_MAX, STEP_ITEMS_MAX};
+use crate::limits::{PREFETCH_WALK_ITEMS_MIN, STEP_BYTES_MAX, STEP_ITEMS_MAX};
 use crate::memory::{Address, Queue, Segment, Shape};
 use crate::stats::Work;
 
@@ -28,6 +28,20 @@ enum Fate {
 }
 
 impl<E: Effects> Engine<E> {
+    /// Prefetches the index entries that a whole step through the segment that is being emptied will change.
+    pub(super) fn prefetch_walk(&self) {
+        let Some((number, _)) = self.victim.emptied else { return };
+        if self.index.items() < PREFETCH_WALK_ITEMS_MIN {
+            return;
+        }
+        let front = self.segments.segment(number).front as usize;
+        let is_near = |at: Address| self.segments.locate(at).1 < front + STEP_BYTES_MAX;
+        let ahead = self.segments.records(number, front).take(STEP_ITEMS_MAX);
+        let live = ahead.take_while(|(at, _)| is_near(*at)).filter(|(_, it)| !it.shape().is_dead());
+        let hashes: Vec<KeyHash> = live.map(|(at, _)| self.hash_at(at)).collect();
+        self.index.prefetch(hashes.iter().copied());
+    }
+
     /// Walks past up to `scan_bytes` of records, in the segment that is being emptied or in the
     /// queue that is due. Returns whether there were any.
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {

@@ -32,7 +32,7 @@ pub(crate) use tree::{Footprint, Tree};
 
 use crate::key::KeyHash;
 use crate::limits::{DATABASES_MAX, STEP_ITEMS_MAX, STEP_TABLES_MAX};
-use crate::memory::Address;
+use crate::memory::{Address, prefetch};
 use crate::stats::Work;
 
 /// Tables that were taken out and wait to be drained.
@@ -104,6 +104,17 @@ impl Index {
     #[inline]
     pub(crate) fn tree(&self, store: u8, slot: u16) -> Option<&Tree> {
         self.directory(store)?.tree(slot)
+    }
+
+    /// Prefetches the slots of all these keys, and then the buckets in which searches for them begin.
+    #[inline]
+    pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
+        hashes.clone().filter_map(|hash| self.tree(hash.store, hash.slot)).for_each(prefetch);
+        for hash in hashes {
+            if let Some(tree) = self.tree(hash.store, hash.slot) {
+                tree.leaf(hash.fragment).0.touch(hash.fragment);
+            }
+        }
     }
 
     /// The address with this hash that satisfies `is_it`.

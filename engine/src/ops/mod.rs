@@ -38,13 +38,7 @@ impl<E: Effects> Engine<E> {
     /// overlap.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k Key<'k>> + Clone) {
-        let trees = keys.clone().filter_map(|key| self.index.tree(key.store, key.slot));
-        trees.for_each(prefetch);
-        for key in keys.clone() {
-            if let Some(tree) = self.index.tree(key.store, key.slot) {
-                tree.leaf(key.fragment).0.touch(key.fragment);
-            }
-        }
+        self.index.prefetch(keys.clone().map(|key| key.hash()));
         for key in keys.clone() {
             let Some(at) = self.index.find(key.hash(), |_| true) else { continue };
             for offset in [0, LINE_LEN] {

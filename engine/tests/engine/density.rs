@@ -7,7 +7,8 @@ use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Config, Deadline, Engine, Policy, Write};
+use velodrome_engine::limits::COMPACT_WAIT_MS_MAX;
+use velodrome_engine::{Config, Deadline, Engine, Limits, Policy, Write};
 
 use crate::support::{self, START_MS, check_bounds, config, seed};
 
@@ -20,6 +21,8 @@ const VALUE: [u8; 1000] = [7; 1000];
 /// chunks of the wheel add a quarter of a byte per item; in a large store they add nothing.
 const FRESH_MAX: [f64; 2] = [32.0, 38.0];
 const TURNED_OVER_MAX: [f64; 2] = [40.0, 46.0];
+/// So many items that walks prefetch, also after a fifth of them is gone.
+const THINNED_OUT: u64 = 150_000;
 
 fn slot_of(key: &[u8]) -> u16 {
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -103,6 +106,59 @@ fn an_items_overhead_is_bounded_fresh_and_after_ten_turnovers() {
             assert!(fresh <= FRESH_MAX[at] && turned <= TURNED_OVER_MAX[at]);
         }
     }
+}
+
+/// A store from which every fifth item was deleted, and the time at which its upkeep wants to go on.
+fn thinned_out() -> (Store, Option<u64>) {
+    let mut store = Store::new(false);
+    (0..THINNED_OUT).for_each(|number| store.set(number, 100));
+    (0..THINNED_OUT).step_by(5).for_each(|number| store.delete(number));
+    let due_ms = store.engine.maintain(START_MS, usize::MAX).next_due_ms;
+    (store, due_ms)
+}
+
+fn is_compact(store: &mut Store, now_ms: u64) -> bool {
+    store.engine.maintain(now_ms, usize::MAX);
+    let stats = store.engine.stats();
+    stats.dead_bytes * 9 <= stats.live_bytes + stats.live_bytes / 100
+}
+
+#[test]
+fn what_is_written_again_soon_takes_the_dead_places_and_nothing_is_copied() {
+    let (mut store, _) = thinned_out();
+    (0..THINNED_OUT).step_by(5).for_each(|number| store.set(number, 100));
+    assert_eq!(store.engine.maintain(START_MS, usize::MAX).next_due_ms, None);
+    let stats = store.engine.stats();
+    assert!(stats.copied_bytes == 0 && stats.dead_bytes < stats.live_bytes / 1000, "{stats:?}");
+}
+
+#[test]
+fn dead_places_that_nobody_takes_are_compacted_when_their_time_is_over() {
+    let (mut store, due_ms) = thinned_out();
+    assert_eq!(due_ms, Some(START_MS + COMPACT_WAIT_MS_MAX));
+    assert!(!is_compact(&mut store, START_MS + COMPACT_WAIT_MS_MAX - 1));
+    assert!(is_compact(&mut store, START_MS + COMPACT_WAIT_MS_MAX));
+}
+
+#[test]
+fn compaction_does_not_wait_if_that_would_take_memory_or_somebody_asks() {
+    let (mut store, _) = thinned_out();
+    let before = store.engine.accounted_bytes();
+    (THINNED_OUT..THINNED_OUT + 2000).for_each(|number| store.set(number, 500));
+    assert!(store.engine.accounted_bytes() < before + (256 << 10), "a megabyte of other lengths");
+
+    let (mut store, _) = thinned_out();
+    let memory_bytes_max = store.engine.accounted_bytes() + (2 << 20);
+    store.engine.set_limits(Limits { memory_bytes_max, ..*store.engine.limits() }).expect("fits");
+    store.engine.maintain(START_MS, usize::MAX);
+    let headroom = memory_bytes_max - store.engine.accounted_bytes();
+    // These dead bytes include the unused ends of segments.
+    let dead = store.engine.stats().dead_bytes;
+    assert!(dead < headroom + (64 << 10), "{dead} bytes are dead and {headroom} free");
+
+    let (mut store, _) = thinned_out();
+    store.engine.end_respite();
+    assert!(is_compact(&mut store, START_MS));
 }
 
 #[test]

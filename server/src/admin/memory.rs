@@ -39,6 +39,7 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         }
         MemoryCommand::MallocStats => out.verbatim(*b"txt", sources(&sum(shard)).as_bytes()),
         MemoryCommand::Purge => {
+            shard.engine.end_respite();
             shard.engine.maintain(shard.moment.now_ms, MAINTENANCE_STEPS_PER_TURN_MAX);
             out.ok();
         }
