@@ -113,6 +113,7 @@ RPUSH l 3 1 2 | MSET w1 30 w2 20 w3 10 o1 one o3 three | HSET h2 f two | SORT l 
 SORT l BY w* DESC GET h*->f | SORT l BY nosort GET no | SORT l BY w* GET o* LIMIT 0 2 STORE t | LRANGE t 0 -1
 SORT no BY w* STORE t | EXISTS t | SORT w1 BY w* | SORT l BY o* | MULTI | SORT l BY w* GET o* | SORT l DESC
 EXEC | GEOADD g 13.36 38.1 a 15.08 37.5 b | GEORADIUS g 15 37 99 km STORE t | ZRANGE t 0 -1 | FLUSHALL
+SET v 1 | MSETNX a v b v c v d v e v f v g v h v | MGET a b c d e f g h v | FLUSHALL
 """
 
 

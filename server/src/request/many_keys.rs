@@ -78,7 +78,9 @@ impl Shard {
         for (shard, indices) in pieces(keys, &shares) {
             let words = |index: &u32| {
                 let index = *index as usize;
-                [keys.key(index)].into_iter().chain(keys.value(index))
+                // MSETNX first counts its keys, and its values are none of them.
+                let value = keys.value(index).filter(|_| name == b"MSET");
+                [keys.key(index)].into_iter().chain(value)
             };
             let args = [name].into_iter().chain(indices.iter().flat_map(words));
             planner.piece(shard, velodrome_ring::slot(keys.key(indices[0] as usize)), caller, args);

@@ -196,6 +196,16 @@ fn of_many_over_shards_that_could_not_all_be_held_none_is_written() {
 }
 
 #[test]
+fn a_value_that_names_a_key_is_no_part_of_the_condition() {
+    let [a, b, c, d] = keys();
+    check(&[
+        (&format!("MSET {c} 1 {d} 1"), ok()),
+        (&format!("MSETNX {a} {c} {b} {d}"), Answer::Integer(1)),
+        (&format!("MSETEX 2 {a} {a} {b} {b} XX"), Answer::Integer(1)),
+    ]);
+}
+
+#[test]
 fn strings_over_shards_are_written_under_a_condition() {
     let [a, b, c, d] = keys();
     let (one, none) = (Answer::Integer(1), Answer::Integer(0));
