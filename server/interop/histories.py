@@ -193,20 +193,20 @@ class Duel:
 
     def _compare(self, words, found, expected, queued):
         """True if both replies are alike, False if not, None if that is meant."""
-        name = name_of(words)
+        name, sent = name_of(words), str(words[0]).lower()
         if expected == b"+QUEUED\r\n":
             queued.append(words)
-        elif name in ("multi", "discard", "reset") and expected.startswith(b"+"):
+        elif sent in ("multi", "discard", "reset") and expected.startswith(b"+"):
             queued.clear()
         array = b"*%d\r\n" % len(queued)
         if found == expected:
             verdicts = []
-        elif name == "exec" and found.startswith(array) and expected.startswith(array):
+        elif sent == "exec" and found.startswith(array) and expected.startswith(array):
             within = zip(queued, parsed(found), parsed(expected))
             verdicts = [self._alike(name_of(words), *replies) for words, *replies in within]
         else:
             verdicts = [self._alike(name, parsed(found), parsed(expected))]
-        if name == "exec":
+        if sent == "exec":
             queued.clear()
         # Equal members are stored in any order, so later replies may differ though this one does not.
         if name == "sort|by" and "STORE" in words and not expected.startswith(b"-"):
