@@ -135,7 +135,8 @@ class Grammar:
             wanted = wanted and (names is None or name in names)
             if wanted and name in offered and not name.endswith("|help"):
                 self.arguments[name] = of_streams(arguments) if group == "stream" else arguments
-        self.names = list(self.arguments)
+        # Redis lists its commands in another order after each start.
+        self.names = sorted(self.arguments)
         self.weights = [WEIGHTS.get(name, 1) for name in self.names]
 
     def request(self, rng):

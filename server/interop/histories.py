@@ -56,6 +56,15 @@ def name_of(words):
     return "|".join(words) if words[0] in CONTAINERS else words[0]
 
 
+def without_chance(words):
+    """A request, with others around it if Redis would leave something to chance."""
+    if str(words[0]).lower() not in ("sort", "sort_ro"):
+        return [words]
+    # With BY, equal members are stored in any order. The list is removed before anybody reads it.
+    stored = [key for word, key in zip(words, words[1:]) if word == "STORE" and "BY" in words]
+    return [CLEAR_ERRNO, words, *(("DEL", key) for key in stored)]
+
+
 def random_history(rng, grammar):
     """Up to a hundred requests, each with its connection, and then a look at what they left."""
     history, at = [], 0
@@ -63,10 +72,7 @@ def random_history(rng, grammar):
         at = at if rng.random() < 0.8 else 1 - at
         if rng.random() < 0.005:
             history.append((at, (BRIEF, rng.choice(KEYS))))
-        words = tuple(grammar.request(rng))
-        if str(words[0]).lower() in ("sort", "sort_ro"):
-            history.append((at, CLEAR_ERRNO))
-        history.append((at, words))
+        history += [(at, words) for words in without_chance(tuple(grammar.request(rng)))]
     for key in KEYS:
         history += [(1, (name, key)) for name in ("GET", "HGETALL", "SMEMBERS", "PTTL")]
         history += [(1, (*words, key, 0, -1)) for words in (("LRANGE",), ("ZRANGE",))]
@@ -208,9 +214,6 @@ class Duel:
             verdicts = [self._alike(name, parsed(found), parsed(expected))]
         if sent == "exec":
             queued.clear()
-        # Equal members are stored in any order, so later replies may differ though this one does not.
-        if name == "sort|by" and "STORE" in words and not expected.startswith(b"-"):
-            verdicts.append(None)
         return next((verdict for verdict in verdicts if verdict is not True), True)
 
     def _alike(self, name, found, expected):
