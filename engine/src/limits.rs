@@ -138,7 +138,7 @@ pub const BIG_KEY_CHECK_MS: u64 = 64;
 pub const INDEX_SHARE_BYTES: usize = 9;
 /// Bytes of a record that are prefetched before its command runs.
 pub const PREFETCH_RECORD_BYTES_MAX: usize = 2048;
-/// The index of fewer items lies in a core's own cache, so a walk through a segment does not prefetch it.
+/// With fewer items, the index fits in a core's cache, and walks do not prefetch it.
 pub const PREFETCH_WALK_ITEMS_MIN: u64 = 100_000;
 
 /// The longest values that the shard packs itself, so that packing one takes at most 200 us. Times

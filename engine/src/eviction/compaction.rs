@@ -1,8 +1,8 @@
 //! Compaction: gives back the memory of dead records while nothing forces it.
 //!
 //! To free a tenth of a segment, the other nine tenths must be copied. But a cache soon writes again much of what
-//! was deleted or has expired, and those writes take the dead places at no cost. So compaction waits a little for
-//! them. It stops waiting as soon as writes come that leave the dead places as they are.
+//! was deleted or has expired, and those writes reuse the dead records. So compaction waits a little for them. It
+//! stops waiting when writes go elsewhere.
 
 use crate::change::Effects;
 use crate::engine::Engine;

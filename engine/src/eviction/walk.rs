@@ -28,7 +28,7 @@ enum Fate {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Prefetches the index entries that a whole step through the segment that is being emptied will change.
+    /// Prefetches the index entries of the records that the next step will walk past.
     pub(super) fn prefetch_walk(&self) {
         let Some((number, _)) = self.victim.emptied else { return };
         if self.index.items() < PREFETCH_WALK_ITEMS_MIN {

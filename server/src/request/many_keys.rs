@@ -78,7 +78,7 @@ impl Shard {
         for (shard, indices) in pieces(keys, &shares) {
             let words = |index: &u32| {
                 let index = *index as usize;
-                // MSETNX first counts its keys, and its values are none of them.
+                // MSETNX first asks which of its keys exist. That piece must not get the values.
                 let value = keys.value(index).filter(|_| name == b"MSET");
                 [keys.key(index)].into_iter().chain(value)
             };
