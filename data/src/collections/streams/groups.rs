@@ -240,7 +240,7 @@ impl Giving<'_> {
         let count = old.map_or(1, |old| old.count) + u64::from(!claim.just_id);
         let at_ms = match claim.delivered {
             Some(Delivered::At(at_ms)) => at_ms,
-            Some(Delivered::Ago(idle_ms)) => now_ms.saturating_sub(idle_ms),
+            Some(Delivered::Ago(idle_ms)) => now_ms.checked_sub(idle_ms).unwrap_or(now_ms),
             None => now_ms,
         };
         let count = if claim.retry_count < Claim::COUNTS_ON { claim.retry_count } else { count };

@@ -68,6 +68,18 @@ fn a_group_shares_out_entries() {
 }
 
 #[test]
+fn a_delivery_before_1970_or_in_the_future_counts_as_now() {
+    for time in ["TIME -5", "TIME 9000000000000", "IDLE -5", "IDLE 9000000000000"] {
+        check(&[
+            ("XGROUP CREATE s g 0 MKSTREAM", "+OK"),
+            ("XADD s 5-0 a b", "$3 5-0"),
+            (&format!("XCLAIM s g one 1000 5 5 {time} FORCE JUSTID"), "*1 $3 5-0"),
+            ("XPENDING s g - + 1", "*1 *4 $3 5-0 $3 one :0 :1"),
+        ]);
+    }
+}
+
+#[test]
 fn names_with_zeroes_keep_apart() {
     let mut conversation = Conversation::new();
     conversation.check(&[("XADD s 1-0 a 1", "$3 1-0")]);

@@ -670,17 +670,18 @@ fn claim(args: Args<'_>) -> Decoded<'_> {
         let number = |words: &mut Words<'_>, option: &str| {
             let refused = format!("ERR Invalid {option} option argument for XCLAIM");
             let number = integer(words.value()?).map_err(|_| Refused::Quoting(refused.into()))?;
-            Ok::<_, Refused>(u64::try_from(number).unwrap_or(0))
+            // A negative time counts as none.
+            Ok::<_, Refused>(u64::try_from(number).ok())
         };
         match () {
             () if is(word, "FORCE") => claim.force = true,
             () if is(word, "JUSTID") => claim.just_id = true,
             () if words.left() == 0 => return unknown_option(word),
             () if is(word, "IDLE") => {
-                claim.delivered = Some(Delivered::Ago(number(&mut words, "IDLE")?));
+                claim.delivered = number(&mut words, "IDLE")?.map(Delivered::Ago);
             }
             () if is(word, "TIME") => {
-                claim.delivered = Some(Delivered::At(number(&mut words, "TIME")?));
+                claim.delivered = number(&mut words, "TIME")?.map(Delivered::At);
             }
             () if is(word, "RETRYCOUNT") => {
                 let refused = Refused::Text("ERR Invalid RETRYCOUNT option argument for XCLAIM");
