@@ -162,6 +162,9 @@ impl Drop for Mapping {
     }
 }
 
+/// Bytes in a cache line.
+pub(crate) const LINE_LEN: usize = 64;
+
 /// Prefetches the cache line of `place`. This is a hint and reads nothing.
 #[inline(always)]
 pub(crate) fn prefetch<T>(place: &T) {

@@ -16,7 +16,7 @@ pub(crate) use large::{
 };
 pub use large::{Collected, LargeValue};
 pub use map::SegmentUse;
-pub(crate) use mapping::{Mapping, PAGE_LEN, prefetch, prefetch_near};
+pub(crate) use mapping::{LINE_LEN, Mapping, PAGE_LEN, prefetch, prefetch_near};
 pub(crate) use record::{
     ACCESS_BITS, BESIDE_LEN_MAX, Head, INLINE_LEN_MAX, LARGE_NUMBER_LEN, MARK_BITS, Meta,
     PACKED_PLACE_LEN, RECORD_ALIGN, Record, Shape, Watched,

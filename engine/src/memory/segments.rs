@@ -23,7 +23,7 @@ use std::io;
 use crate::change::Version;
 use crate::limits::{FREE_RESIDENT_SEGMENTS_MAX, STEP_BYTES_MAX, STEP_ITEMS_MAX};
 use crate::memory::free_records::{FreeRecords, Link};
-use crate::memory::mapping::Mapping;
+use crate::memory::mapping::{LINE_LEN, Mapping, prefetch};
 use crate::memory::record::{Head, RECORD_ALIGN, Record, RecordMut, Watched, copy_changed};
 use crate::stats::Work;
 
@@ -282,6 +282,14 @@ impl Segments {
         self.mapping.bytes().get(byte_of(at) + offset)
     }
 
+    /// Prefetches the beginning of a record.
+    #[inline(always)]
+    pub(crate) fn prefetch(&self, at: Address) {
+        for offset in [0, LINE_LEN] {
+            self.byte(at, offset).into_iter().for_each(prefetch);
+        }
+    }
+
     /// The records of a segment, starting at an offset and including dead ones.
     pub(crate) fn records(
         &self,
@@ -465,7 +473,10 @@ impl Segments {
         let Some(at) = self.reusable(queue, len) else { return self.append(queue, len) };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
-        self.free_records.set_top(queue, len, Link::unpack(dead.link()));
+        // Dead records lie anywhere, so the next write would wait for memory.
+        let next = Link::unpack(dead.link());
+        self.prefetch(next.at);
+        self.free_records.set_top(queue, len, next);
         let segment = &mut self.segments[byte_of(at) >> self.len_bits];
         segment.live += len as u32;
         self.totals.came(segment.queue, len);

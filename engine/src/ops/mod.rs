@@ -24,10 +24,9 @@ use crate::engine::Engine;
 use crate::index::Entry;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, PREFETCH_RECORD_BYTES_MAX};
-use crate::memory::{Address, Beside, Meta, prefetch, prefetch_near};
+use crate::memory::{Address, Beside, LINE_LEN, Meta, prefetch_near};
 use crate::refused::Refused;
 
-const LINE_LEN: usize = 64;
 /// If records are longer than this on average, more than their first two cache lines are
 /// prefetched.
 const LONG_RECORD_LEN: u64 = 160;
@@ -41,9 +40,7 @@ impl<E: Effects> Engine<E> {
         self.index.prefetch(keys.clone().map(|key| key.hash()));
         for key in keys.clone() {
             let Some(at) = self.index.find(key.hash(), |_| true) else { continue };
-            for offset in [0, LINE_LEN] {
-                self.segments.byte(at, offset).into_iter().for_each(prefetch);
-            }
+            self.segments.prefetch(at);
         }
         if self.segments.totals().live_bytes > self.index.items() * LONG_RECORD_LEN {
             self.prefetch_long(keys);
