@@ -34,6 +34,12 @@ impl ArgumentBuffer {
         Args::new(&self.bytes, &self.spans)
     }
 
+    /// Makes room for more arguments, with so many bytes together.
+    pub(crate) fn reserve(&mut self, count: usize, bytes: usize) {
+        self.spans.reserve(count);
+        self.bytes.reserve(bytes);
+    }
+
     /// Copies the arguments of one command.
     pub(crate) fn push<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) -> ArgumentRange {
         let first = self.spans.len();

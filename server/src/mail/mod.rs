@@ -6,6 +6,7 @@ pub(crate) mod argument_buffer;
 pub(crate) mod copies;
 pub(crate) mod entrance;
 pub(crate) mod held;
+pub(crate) mod key_filter;
 pub(crate) mod mailbox;
 pub(crate) mod news;
 pub(crate) mod parcel;

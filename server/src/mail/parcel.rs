@@ -22,6 +22,7 @@ use crate::mail::abroad;
 use crate::mail::argument_buffer::{ArgumentBuffer, ArgumentRange};
 use crate::mail::copies::{GroupMail, Slice};
 use crate::mail::entrance::Entrance;
+use crate::mail::key_filter::KeyFilter;
 use crate::mail::routes::Routes;
 use crate::pubsub::Message;
 use crate::tracking::waiting::Wanted;
@@ -208,6 +209,9 @@ pub(crate) struct Enter {
     pub(crate) batch: Option<Batch>,
     /// Keep the slots after the batch, because another one follows.
     pub(crate) keep: bool,
+    /// Which keys of the slots are meant, if they are many. Other nodes are never told.
+    #[serde(skip)]
+    pub(crate) filter: Option<Arc<KeyFilter>>,
 }
 
 /// A part of a shard's quota of items on its way to another shard.

@@ -48,6 +48,9 @@ impl Shard {
         let clean = enter.watcher.is_none_or(|watcher| watch.clean(watcher, now_ms));
         if clean {
             self.transactions.holds.take(transaction, &enter.slots);
+            if let Some(filter) = enter.filter {
+                self.transactions.holds.narrow(transaction, filter);
+            }
         }
         self.send(from, Note::Entered { transaction, clean });
         if let Some(batch) = enter.batch.filter(|_| clean) {

@@ -16,6 +16,9 @@ use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step};
 use crate::transaction::planner::Planner;
 
+/// Room for one name is made for so many words. Only pieces of long values are shorter.
+const NAMED_EVERY: usize = 16;
+
 impl Shard {
     /// Whether a command that one shard could run would decompress so much that it must be spread
     /// over turns. A command that is refused because of its length is not spread.
@@ -91,12 +94,21 @@ impl Shard {
 
     /// Adds the slots of the keys, and returns the indices of each shard's keys. `None` if another node has one.
     fn deal(&self, keys: Keys<'_>, planner: &mut Planner) -> Option<Vec<Vec<u32>>> {
-        let mut shares = vec![Vec::new(); self.facts.shard_count()];
-        for (index, (key, _)) in (0..).zip(keys.iter()) {
+        let shard_count = self.facts.shard_count();
+        let (mut shares, mut sizes) = (vec![Vec::new(); shard_count], vec![(0, 0); shard_count]);
+        for (index, (key, value)) in (0..).zip(keys.iter()) {
             let slot = velodrome_ring::slot(key);
             let shard = self.routes.core(slot);
             shares.get_mut(usize::from(shard))?.push(index);
             planner.touch(shard, slot);
+            let (words, bytes) = &mut sizes[usize::from(shard)];
+            *words += 1 + usize::from(value.is_some());
+            *bytes += key.len() + value.map_or(0, <[u8]>::len);
+        }
+        for (shard, (words, bytes)) in (0..).zip(sizes).filter(|(_, (words, _))| *words > 0) {
+            // Each piece begins with the command's name.
+            let names = 1 + words / NAMED_EVERY;
+            planner.reserve(shard, words + names, bytes + names * "EXISTS".len());
         }
         Some(shares)
     }

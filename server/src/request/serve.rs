@@ -68,13 +68,13 @@ impl Shard {
         args: Args<'_>,
         key: Option<&Key<'_>>,
     ) {
-        if !self.transactions.holds.idle() {
-            let slots = slots_of(command, request.slot);
-            if let Some(slots) =
-                slots.filter(|slots| !self.transactions.holds.admits(Who::Command, slots))
-            {
-                return self.request_waits(from, request, spec, args, slots);
-            }
+        let holds = &self.transactions.holds;
+        if !holds.idle()
+            && let Some(slots) = slots_of(command, request.slot)
+            && !holds.admits(Who::Command, &slots)
+            && !holds.admits_beside(&slots, Work::filter, |filter| filter.spares(spec, command))
+        {
+            return self.request_waits(from, request, spec, args, slots);
         }
         self.run_admitted(from, request, (spec, command), args, key);
     }

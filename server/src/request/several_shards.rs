@@ -5,6 +5,7 @@
 //! also ends, with exactly one reply.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use velodrome_data::{self as data, Carried, Event, Listener as _, Tail};
 use velodrome_protocol::command::{
@@ -15,6 +16,8 @@ use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, Reply};
 
 use crate::admin;
 use crate::admin::After;
+use crate::limits::KEYS_IN_ONE_PIECE_MAX;
+use crate::mail::key_filter::KeyFilter;
 use crate::mail::parcel::{Batch, Caller, Enter, Note, Scope, SlotSet, TransactionId};
 use crate::request::batches::CROWDED;
 use crate::session::outlet::settle;
@@ -97,7 +100,8 @@ impl Shard {
         let batch = runs.then(|| Batch { shares, ..std::mem::take(&mut member.batch) });
         let slots = member.slots.clone();
         let shard = member.shard;
-        let enter = Enter { transaction: id, slots, watcher, batch, keep };
+        let filter = gather.work.filter.clone();
+        let enter = Enter { transaction: id, slots, watcher, batch, keep, filter };
         self.send(shard, Note::Enter(enter));
     }
 
@@ -327,6 +331,7 @@ impl Shard {
 
     /// Appends the results of a round's steps to the reply.
     fn reply_of_steps(&mut self, gather: &mut Gather) {
+        gather.reserve_reply();
         for step in std::mem::take(&mut gather.work.steps) {
             let start = gather.reply.bytes.len();
             match step {
@@ -489,6 +494,10 @@ impl Shard {
             return self.answer_own(session, SPREAD);
         }
         work.then = then;
+        // Copies get a transaction's changes late, so nothing else may change its slots before.
+        if keys.len() > KEYS_IN_ONE_PIECE_MAX && !self.copies.are_kept() {
+            work.filter = KeyFilter::of(command).map(Arc::new);
+        }
         self.start(session, id, work);
     }
 

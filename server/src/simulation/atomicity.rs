@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use super::actor::{Actor, Answer, Words, words};
 use super::node::{Node, Weather, key_on};
 use super::seeds::each_seed;
+use crate::limits::KEYS_IN_ONE_PIECE_MAX;
 
 const OPENING_BALANCE: i64 = 100;
 
@@ -199,6 +200,47 @@ impl Actor for Painter {
     }
 }
 
+/// Counts up in all keys at once, or reads them one after the other, where the count must never go down.
+struct Counter {
+    keys: Vec<String>,
+    writes: bool,
+    rounds: usize,
+    count: i64,
+    waits: bool,
+}
+
+impl Actor for Counter {
+    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
+        self.rounds = self.rounds.checked_sub(usize::from(!self.waits))?;
+        if std::mem::replace(&mut self.waits, true) {
+            return Some(Vec::new());
+        }
+        if !self.writes {
+            let key = &self.keys[rng.random_range(0..self.keys.len())];
+            return Some(vec![words(&format!("INCRBY {key} 0"))]);
+        }
+        self.count += 1;
+        let pairs: String = self.keys.iter().map(|key| format!(" {key} {}", self.count)).collect();
+        Some(vec![words(&format!("MSET{pairs}"))])
+    }
+
+    fn hear(&mut self, answer: Answer, _: u64) {
+        self.waits = false;
+        if let Answer::Integer(count) = answer {
+            assert!(count >= self.count, "{count} after {}", self.count);
+            self.count = count;
+        }
+    }
+
+    fn cut_off(&mut self, _: u64) {
+        self.waits = false;
+    }
+
+    fn satisfied(&self) -> bool {
+        !self.waits
+    }
+}
+
 /// Varies the shards, the killed clients and the room for waiting transactions.
 fn weather(seed: u64) -> Weather {
     let kills = [0, 50][seed as usize % 2];
@@ -231,6 +273,19 @@ fn colours_are_never_mixed() {
         let keys: Vec<_> = (0..weather.shards).map(key).collect();
         for name in 0..5 {
             node.connect(Painter { name, keys: keys.clone(), rounds: 25, awaited: Vec::new() });
+        }
+        node.run();
+    });
+}
+
+#[test]
+fn nobody_sees_a_part_of_a_long_mset() {
+    each_seed("counters", 60, |seed| {
+        let shards = [1, 2, 4][seed as usize % 3];
+        let mut node = Node::new(seed, Weather { shards, ..Weather::default() });
+        let keys: Vec<_> = (0..3 * KEYS_IN_ONE_PIECE_MAX).map(|n| n.to_string()).collect();
+        for (writes, rounds) in [(true, 6), (false, 300), (false, 300)] {
+            node.connect(Counter { keys: keys.clone(), writes, rounds, count: 0, waits: false });
         }
         node.run();
     });

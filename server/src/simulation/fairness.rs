@@ -92,6 +92,38 @@ fn a_long_command_is_run_in_slices() {
 }
 
 #[test]
+fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
+    // All keys share a slot.
+    let keys: Vec<String> = (0..3000).map(|n| format!("{{a}}{n}")).collect();
+    let mset = format!("MSET {} v\r\n", keys.join(" v "));
+    let mget = format!("MGET {}\r\n", keys.join(" "));
+    let cases = [
+        (&mset, "SET {a}other w", Some("+OK\r\n")),
+        (&mset, "EXISTS {a}one {a}other", Some(":0\r\n")),
+        (&mset, "GET {a}0", None),
+        (&mset, "EXISTS {a}other {a}2999", None),
+        (&mset, "EVAL \"return redis.call('get', '{a}2999')\" 1 {a}other", None),
+        (&mset, "SORT {a}other BY {a}*", None),
+        (&mget, "GET {a}2999", Some("$-1\r\n")),
+        (&mget, "SET {a}other w", Some("+OK\r\n")),
+        (&mget, "SET {a}2999 w", None),
+    ];
+    for (long, short, meanwhile) in cases {
+        let mut stage = Stage::new(Weather::default());
+        let [running, waiting, other] = [0, 1, 2].map(|place| stage.open(place));
+        for (conn, request) in [(running, long), (waiting, long), (other, &format!("{short}\r\n"))]
+        {
+            stage.send(conn, request.as_bytes());
+            (0..2).for_each(|_| stage.turn());
+        }
+        assert!(stage.replies(running).is_empty());
+        assert_eq!(stage.replies(other), meanwhile.unwrap_or_default().as_bytes(), "{short}");
+        (0..40).for_each(|_| stage.turn());
+        assert!([running, waiting, other].iter().all(|it| !stage.replies(*it).is_empty()));
+    }
+}
+
+#[test]
 fn values_that_take_long_to_unpack_are_read_in_slices() {
     const VALUE_LEN: usize = 4096;
     let compression = Compression { codec: Codec::Lz4, threshold_bytes: 64 };

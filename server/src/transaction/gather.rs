@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::Arc;
 
 use velodrome_data::{Carried, Tail};
 use velodrome_engine::Cursor;
@@ -14,6 +15,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Proto, Reply};
 
 use crate::mail::argument_buffer::ArgumentBuffer;
+use crate::mail::key_filter::KeyFilter;
 use crate::mail::parcel::{Batch, Caller, Request, SlotSet, TransactionId};
 use crate::session::replies::Ready;
 use crate::transaction::combine::Step;
@@ -66,6 +68,8 @@ pub(crate) struct Scattered {
     pub(crate) members: Vec<Member>,
     /// Hold no slots: the parts need not run at the same moment.
     pub(crate) loose: bool,
+    /// Which keys of the slots are meant, if they are many.
+    pub(crate) filter: Option<Arc<KeyFilter>>,
     /// EXEC: the client whose watched keys must be unchanged.
     pub(crate) watcher: Option<u64>,
     /// WATCH: the client that starts to watch.
@@ -173,6 +177,11 @@ impl Gather {
     /// Bytes held for the reply, without large values.
     pub(crate) fn held_bytes(&self) -> usize {
         self.bytes.len() + self.reply.bytes.len()
+    }
+
+    /// Makes room in the reply for the answers of this round.
+    pub(crate) fn reserve_reply(&mut self) {
+        self.reply.bytes.reserve(self.bytes.len());
     }
 
     /// Whether this part has not answered yet.

@@ -7,12 +7,16 @@
 //!
 //! A script may need slots that nobody knows beforehand. It *grows*: it takes them one by one, and no other transaction is
 //! let in meanwhile, so none can hold what it needs. Commands on other slots go on.
+//!
+//! A command on very many keys *narrows* its hold with a filter of them. Commands that the filter spares go on, too.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 
 use crate::limits::HOLD_WAITERS_MAX;
+use crate::mail::key_filter::KeyFilter;
 use crate::mail::parcel::{SlotSet, TransactionId};
 use crate::transaction::slot_bits::SlotBits;
 
@@ -42,6 +46,7 @@ pub(crate) struct Holds<W> {
     /// The slots of each transaction that holds some, and all of these together.
     held: HashMap<TransactionId, Vec<u16>>,
     taken: Box<SlotBits>,
+    filters: HashMap<TransactionId, Arc<KeyFilter>>,
     all: Option<TransactionId>,
     growing: Option<TransactionId>,
     waiters: VecDeque<Waiter<W>>,
@@ -57,7 +62,15 @@ impl<W> Default for Holds<W> {
 impl<W> Holds<W> {
     pub(crate) fn with_waiters_max(waiters_max: usize) -> Self {
         let (held, taken, waiters) = (HashMap::new(), Box::default(), VecDeque::new());
-        Self { held, taken, all: None, growing: None, waiters, waiters_max }
+        Self {
+            held,
+            taken,
+            filters: HashMap::new(),
+            all: None,
+            growing: None,
+            waiters,
+            waiters_max,
+        }
     }
 
     /// Whether nothing is held and nothing waits, so that commands need no check.
@@ -81,6 +94,24 @@ impl<W> Holds<W> {
             })
     }
 
+    /// Whether a command may run although others hold or want its slots, because each of them has a filter that `spares` it.
+    pub(crate) fn admits_beside(
+        &self,
+        slots: &SlotSet,
+        filter_of: impl Fn(&W) -> Option<&KeyFilter>,
+        spares: impl Fn(&KeyFilter) -> bool,
+    ) -> bool {
+        let is_spared = |slot: &u16| {
+            let mut holders = self.filters.iter();
+            let holder = holders.find(|(id, _)| self.held[*id].binary_search(slot).is_ok());
+            holder.is_some_and(|(_, filter)| spares(filter))
+        };
+        let mut waiters = self.waiters.iter().filter(|waiter| overlap(&waiter.slots, slots));
+        self.all.is_none()
+            && slots.named().iter().filter(|slot| self.taken.has(**slot)).all(is_spared)
+            && waiters.all(|waiter| filter_of(&waiter.work).is_some_and(&spares))
+    }
+
     /// Gives the slots to a transaction that [`Holds::admits`] or [`Holds::next_ready`] allowed.
     pub(crate) fn take(&mut self, transaction: TransactionId, slots: &SlotSet) {
         assert!(self.is_free(Who::Transaction, slots), "a slot has one holder");
@@ -88,6 +119,12 @@ impl<W> Holds<W> {
             self.growing = Some(transaction);
         }
         self.give(transaction, slots);
+    }
+
+    /// Says which keys a transaction means. It must have taken its slots at once, and in ascending order.
+    pub(crate) fn narrow(&mut self, transaction: TransactionId, filter: Arc<KeyFilter>) {
+        assert!(self.held[&transaction].is_sorted());
+        self.filters.insert(transaction, filter);
     }
 
     /// Whether a script takes slots as it goes on.
@@ -131,6 +168,7 @@ impl<W> Holds<W> {
 
     /// Releases all slots of a transaction, if it holds any.
     pub(crate) fn release(&mut self, transaction: TransactionId) {
+        self.filters.remove(&transaction);
         self.held
             .remove(&transaction)
             .into_iter()

@@ -107,6 +107,11 @@ impl Planner {
         self.shares.entry(shard).or_default().slots.push(slot);
     }
 
+    /// Makes room for the arguments of a shard's pieces. A buffer that grows is copied again and again.
+    pub(crate) fn reserve(&mut self, shard: u16, words: usize, bytes: usize) {
+        self.shares.entry(shard).or_default().batch.args.reserve(words, bytes);
+    }
+
     /// Holds all slots of a shard.
     pub(crate) fn touch_all(&mut self, shard: u16) {
         self.shares.entry(shard).or_default().all = true;

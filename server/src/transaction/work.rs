@@ -1,6 +1,7 @@
 //! What one shard does for transactions: batches in progress, and work that waits for held slots.
 
 use crate::mail::argument_buffer::ArgumentBuffer;
+use crate::mail::key_filter::KeyFilter;
 use crate::mail::parcel::{Batch, Enter, Request, TransactionId};
 
 /// Work that waits for held slots.
@@ -8,6 +9,16 @@ use crate::mail::parcel::{Batch, Enter, Request, TransactionId};
 pub(crate) enum Work {
     Request { from: u16, request: Request, args: ArgumentBuffer },
     Enter { from: u16, enter: Enter },
+}
+
+impl Work {
+    /// Which keys of its slots it needs, if not all.
+    pub(crate) fn filter(&self) -> Option<&KeyFilter> {
+        match self {
+            Self::Enter { enter, .. } => enter.filter.as_deref(),
+            Self::Request { .. } => None,
+        }
+    }
 }
 
 /// A batch in progress, which runs a few pieces per turn.

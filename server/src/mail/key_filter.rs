@@ -1,0 +1,86 @@
+//! The keys of a long MGET, MSET or DEL, in a form that is quick to ask.
+//!
+//! Such a command holds nearly all slots, and for many turns. Commands on other keys of these slots need not wait for it.
+
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+
+/// Bits that stand for a key. With a word for each key, one other key in 20,000 is mistaken for one of them.
+const BITS_PER_KEY: u32 = 6;
+
+/// A Bloom filter of a command's keys, in which all bits of a key lie in one word.
+#[derive(Debug)]
+pub(crate) struct KeyFilter {
+    words: Vec<u64>,
+    only_reads: bool,
+}
+
+impl KeyFilter {
+    /// The filter of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other commands.
+    pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
+        let (keys, only_reads) = plain_keys(command)?;
+        let mut filter = Self { words: vec![0; keys.len()], only_reads };
+        for (key, _) in keys.iter() {
+            let (word, bits) = filter.place_of(key);
+            filter.words[word] |= bits;
+        }
+        Some(filter)
+    }
+
+    /// Whether another command may run while the filter's own is under way.
+    pub(crate) fn spares(&self, spec: &Spec, command: &Command<'_>) -> bool {
+        let shares_reads = self.only_reads && spec.flags.contains(flags::READONLY);
+        let is_spared = |key| shares_reads || !self.may_have(key);
+        match (command.route(), plain_keys(command)) {
+            // A script may use keys that it does not name.
+            _ if matches!(command, Command::Evaluate { .. }) => false,
+            (Route::Key(key), _) => is_spared(key),
+            (_, Some((keys, _))) => keys.iter().all(|(key, _)| is_spared(key)),
+            _ => false,
+        }
+    }
+
+    fn may_have(&self, key: &[u8]) -> bool {
+        let (word, bits) = self.place_of(key);
+        self.words[word] & bits == bits
+    }
+
+    fn place_of(&self, key: &[u8]) -> (usize, u64) {
+        // The hash needs no secret: a key that is mistaken for another only waits.
+        let hash = FixedState::default().hash_one(key);
+        let bits = (0..BITS_PER_KEY).fold(0, |bits, at| bits | 1 << (hash >> (6 * at) & 63));
+        let word = (u128::from(hash) * self.words.len() as u128) >> u64::BITS;
+        (word as usize, bits)
+    }
+}
+
+/// The keys of a command that does the same to each, and whether it only reads them.
+fn plain_keys<'a>(command: &Command<'a>) -> Option<(Keys<'a>, bool)> {
+    match *command {
+        Command::MGet { keys } | Command::Exists { keys } | Command::Touch { keys } => {
+            Some((keys, true))
+        }
+        Command::Del { keys } | Command::MSet { pairs: keys } => Some((keys, false)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mail::argument_buffer::ArgumentBuffer;
+
+    #[test]
+    fn it_has_all_its_keys_and_hardly_any_other() {
+        let names: Vec<String> = (0..200_000).map(|number| format!("key:{number}")).collect();
+        let (own, others) = names.split_at(10_000);
+        let mut request = ArgumentBuffer::default();
+        request.push(own.iter().map(String::as_bytes));
+        let filter = KeyFilter::of(&Command::Del { keys: Keys::plain(request.all()) }).unwrap();
+        assert!(own.iter().all(|key| filter.may_have(key.as_bytes())));
+        let mistaken = others.iter().filter(|key| filter.may_have(key.as_bytes())).count();
+        assert!(mistaken <= others.len() / 10_000, "{mistaken}");
+    }
+}
