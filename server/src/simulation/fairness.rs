@@ -94,7 +94,7 @@ fn a_long_command_is_run_in_slices() {
 #[test]
 fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
     // All keys share a slot.
-    let keys: Vec<String> = (0..3000).map(|n| format!("{{a}}{n}")).collect();
+    let keys: Vec<String> = (0..5000).map(|n| format!("{{a}}{n}")).collect();
     let mset = format!("MSET {} v\r\n", keys.join(" v "));
     let mget = format!("MGET {}\r\n", keys.join(" "));
     let cases = [
@@ -116,9 +116,9 @@ fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
             stage.send(conn, request.as_bytes());
             (0..2).for_each(|_| stage.turn());
         }
-        assert!(stage.replies(running).is_empty());
+        assert!(stage.replies(running).is_empty(), "it is over before {short}");
         assert_eq!(stage.replies(other), meanwhile.unwrap_or_default().as_bytes(), "{short}");
-        (0..40).for_each(|_| stage.turn());
+        (0..60).for_each(|_| stage.turn());
         assert!([running, waiting, other].iter().all(|it| !stage.replies(*it).is_empty()));
     }
 }
