@@ -16,7 +16,7 @@ use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step};
 use crate::transaction::planner::Planner;
 
-/// Room for one name is made for so many words. Only pieces of long values are shorter.
+/// A plan reserves one command name for this many words. Few pieces are shorter than that.
 const NAMED_EVERY: usize = 16;
 
 impl Shard {
