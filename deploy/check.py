@@ -15,7 +15,7 @@ import yaml
 
 HERE = pathlib.Path(__file__).parent
 MANIFEST = HERE / "kubernetes" / "velodrome.yaml"
-SANDBOX = HERE.parent / "server" / "interop" / "sandbox"
+SANDBOX = HERE.parent / "tests" / "sandbox"
 # In place of passwords, which the files leave open.
 SECRET = "0123456789abcdef"
 # Where clients of other caches look for their nodes.

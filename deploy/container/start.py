@@ -1,7 +1,7 @@
 """Runs a node in a container like the Dockerfile's: without root, without a shell, on a file system that is only read.
 With the profile of this folder it uses io_uring. Without io_uring it says which calls to allow.
 
-    server/interop/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
+    tests/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
 """
 
 import json
@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "server" / "interop"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
 
 from harness import eventually
 

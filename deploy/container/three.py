@@ -1,6 +1,6 @@
 """Starts the nodes of compose.yaml, which have no password, and asks each of them over HTTP.
 
-    server/interop/sandbox python3 deploy/container/three.py VELODROME SETTINGS        a list, one for each node
+    tests/sandbox python3 deploy/container/three.py VELODROME SETTINGS        a list, one for each node
 """
 
 import json

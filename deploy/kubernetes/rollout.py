@@ -1,6 +1,6 @@
 """Updates, grows and shrinks the StatefulSet as Kubernetes would. No client's write fails, and nothing is lost.
 
-    server/interop/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
+    tests/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
 
 Each pod is a process with a network, a host name and a volume of its own, and comes back under its old name with
 another address. SETTINGS are the manifest's, as JSON.
@@ -17,7 +17,7 @@ import time
 import urllib.error
 import urllib.request
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "server" / "interop"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
 
 from harness import equal, eventually
 from wire import Wire

@@ -1,4 +1,4 @@
-//! SLOWLOG and LATENCY: this shard's part. `metrics/src/merge.rs` combines the parts of all shards.
+//! SLOWLOG and LATENCY: this shard's part. `server/metrics/src/merge.rs` combines the parts of all shards.
 
 use std::collections::BTreeMap;
 

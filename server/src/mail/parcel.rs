@@ -277,7 +277,7 @@ pub(crate) enum Note {
     Called { conn: ConnId, client: u64, key: Shared },
     /// A part of what copies of a group will be told.
     Slice(Slice),
-    // New notes for other nodes go here (see `control/src/features.rs`).
+    // New notes for other nodes go here (see `server/control-plane/src/features.rs`).
     // From here on within one node only. Skipped variants must come last: serde numbers the others
     // differently when it reads and when it writes.
     /// Commands for the clients that run MONITOR.

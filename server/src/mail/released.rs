@@ -1,7 +1,7 @@
 //! What the shards of the release before send to other nodes, byte by byte. Nodes of both releases form one cluster,
-//! so none of this may change: `control/src/features.rs` says how to add to it.
+//! so none of this may change: `server/control-plane/src/features.rs` says how to add to it.
 
-#[path = "../../../control/src/released/check.rs"]
+#[path = "../../control-plane/src/released/check.rs"]
 mod check;
 
 use std::fmt::Debug;

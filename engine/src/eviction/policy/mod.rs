@@ -11,7 +11,7 @@
 //! A new policy is a variant of `Policy`, also in `Policy::ALL`. The compiler shows most other places, but
 //! not `spares_nothing` and `walks_queues`. `PolicyState` says what the access field means: `fresh` sets it,
 //! `used` changes it on a hit, and `worth` reads it to decide what goes first. The help text of `eviction`
-//! in `config/src/settings.rs` names it.
+//! in `server/config/src/settings.rs` names it.
 
 mod ghost;
 mod lfu;

@@ -1,7 +1,7 @@
 //! The API's documentation: `/openapi.json` for tools, and `/docs` for people.
 //!
 //! Both come from the `utoipa` attributes of the handlers, so a new route appears by itself. Its curl line
-//! has the fields that are required, and those with an `example`. `server/interop/api_docs.py` runs every
+//! has the fields that are required, and those with an `example`. `tests/api_docs.py` runs every
 //! line.
 
 mod curl;

@@ -1,6 +1,6 @@
 """Types the lines of old_lines.txt, and names all that are answered otherwise.
 
-    server/interop/sandbox python3 server/interop/old_lines.py VELODROME [SECTION]
+    tests/sandbox python3 tests/old_lines.py VELODROME [SECTION]
 """
 
 import os

@@ -1,6 +1,6 @@
 """A node dies while others write: nothing acknowledged is lost, and the gap is short.
 
-    python3 server/interop/failover.py --velodrome target/release/velodrome --rounds 20
+    python3 tests/failover.py --velodrome target/release/velodrome --rounds 20
 
 Owns the writers and the measure. Invariant: each key has one writer, who counts up, so a key must
 hold the last acknowledged number or a later one that was tried. Cost: some seconds a round; needs

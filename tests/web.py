@@ -27,7 +27,7 @@ from nodes import Nodes
 from wire import Wire
 
 HERE = pathlib.Path(__file__).parent
-DASHBOARD = HERE.parent.parent / "dashboard"
+DASHBOARD = HERE.parent / "dashboard"
 TOKEN = "correct-horse-battery"
 
 

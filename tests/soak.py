@@ -1,6 +1,6 @@
 """A long run of everything at once: no leak, no wrong answer.
 
-    python3 server/interop/soak.py --velodrome target/release/velodrome --seconds 600
+    python3 tests/soak.py --velodrome target/release/velodrome --seconds 600
 
 Owns workers that each check the server against a model of their own keys, workers that misbehave
 (cut requests, killed connections, readers that do not read), and the sampling of the server's

@@ -1,4 +1,4 @@
-"""Compares every command on every topology with a real Redis: server/interop/run --matrix."""
+"""Compares every command on every topology with a real Redis: tests/run --matrix."""
 
 import argparse
 import concurrent.futures

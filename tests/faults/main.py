@@ -31,7 +31,7 @@ ROUND_S_MAX = 400
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="server/interop/faults/run",
+        prog="tests/faults/run",
         description=__doc__,
         epilog="\n".join(f"  {name:20}{scenario.summary}" for name, scenario in SCENARIOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,

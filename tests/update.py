@@ -1,6 +1,6 @@
 """A cluster of the release before becomes one of this release, node by node, while clients use it.
 
-    python3 server/interop/update.py --velodrome target/release/velodrome
+    python3 tests/update.py --velodrome target/release/velodrome
 
 Owns the order of the replacements. Invariant: no acknowledged write is lost, and a client that tries a
 second time never sees an error. Cost: half a minute; needs redis-py. `released/velodrome.xz` is the

@@ -6,7 +6,7 @@ import math
 import re
 
 SIMULATION = "simulation"
-BEGIN, END = "<!-- figures: written by server/interop/faults/run -->", "<!-- end of figures -->"
+BEGIN, END = "<!-- figures: written by tests/faults/run -->", "<!-- end of figures -->"
 
 
 def add(record, name, result):
