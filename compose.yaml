@@ -1,5 +1,5 @@
 # Three nodes on this machine, which only this machine can reach: docker compose up
-# docs/containers.md shows how to set a password, and how to add Prometheus and Grafana.
+# docs/getting-started/containers.md shows how to set a password, and how to add Prometheus and Grafana.
 name: velodrome
 
 x-node: &node

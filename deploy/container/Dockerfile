@@ -1,4 +1,4 @@
-# A small image without a shell, whose node does not run as root. docs/containers.md shows how to use it.
+# A small image without a shell, whose node does not run as root. docs/getting-started/containers.md shows how to use it.
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /velodrome
 COPY . .

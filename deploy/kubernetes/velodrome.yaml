@@ -1,4 +1,4 @@
-# Three nodes that survive the loss of any one. docs/containers.md shows how to start, update, grow and shrink them.
+# Three nodes that survive the loss of any one. docs/getting-started/containers.md shows how to start, update, grow and shrink them.
 
 apiVersion: v1
 kind: Service
