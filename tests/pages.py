@@ -89,7 +89,7 @@ def main():
     parser.add_argument("--only", default="", help="only pages whose name contains this, or old_lines")
     options = parser.parse_args()
     tally = Tally()
-    for page in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("*/README.md")]):
+    for page in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("*/README.md")]):
         name = str(page.relative_to(ROOT))
         if options.only in name:
             print(name, flush=True)
