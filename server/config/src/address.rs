@@ -1,6 +1,6 @@
-//! Lists in the configuration: addresses, CPUs, node names and peers.
+//! Parsers for addresses, ports, CPU sets, node names, peers and CORS origins.
 //!
-//! `parse` must read back what `show` prints.
+//! `parse` must accept what `show` prints.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,7 +9,7 @@ use velodrome_tuning::CpuSet;
 
 use super::settings::{BIND_ADDRESSES_MAX, HOST_LEN_MAX, NODE_ID_LEN_MAX, PEERS_MAX};
 
-/// Reads addresses separated by commas or spaces. `*` means every address, `localhost` the IPv4
+/// Parses addresses separated by commas or spaces. `*` means every address, `localhost` the IPv4
 /// loopback address.
 pub fn parse_bind(text: &str) -> Result<Vec<IpAddr>, String> {
     let mut addresses: Vec<IpAddr> = Vec::new();
@@ -20,7 +20,7 @@ pub fn parse_bind(text: &str) -> Result<Vec<IpAddr>, String> {
             "localhost" => &[IpAddr::V4(Ipv4Addr::LOCALHOST)],
             _ => &[bare.parse().map_err(|_| {
                 format!(
-                    "'{word}' is not an IP address: expected such as 127.0.0.1, ::1, 0.0.0.0 or *"
+                    "'{word}' is not an IP address: expected, for example, 127.0.0.1, ::1, 0.0.0.0 or *"
                 )
             })?],
         };
@@ -31,7 +31,7 @@ pub fn parse_bind(text: &str) -> Result<Vec<IpAddr>, String> {
         }
     }
     match addresses.len() {
-        0 => Err("no address: expected such as 127.0.0.1 or ::1".into()),
+        0 => Err("no address: expected, for example, 127.0.0.1 or ::1".into()),
         1..=BIND_ADDRESSES_MAX => Ok(addresses),
         count => Err(format!("{count} addresses: expected at most {BIND_ADDRESSES_MAX}")),
     }
@@ -41,15 +41,15 @@ pub(crate) fn show_bind(addresses: &[IpAddr], separator: &str) -> String {
     addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(separator)
 }
 
-/// Reads a port such as `6379` or `:6379`. 0 turns the listener off.
+/// Parses a port such as `6379` or `:6379`. 0 disables the listener.
 pub(crate) fn parse_port(text: &str) -> Result<u16, String> {
     let digits = text.trim();
     let digits = digits.strip_prefix(':').unwrap_or(digits);
     let number = digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten();
-    number.ok_or_else(|| format!("'{text}' is not a port: expected 0 (off) to 65535"))
+    number.ok_or_else(|| format!("'{text}' is not a port: expected 0 (disabled) to 65535"))
 }
 
-/// Reads a set of CPUs such as `0,2-5`. Whether the host has them is checked later.
+/// Parses a set of CPUs such as `0,2-5`. Whether the host has them is checked later.
 pub(crate) fn parse_cores(text: &str) -> Result<String, String> {
     CpuSet::parse(text).map(|cores| cores.to_string()).map_err(|error| error.to_string())
 }
@@ -64,20 +64,19 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     Err(format!("'{text}' is not a name: expected 1 to {NODE_ID_LEN_MAX} of A-Z a-z 0-9 . _ -"))
 }
 
-/// A host whose port may be left out.
+/// A host with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// A name or an IP address, without brackets.
     pub host: String,
     /// The port, if one was given.
     pub port: Option<u16>,
-    /// Of a node on this machine that was given by its URL: the port for HTTP, from which the one for
-    /// other nodes follows.
+    /// The HTTP port of a local node that was given by URL. Its peer port is derived from this.
     pub http_port: Option<u16>,
 }
 
 impl Address {
-    /// Reads `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
+    /// Parses `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
     pub fn parse(text: &str) -> Option<Address> {
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
@@ -105,7 +104,7 @@ impl Address {
         Address { host: self.host.clone(), port, http_port: None }.to_string()
     }
 
-    /// Where the node serves HTTP, if it was given by its URL.
+    /// The node's HTTP address, if it was given by URL.
     pub fn http_address(&self) -> String {
         Address { host: self.host.clone(), port: self.http_port, http_port: None }.to_string()
     }
@@ -128,15 +127,15 @@ impl fmt::Display for Address {
     }
 }
 
-/// Reads other nodes as `host`, `host:port` or `http://host:port`, separated by commas. Nodes do not talk
-/// HTTP to each other, so the port of a URL only tells nodes on this machine apart.
+/// Parses comma-separated nodes as `host`, `host:port` or `http://host:port`. Node-to-node traffic
+/// is not HTTP, so a URL's port serves only to distinguish nodes on this host.
 pub fn parse_peers(text: &str) -> Result<Vec<Address>, String> {
     let mut peers = Vec::new();
     for word in words(text) {
         let url = word.strip_prefix("http://").or(word.strip_prefix("https://"));
         let bare = url.map_or(word, |rest| rest.trim_end_matches('/'));
         let address = Address::parse(bare).ok_or_else(|| {
-            format!("'{word}' is not a node: expected host, host:port or http://host:port")
+            format!("'{word}' is not a node address: expected host, host:port or http://host:port")
         })?;
         peers.push(match url {
             None => address,
@@ -152,15 +151,15 @@ pub fn parse_peers(text: &str) -> Result<Vec<Address>, String> {
     Ok(peers)
 }
 
-/// The addresses as `--peers` takes them.
+/// Formats addresses in the syntax of `--peers`.
 pub fn show_peers(peers: &[Address]) -> String {
     peers.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Allows every website.
+/// The CORS wildcard.
 pub const ANY_ORIGIN: &str = "*";
 
-/// Reads websites as browsers name them: `https://host` or `https://host:port`, separated by commas.
+/// Parses comma-separated CORS origins: `https://host` or `https://host:port`.
 pub(crate) fn parse_origins(text: &str) -> Result<Vec<String>, String> {
     let origin = |word: &str| {
         if word == ANY_ORIGIN {
@@ -171,14 +170,14 @@ pub(crate) fn parse_origins(text: &str) -> Result<Vec<String>, String> {
         match host.filter(|host| !host.contains(['/', '*']) && !host.is_empty()) {
             Some(_) => Ok(origin.to_ascii_lowercase()),
             None => Err(format!(
-                "'{word}' is not a website: expected https://host, https://host:port or *"
+                "'{word}' is not an origin: expected https://host, https://host:port or *"
             )),
         }
     };
     words(text).map(origin).collect()
 }
 
-/// Reads the address that clients are told; an empty text means none.
+/// Parses the address advertised to clients; an empty string means none.
 pub(crate) fn parse_announce(text: &str) -> Result<Option<Address>, String> {
     match text.trim() {
         "" => Ok(None),

@@ -1,7 +1,8 @@
-//! The command line. Flags, `--help` and `--version` come from the table of settings.
+//! The command line. Flags, `--help` and `--version` are generated from the settings table.
 //!
 //! Flags may have a single dash (`-port 8080`, `-capacity=1000`), as in the Go caches that
-//! Velodrome replaces. `redis.conf --port 7000` and `-p 11211 -m 1024` mean what they mean to Redis and memcached.
+//! Velodrome replaces. The command lines of Redis (`redis.conf --port 7000`) and memcached (`-p
+//! 11211 -m 1024`) are accepted with their original meaning.
 
 use std::ffi::OsString;
 
@@ -23,21 +24,21 @@ pub(crate) struct Arguments {
     pub check_config: bool,
     /// `--config FILE`.
     pub file: Option<String>,
-    /// Settings by canonical name, with their texts.
+    /// Settings by canonical name, with their unparsed values.
     pub values: Vec<(&'static str, String)>,
-    /// What Redis or memcached would understand, but changes nothing here.
+    /// Redis or memcached options that were accepted and ignored.
     pub without_effect: Vec<String>,
-    /// `--port 0` or `-p 0` was given, with which Redis and memcached switch TCP off.
+    /// `--port 0` or `-p 0` was given, which disables TCP in Redis and memcached.
     pub has_port_zero: bool,
 }
 
-/// Flags that are no settings.
+/// Flags that are not in the settings table.
 const GENERAL: [&str; 4] = ["config", "check-config", "help", "version"];
 
 /// Parses the arguments; the first one is the program's name.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, ConfigError> {
     let mut command = command();
-    // What is not text shows with replacement characters; no file or value is found by it.
+    // Invalid UTF-8 becomes replacement characters, which then match no file or valid value.
     let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let program = args.next().unwrap_or_default();
     let mut args: Vec<String> = args.collect();
@@ -50,7 +51,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
         }
         found.file = Some(file);
     }
-    // Without a file, only what none of our flags could mean is Redis's.
+    // Without a redis.conf, treat an option as Redis's only if it cannot be one of our flags.
     let is_redis = |name: &str, words: usize| match name {
         "save" | "bind" => words > 1,
         _ => settings::find(name).is_none() && redis_conf::is_known(name),
@@ -65,7 +66,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     let args = std::iter::once(program).chain(taken.others.into_iter().map(two_dashes));
     match command.try_get_matches_from_mut(args) {
         Ok(matches) if found.file.is_some() && matches.contains_id("config") => {
-            Err(ConfigError::one("two configuration files: expected one of them"))
+            Err(ConfigError::one("two configuration files given: expected one"))
         }
         Ok(matches) => Ok(arguments(&matches, found)),
         Err(error) => match error.kind() {
@@ -77,8 +78,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     }
 }
 
-/// Takes out arguments of Redis, such as `--save 60 1 --loglevel warning`. `is_redis` tells them by their names and by how
-/// many words follow. Those that are written as only ours are stay.
+/// Extracts Redis options, such as `--save 60 1 --loglevel warning`, and returns the remaining
+/// arguments. `is_redis` decides by an option's name and its number of values. `--name=value` is
+/// never Redis syntax, so it is left in place.
 fn take_redis(
     args: Vec<String>,
     is_redis: impl Fn(&str, usize) -> bool,
@@ -164,7 +166,8 @@ fn command() -> Command {
     let defaults = Config::default();
     let mut command = Command::new("velodrome")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("Velodrome: an in-memory cache with one shard per CPU core, for clients of Redis and memcached")
+        .about("Velodrome: a distributed, thread-per-core in-memory cache for Redis, memcached \
+                and HTTP clients")
         .max_term_width(100)
         .override_usage(
             "velodrome [FLAGS]\n       velodrome local|cluster|keys|top|doctor|data|ready|api-key|tune --help",
@@ -182,17 +185,17 @@ fn command() -> Command {
     let general = |arg: Arg| arg.help_heading("General");
     command
         .arg(general(Arg::new("config").long("config").value_name("FILE").help(
-            "Read this file, TOML or JSON: the flags' names with _ for -, as max_memory = \"4gb\". A \
-             redis.conf works too, also as the first word",
+            "Configuration file in TOML or JSON, with flag names as keys, such as max_memory = \
+             \"4gb\". A redis.conf is also accepted, here or as the first argument",
         )))
         .arg(general(
             Arg::new("check-config")
                 .long("check-config")
                 .action(ArgAction::SetTrue)
-                .help("Print the configuration and where each value comes from, and end"),
+                .help("Validate the configuration, print each value and its source, and exit"),
         ))
         .arg(general(
-            Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print this"),
+            Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print help"),
         ))
         .arg(general(
             Arg::new("version")
@@ -204,23 +207,23 @@ fn command() -> Command {
 }
 
 const AFTER_HELP: &str = "\
-Flags win over environment variables, and variables win over the file. Every flag has a variable:
+Flags override environment variables, which override the file. Every flag has a variable:
 --max-memory is VELODROME_MAX_MEMORY. PORT, NODE_ID, MAX_SIZE, MAX_MEMORY_MB, DEFAULT_TTL,
-CACHE_NODES, HEALTH_CHECK_INTERVAL and VIRTUAL_NODES work too.
+CACHE_NODES, HEALTH_CHECK_INTERVAL and VIRTUAL_NODES are also accepted.
 
 Examples:
-  velodrome                                      a node on 127.0.0.1:6379
+  velodrome                                      standalone node on 127.0.0.1:6379
   velodrome --shards 4 --max-memory 4gb          four shards, 4 GiB of data
-  velodrome --bind 0.0.0.0 --config node.toml    for other machines, passwords in the file
-  velodrome --peers 10.0.0.1,10.0.0.2,10.0.0.3   one of three nodes; start the same on each
-  velodrome /etc/redis/redis.conf                with the settings of a Redis
-  velodrome -p 11211 -m 1024                     with those of a memcached
-  velodrome local                                three nodes on this machine, to try a cluster
-  velodrome top                                  what a node does right now, core by core
-  velodrome keys --tree                          which keys take the memory, by prefix
-  velodrome doctor                               what is wrong with a node and its host
-  velodrome cluster status                       the nodes of a cluster and their health
-  velodrome tune check                           what the host has set badly, and how to change it";
+  velodrome --bind 0.0.0.0 --config node.toml    accept remote clients; password set in the file
+  velodrome --peers 10.0.0.1,10.0.0.2,10.0.0.3   three-node cluster; run this on each host
+  velodrome /etc/redis/redis.conf                start from an existing Redis configuration
+  velodrome -p 11211 -m 1024                     start with memcached's flags
+  velodrome local                                three-node test cluster on this host
+  velodrome top                                  live per-shard activity
+  velodrome keys --tree                          memory usage by key prefix
+  velodrome doctor                               diagnose a node and its host
+  velodrome cluster status                       cluster membership and node health
+  velodrome tune check                           check kernel and host settings";
 
 fn action(setting: &Setting) -> ArgAction {
     match setting.kind {
@@ -253,17 +256,18 @@ fn refusal(error: &clap::Error) -> ConfigError {
     let bare = wrong.trim_start_matches('-');
     let text = match error.kind() {
         ErrorKind::UnknownArgument if !wrong.starts_with('-') => format!(
-            "'{wrong}' is not understood: expected flags, or local, cluster, keys, top, doctor or \
-             tune as the first word; a configuration file is named with --config FILE"
+            "unexpected argument '{wrong}': expected flags, or a subcommand (local, cluster, \
+             keys, top, doctor, data, ready, api-key, tune) as the first argument; pass a \
+             configuration file with --config FILE"
         ),
         ErrorKind::UnknownArgument => match nearest(bare, settings::all().map(|(_, s)| s.name)) {
             Some("cluster-secret") => {
-                "other users can see the command line: set the secret in VELODROME_CLUSTER_SECRET, \
-                 or name a file with --cluster-secret-file"
+                "the cluster secret has no flag, because command lines are visible to other \
+                 users: set VELODROME_CLUSTER_SECRET or use --cluster-secret-file"
                     .into()
             }
             Some(name) => format!("unknown flag {wrong}: did you mean --{name}?"),
-            None => format!("unknown flag {wrong}: velodrome --help lists all"),
+            None => format!("unknown flag {wrong}: see velodrome --help"),
         },
         _ => {
             let rendered = error.render().to_string();
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_with_one_dash_and_old_names() {
+    fn single_dash_flags_and_aliases() {
         let parsed = read(&["-port", "8081", "-capacity=1000", "--bind", "::1", "--bind", "*"]);
         let expected = [("bind", "::1,*"), ("http-port", "8081"), ("max-items", "1000")];
         assert_eq!(parsed.unwrap().values, expected.map(|(n, t)| (n, t.to_string())));
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_redis_and_memcached() {
+    fn redis_and_memcached_arguments_are_accepted() {
         let line = "/etc/redis/redis.conf --port 7000 --supervised systemd --save 60 1 --http-port=0 --insecure";
         let words: Vec<&str> = line.split(' ').collect();
         let parsed = read(&words).unwrap();
@@ -321,13 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_one_line() {
+    fn errors_are_one_line() {
         for (args, part) in [
             (&["--shard", "2"][..], "did you mean --shards?"),
-            (&["--colour"][..], "--help lists all"),
+            (&["--colour"][..], "see velodrome --help"),
             (&["--cluster-secret", "x"][..], "--cluster-secret-file"),
-            (&["a.conf", "--replicaof", "a", "1"][..], "does not follow a Redis server"),
-            (&["apply", "tune"][..], "tune as the first word"),
+            (&["a.conf", "--replicaof", "a", "1"][..], "cannot replicate from a Redis server"),
+            (&["apply", "tune"][..], "as the first argument"),
             (&["--shards"][..], "--shards"),
             (&["--shards", "1", "--shards", "2"][..], "--shards"),
             (&["--port", "1", "--http-port", "2"][..], "cannot be used with"),
@@ -340,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn help_is_for_a_person() {
+    fn help_lists_every_setting_within_100_columns() {
         let help = read(&["--help"]).unwrap().print.unwrap();
         for line in help.lines() {
             assert!(line.chars().count() <= 100, "too wide: {line}");

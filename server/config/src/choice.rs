@@ -3,11 +3,11 @@
 use velodrome_engine::Policy;
 use velodrome_ring::replication::Level;
 
-/// Reads the name of an eviction policy, Velodrome's or Redis's, in any case.
+/// Parses the name of an eviction policy, Velodrome's or Redis's, in any case.
 pub(super) fn policy(text: &str) -> Result<Policy, String> {
     Policy::from_name(text.trim()).ok_or_else(|| {
         let names = Policy::ALL.map(Policy::name).join(", ");
-        format!("'{text}' is not a policy: expected one of {names}, or Redis's name of one")
+        format!("'{text}' is not a policy: expected one of {names}, or a Redis maxmemory-policy")
     })
 }
 
@@ -22,18 +22,18 @@ macro_rules! choice {
         pub enum $name { $($(#[$vdoc])* $variant),+ }
 
         impl $name {
-            /// Reads one of the names, in any case.
+            /// Parses one of the names, in any case.
             pub fn parse(text: &str) -> Result<$name, String> {
                 match text.trim().to_ascii_lowercase().as_str() {
                     $($text => Ok($name::$variant),)+
                     _ => Err(format!(
-                        "'{text}' is not understood: expected one of {}",
+                        "'{text}' is invalid: expected one of {}",
                         [$($text),+].join(", ")
                     )),
                 }
             }
 
-            /// The name that `parse` reads back.
+            /// The name that `parse` accepts.
             pub fn name(self) -> &'static str {
                 match self { $($name::$variant => $text),+ }
             }
@@ -42,9 +42,9 @@ macro_rules! choice {
 }
 
 choice! {
-    /// The kernel interface for network I/O.
+    /// The network I/O backend.
     DriverChoice {
-        /// io_uring if the host allows it, otherwise epoll. The log says which.
+        /// io_uring if the host allows it, otherwise epoll. The choice is logged at start-up.
         Auto = "auto",
         /// io_uring; the node does not start without it.
         IoUring = "io_uring",
@@ -54,9 +54,9 @@ choice! {
 }
 
 choice! {
-    /// How values are compressed.
+    /// The compression codec for values.
     CompressionChoice {
-        /// Not at all.
+        /// No compression.
         None = "none",
         /// The fastest codec, with the lowest ratio.
         Lz4 = "lz4",
@@ -68,46 +68,46 @@ choice! {
 }
 
 choice! {
-    /// Whether clients over TLS show a certificate.
+    /// Whether TLS clients must present a certificate (mutual TLS).
     ClientCertificates {
-        /// Nobody asks for one.
+        /// No certificate is requested.
         No = "no",
-        /// A client need not have one, but a wrong one is refused.
+        /// A certificate is optional, but an invalid one is rejected.
         Optional = "optional",
-        /// Who has none is refused.
+        /// A valid certificate is required.
         Yes = "yes",
     }
 }
 
 choice! {
-    /// Whether cluster clients are served, too.
+    /// Whether Redis Cluster clients are supported.
     ClusterMode {
-        /// CLUSTER commands are refused.
+        /// CLUSTER commands are rejected.
         Off = "off",
-        /// Any node answers any key. Only clients that have asked for the slots are sent to the node
-        /// that has the key.
+        /// Any node accepts any key and forwards the request. Only clients that have fetched the
+        /// slot map are redirected to the key's primary.
         Forward = "forward",
     }
 }
 
 choice! {
-    /// How many copies have a write before the client gets its answer.
+    /// How many replicas must acknowledge a write before the client gets its reply.
     Consistency {
-        /// The primary alone.
+        /// Only the primary.
         One = "one",
         /// A majority.
         Quorum = "quorum",
-        /// Every copy.
+        /// Every replica.
         All = "all",
     }
 }
 
 choice! {
-    /// Who answers reads that may be old.
+    /// Where reads that may be stale are served.
     ReadPreference {
-        /// The primary, or another copy if it is gone.
+        /// The primary, or a replica if the primary is unreachable.
         Primary = "primary",
-        /// This node, if it has a copy.
+        /// This node, if it has a replica.
         Nearest = "nearest",
     }
 }
@@ -123,33 +123,33 @@ impl From<Consistency> for Level {
 }
 
 choice! {
-    /// When the log of changes is brought to the disk.
+    /// The fsync policy of the append-only log.
     SyncChoice {
-        /// Before a write is answered.
+        /// Before replying to a write.
         Always = "always",
         /// Once a second.
         EverySec = "everysec",
-        /// When the system wants to.
+        /// Left to the operating system.
         No = "no",
     }
 }
 
 choice! {
-    /// What to do if the disk has lost a part of the log.
+    /// What to do at start-up if the append-only log is corrupt.
     DamageChoice {
         /// The node does not start.
         Refuse = "refuse",
-        /// The log ends where the damage begins.
+        /// Truncate the append-only log at the first corrupt frame.
         Truncate = "truncate",
     }
 }
 
 choice! {
-    /// How log lines look.
+    /// The server log's format.
     LogFormat {
         /// Pretty on a terminal, JSON otherwise.
         Auto = "auto",
-        /// For people.
+        /// Human-readable.
         Pretty = "pretty",
         /// One JSON object per line.
         Json = "json",
@@ -157,15 +157,15 @@ choice! {
 }
 
 choice! {
-    /// The least severe message that is logged.
+    /// The server log's minimum severity.
     LogLevel {
         /// Nothing.
         Off = "off",
         /// Failures.
         Error = "error",
-        /// Things an operator should look at.
+        /// Conditions that need an operator's attention.
         Warn = "warn",
-        /// Things an operator may want to know.
+        /// Normal operational events.
         Info = "info",
         /// Details for developers.
         Debug = "debug",
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn names_read_back_and_refusals_list_them() {
+    fn names_round_trip_and_errors_list_them() {
         assert_eq!(DriverChoice::parse("IO_URING"), Ok(DriverChoice::IoUring));
         assert_eq!(DriverChoice::parse(DriverChoice::Epoll.name()), Ok(DriverChoice::Epoll));
         let refusal = LogLevel::parse("loud").unwrap_err();

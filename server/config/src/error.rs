@@ -1,7 +1,7 @@
-//! Errors in the configuration.
+//! Configuration errors.
 //!
-//! Each problem is one line with its place, the setting and what was expected. All problems are
-//! collected, so one start shows all of them.
+//! Each problem is one line with its source, the setting and what was expected. Problems are
+//! collected rather than returned early, so one attempt to start reports all of them.
 
 use std::fmt;
 
@@ -42,7 +42,7 @@ impl fmt::Display for Origin {
 }
 
 impl Origin {
-    /// The error message for a refused value from this origin.
+    /// The error message for an invalid value from this origin.
     pub(super) fn refuse(&self, reason: &str) -> String {
         match self {
             Origin::File { path, line, key } => format!("{path} line {line}: {key}: {reason}"),
@@ -53,7 +53,7 @@ impl Origin {
     }
 }
 
-/// Why a configuration was refused.
+/// Why a configuration was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// One line per problem, in the order file, environment, flags, rules.
@@ -79,7 +79,7 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     let distance_max = SUGGESTION_DISTANCE_MAX.min(name.len().div_ceil(3));
     known
         .into_iter()
-        // A name from a client may be very long, and the distance takes the product of both lengths.
+        // A name from a client may be very long, and the distance costs O(n * m).
         .filter(|candidate| candidate.len().abs_diff(name.len()) <= distance_max)
         .map(|candidate| (distance(name, candidate), candidate))
         .filter(|(distance, _)| *distance <= distance_max)
@@ -87,7 +87,7 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .map(|(_, candidate)| candidate)
 }
 
-/// How many letters must change to make one text the other.
+/// The Levenshtein distance between two strings, over bytes.
 pub fn distance(a: &str, b: &str) -> usize {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn suggests_only_what_is_near() {
+    fn suggests_only_close_matches() {
         let known = ["shards", "max-memory", "bind"];
         assert_eq!(nearest("shard", known), Some("shards"));
         assert_eq!(nearest("maxmemory", known), Some("max-memory"));

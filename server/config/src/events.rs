@@ -1,16 +1,16 @@
-//! Which events of keys subscribers are told, in the letters of Redis.
+//! The event classes of keyspace notifications, in Redis's notation.
 
-/// A set of letters of `notify-keyspace-events`.
+/// A set of `notify-keyspace-events` classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventClasses(u16);
 
-/// The classes that `A` stands for, two more, and the channels `K` and `E`, as Redis orders them.
+/// In Redis's order: the ten classes that `A` stands for, `n`, the channels `K` and `E`, and `m`.
 const LETTERS: [char; 14] = ['g', '$', 'l', 's', 'h', 'z', 'x', 'e', 't', 'd', 'n', 'K', 'E', 'm'];
 const ALL: u16 = (1 << 10) - 1;
 const CHANNELS: u16 = 0b11 << 11;
 
 impl EventClasses {
-    /// Reads letters such as `KEA`.
+    /// Parses classes such as `KEA`.
     pub fn parse(text: &str) -> Result<Self, String> {
         text.chars().try_fold(Self::default(), |Self(set), letter| match (letter, bit(letter)) {
             ('A', _) => Ok(Self(set | ALL)),
@@ -19,7 +19,7 @@ impl EventClasses {
         })
     }
 
-    /// The letters as Redis shows them.
+    /// Formats the classes as Redis's CONFIG GET does.
     pub fn show(self) -> String {
         let all = self.0 & ALL == ALL;
         let hidden = if all { ALL | bit('n') } else { 0 };
@@ -32,14 +32,14 @@ impl EventClasses {
         self.0 & bit(letter) != 0
     }
 
-    /// Whether any channel is used.
+    /// Whether notifications are published at all, which requires `K` or `E`.
     #[inline]
     pub fn are_told(self) -> bool {
         self.0 & CHANNELS != 0
     }
 }
 
-/// The bit of a letter; 0 if there is none.
+/// The bit of a letter; 0 if the letter is unknown.
 fn bit(letter: char) -> u16 {
     LETTERS.iter().position(|other| *other == letter).map_or(0, |at| 1 << at)
 }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_shown_as_redis_shows_them() {
+    fn classes_are_formatted_as_in_redis() {
         for (text, shown) in [
             ("", ""),
             ("KEA", "AKE"),

@@ -1,7 +1,7 @@
-//! The configuration file: a list of keys in TOML or JSON. Those in a section have its name before them, as in
-//! `cache.maxItems`.
+//! The configuration file, in TOML or JSON, flattened to a list of keys. Nested keys are prefixed
+//! with their section, as in `cache.maxItems`.
 //!
-//! Every entry has its line number, for error messages. A duplicate key is refused.
+//! Every entry has its line number, for error messages. A duplicate key is an error.
 
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::settings::FILE_LEN_MAX;
 
-/// One key of a file. Its value has the form that a flag would have.
+/// One key of a file. Its value is in the same syntax as a flag's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The key as written.
@@ -21,10 +21,10 @@ pub(crate) struct Entry {
     pub line: usize,
 }
 
-/// A line number and what is wrong there.
+/// A line number and an error message.
 pub(crate) type Problem = (usize, String);
 
-/// Reads the entries of a file. It is JSON if its name ends in `.json` or its text begins with `{`.
+/// Parses the entries of a file. It is JSON if its name ends in `.json` or its text begins with `{`.
 pub(crate) fn entries(path: &str, text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
     if text.len() > FILE_LEN_MAX {
         return Err(vec![(1, format!("the file is longer than {FILE_LEN_MAX} bytes"))]);
@@ -44,7 +44,7 @@ fn line_at(text: &str, offset: usize) -> usize {
 fn toml(text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
     let table = DeTable::parse(text).map_err(|error| {
         let line = line_at(text, error.span().map_or(0, |span| span.start));
-        vec![(line, format!("this is not TOML: {}", error.message().replace('\n', ", ")))]
+        vec![(line, format!("invalid TOML: {}", error.message().replace('\n', ", ")))]
     })?;
     let mut entries = Vec::new();
     let mut problems = Vec::new();
@@ -76,7 +76,7 @@ fn add_toml(
     }
 }
 
-const SCALAR: &str = "expected a text, a number, true or false, or a list of those";
+const SCALAR: &str = "expected a string, a number, a boolean, or a list of those";
 
 fn toml_text(value: &DeValue<'_>) -> Result<String, String> {
     match value {
@@ -129,13 +129,13 @@ impl<'de> Deserialize<'de> for Members<'de> {
 
 fn json(text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
     let members: Members<'_> = serde_json::from_str(text)
-        .map_err(|error| vec![(error.line().max(1), format!("this is not JSON: {error}"))])?;
+        .map_err(|error| vec![(error.line().max(1), format!("invalid JSON: {error}"))])?;
     let (mut entries, mut problems) = (Vec::new(), Vec::new());
     add_json(text, members, "", &mut entries, &mut problems);
     if problems.is_empty() { Ok(entries) } else { Err(problems) }
 }
 
-/// How deep sections may lie in each other.
+/// Maximum nesting depth of sections.
 const SECTIONS_MAX: usize = 8;
 
 /// Adds the entries of an object. `section` ends with a dot, unless it is empty.
@@ -163,7 +163,8 @@ fn add_json(
         match json_text(&value) {
             Ok(Some(text)) => entries.push(Entry { key, text, line }),
             Ok(None) => {}
-            // Lists of objects have no counterpart, but others stand beside them.
+            // No setting takes a list of objects, but a foreign file may contain one. Keep it as an
+            // entry, so that it is reported as ignored instead of failing the whole file.
             Err(_) if !section.is_empty() => {
                 entries.push(Entry { key, text: raw.get().into(), line })
             }
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_sections_have_their_names() {
+    fn nested_keys_are_prefixed_with_their_section() {
         let expected = [("shards", "2", 1), ("server.port", "1", 3), ("server.tls.on", "true", 4)];
         check("a.toml", "shards = 2\n[server]\nport = 1\ntls.on = true", &expected);
         let json = "{\"shards\": 2, \"server\":\n{\n\"port\": 1,\n\"tls\": {\"on\": true}}}";
@@ -249,13 +250,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_placed() {
-        check_refused("a.toml", "shards = 2\nbind = \n", 2, "not TOML");
-        check_refused("a.toml", "shards = 2\nshards = 3\n", 2, "not TOML");
-        check_refused("a.toml", "x = 1\nday = 2020-01-01\n", 2, "expected a text");
-        check_refused("a.json", "{\n\"shards\": 2,\n}", 3, "not JSON");
+    fn errors_have_line_numbers() {
+        check_refused("a.toml", "shards = 2\nbind = \n", 2, "invalid TOML");
+        check_refused("a.toml", "shards = 2\nshards = 3\n", 2, "invalid TOML");
+        check_refused("a.toml", "x = 1\nday = 2020-01-01\n", 2, "expected a string");
+        check_refused("a.json", "{\n\"shards\": 2,\n}", 3, "invalid JSON");
         check_refused("a.json", "{\n\"shards\": 2,\n\"shards\": 3}", 3, "appears twice");
-        check_refused("a.json", "{\n\"peers\": [{}]}", 2, "expected a text");
-        check_refused("a.json", "[1]", 1, "not JSON");
+        check_refused("a.json", "{\n\"peers\": [{}]}", 2, "expected a string");
+        check_refused("a.json", "[1]", 1, "invalid JSON");
     }
 }

@@ -1,9 +1,9 @@
 //! The configuration of a node.
 //!
 //! Flags override the environment, which overrides the file, which overrides the defaults. A loaded
-//! configuration has passed every check that does not depend on the machine. Only
-//! `Config::load_here` reads from the process and its files; everything else gets them as
-//! arguments.
+//! configuration has passed every check that does not depend on the host. Only
+//! `Config::load_from_process` and `Config::from_environment` read the process's state and files;
+//! everything else takes them as arguments.
 
 mod address;
 mod args;
@@ -46,13 +46,13 @@ pub use size::MemoryLimit;
 pub use thresholds::Thresholds;
 pub use tls::TlsFiles;
 
-/// Memory that a node needs for itself, and the system for its connections.
+/// Memory reserved for the process itself and for the kernel's socket buffers.
 pub const RESERVE_BYTES: u64 = 32 << 20;
 
-/// The port for other nodes, unless something else follows from the settings.
+/// The default peer port.
 const PEER_PORT: u16 = 7946;
 
-/// The port for other nodes of a node that serves HTTP on this one.
+/// Derives a node's peer port from its HTTP port.
 const fn peer_port_beside(http_port: u16) -> u16 {
     match http_port.checked_add(10_000) {
         Some(port) => port,
@@ -63,142 +63,142 @@ const fn peer_port_beside(http_port: u16) -> u16 {
 /// All settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Number of shards; `None` lets the node decide.
+    /// Number of shards; `None` derives it from the available CPUs.
     pub shards: Option<usize>,
-    /// CPUs of the shards in the notation of `CpuSet`; `None` means all that the process may use.
+    /// The shards' CPUs in `CpuSet` notation; `None` means every CPU available to the process.
     pub cores: Option<String>,
-    /// The kernel interface for network I/O.
+    /// The network I/O backend.
     pub driver: DriverChoice,
-    /// How long an idle shard polls the network card before it sleeps; 0 turns that off.
+    /// How long an idle shard busy-polls the NIC before it sleeps; 0 disables busy polling.
     pub busy_poll_us: u32,
 
     /// Addresses to listen on; never empty.
     pub bind: Vec<IpAddr>,
-    /// Port of RESP; 0 turns it off.
+    /// RESP port; 0 disables it.
     pub resp_port: u16,
-    /// Port of memcached; 0 turns it off.
+    /// memcached port; 0 disables it.
     pub memcached_port: u16,
-    /// Port of HTTP; 0 turns it off.
+    /// HTTP port; 0 disables it.
     pub http_port: u16,
-    /// Port of RESP over TLS; 0 turns it off.
+    /// TLS port for RESP; 0 disables it.
     pub tls_port: u16,
-    /// Port of memcached over TLS; 0 turns it off.
+    /// TLS port for memcached; 0 disables it.
     pub memcached_tls_port: u16,
-    /// Port of HTTP over TLS; 0 turns it off.
+    /// HTTPS port; 0 disables it.
     pub http_tls_port: u16,
-    /// Whether the nodes of a cluster encrypt what they tell each other.
+    /// Whether node-to-node traffic uses TLS.
     pub tls_cluster: bool,
-    /// Certificates for all of them.
+    /// Certificate files, shared by all TLS listeners and by node-to-node TLS.
     pub tls: TlsFiles,
     /// Path of the Unix socket for RESP.
     pub unix_socket: Option<PathBuf>,
-    /// Allow listening beyond loopback without a password.
+    /// Whether non-loopback addresses may be bound without a password.
     pub insecure: bool,
 
-    /// Websites whose pages may send HTTP requests.
+    /// Origins allowed to make CORS requests.
     pub cors_origins: Vec<String>,
-    /// HTTP requests that one address may send in a second; 0 means any number.
+    /// Rate limit in HTTP requests per second per client address; 0 means unlimited.
     pub http_rate_max: u32,
-    /// Longest body of an HTTP request in bytes.
+    /// Maximum size of an HTTP request body, in bytes.
     pub http_body_max: u64,
 
     /// Password of the default user.
     pub requirepass: Option<String>,
-    /// File with the users.
+    /// Path of the ACL file.
     pub acl_file: Option<PathBuf>,
-    /// Most connections at the same time.
+    /// Maximum number of concurrent client connections.
     pub maxclients: usize,
     /// Milliseconds after which an idle connection is closed; 0 means never.
     pub timeout_ms: u64,
     /// Limit on the buffers of all connections; see `client_memory_bytes_max`.
     pub client_memory: MemoryLimit,
-    /// Under which name clients of Sentinel look for this node.
+    /// The master name reported to Sentinel clients.
     pub sentinel_master: String,
     /// Number of databases for SELECT, 1 to 16.
     pub databases: u8,
     /// Threshold of the slow log in microseconds; 0 logs all commands, -1 none.
     pub slowlog_slower_than_us: i64,
-    /// Most entries in the slow log.
+    /// Maximum number of slow log entries.
     pub slowlog_entries_max: usize,
-    /// Turns and commands that take at least this many milliseconds are recorded as spikes; 0 means
-    /// never.
+    /// The latency monitor records turns and commands that take at least this many milliseconds; 0
+    /// disables it.
     pub latency_threshold_ms: u64,
-    /// Most keys whose readers are remembered for CLIENT TRACKING; 0 means any number.
+    /// Maximum number of keys in the CLIENT TRACKING table; 0 means unlimited.
     pub tracking_keys_max: usize,
-    /// Which events of keys subscribers are told.
+    /// Which keyspace notifications are published.
     pub keyspace_events: EventClasses,
 
     /// Limit on memory for data; see `memory_bytes_max`.
     pub max_memory: MemoryLimit,
-    /// Most items on the whole node.
+    /// Maximum number of items across all shards of the node.
     pub max_items: Option<u64>,
-    /// What is evicted when a limit is reached.
+    /// The eviction policy.
     pub eviction: velodrome_engine::Policy,
-    /// How values are compressed.
+    /// The compression codec.
     pub compression: CompressionChoice,
     /// The codec's level; `None` means the codec's default.
     pub compression_level: Option<u8>,
     /// Values longer than this are compressed.
     pub compression_threshold: usize,
-    /// Time to live of items written without one, in milliseconds; 0 means forever.
+    /// TTL of items written without one, in milliseconds; 0 means no expiry.
     pub default_ttl_ms: u64,
-    /// Longest value in bytes.
+    /// Maximum size of a value, in bytes.
     pub value_len_max: usize,
 
-    /// The nodes that start a cluster together; see `peer_addresses`.
+    /// The nodes that bootstrap a new cluster; see `peer_addresses`.
     pub peers: Vec<Address>,
-    /// Nodes of a running cluster that this one joins; see `join_addresses`.
+    /// Seed nodes of an existing cluster to join; see `join_addresses`.
     pub join: Vec<Address>,
-    /// Port for the other nodes; 0 keeps the node alone. See `peer_port`.
+    /// Port for node-to-node traffic; 0 forces standalone mode. See `peer_port`.
     pub peer_port: Option<u16>,
-    /// What the nodes of a cluster prove to each other that they know.
+    /// Shared secret with which cluster nodes authenticate each other.
     pub cluster_secret: Option<String>,
-    /// Where `cluster_secret` was read from, if it was a file.
+    /// The file that `cluster_secret` was read from, if any.
     pub cluster_secret_file: Option<PathBuf>,
     /// The node's name.
     pub node_id: Option<String>,
-    /// Copies of each key, the primary's included.
+    /// The replication factor, including the primary.
     pub replicas: usize,
-    /// How many copies must have a write before it is answered.
+    /// How many replicas must acknowledge a write before the client gets its reply.
     pub consistency: Consistency,
-    /// Who answers reads at `Consistency::One`.
+    /// Where reads at `Consistency::One` are served.
     pub read_preference: ReadPreference,
-    /// Nodes in the same zone are expected to fail together.
+    /// The failure domain: nodes in one zone are assumed to fail together.
     pub zone: Option<String>,
-    /// The address that cluster clients are told.
+    /// The address advertised to cluster clients.
     pub announce: Option<Address>,
-    /// Whether cluster clients are served, too.
+    /// Whether Redis Cluster clients are supported.
     pub cluster_mode: ClusterMode,
     /// Port for cluster clients; `None` derives it from `resp_port`. See `cluster_port`.
     pub cluster_client_port: Option<u16>,
-    /// Each core also listens on a port of its own; see `core_ports`.
+    /// Whether each shard also listens on its own port; see `core_ports`.
     pub port_per_core: bool,
-    /// The first core's port; `None` derives it from `resp_port`.
+    /// Shard 0's port; `None` derives it from `resp_port`.
     pub core_port: Option<u16>,
-    /// Virtual nodes on the ring for each node.
+    /// Virtual nodes per node on the consistent-hashing ring.
     pub virtual_nodes: u32,
     /// Milliseconds between health checks of other nodes.
     pub health_check_interval_ms: u64,
 
-    /// Directory for files that survive a restart.
+    /// Directory for the append-only log, snapshots and cluster state.
     pub data_dir: Option<PathBuf>,
-    /// Whether all changes are logged there.
+    /// Whether the append-only log is enabled.
     pub appendonly: bool,
-    /// When the log is brought to the disk.
+    /// The fsync policy of the append-only log.
     pub appendfsync: SyncChoice,
-    /// When a snapshot is written there.
+    /// The snapshot schedule.
     pub save: SaveRules,
-    /// What to do if the log is damaged.
+    /// What to do if the append-only log is corrupt.
     pub recover: DamageChoice,
-    /// How log lines look.
+    /// The server log's format.
     pub log_format: LogFormat,
-    /// The least severe message that is logged.
+    /// The server log's minimum severity.
     pub log_level: LogLevel,
-    /// When the node alerts its operators.
+    /// Alert thresholds.
     pub alerts: Thresholds,
-    /// `/metrics` also has the names of redis_exporter and memcached_exporter.
+    /// Whether `/metrics` also exports the metric names of redis_exporter and memcached_exporter.
     pub metrics_redis_names: bool,
-    /// Labels in `/metrics` may have the names of keys.
+    /// Whether labels in `/metrics` may contain key names.
     pub metrics_key_names: bool,
 }
 
@@ -275,13 +275,13 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The memory limit for data in bytes. `default_bytes` applies if the node decides; percentages
-    /// such as `50%` refer to `machine_bytes`.
+    /// The memory limit for data, in bytes. `auto` resolves to `default_bytes`; percentages such as
+    /// `50%` are relative to `machine_bytes`.
     pub fn memory_bytes_max(&self, machine_bytes: u64, default_bytes: u64) -> u64 {
         self.max_memory.bytes(machine_bytes).unwrap_or(default_bytes)
     }
 
-    /// What the engines compress, and how.
+    /// The compression settings for the engines.
     pub fn compression(&self) -> Compression {
         let level = |own| self.compression_level.unwrap_or(own);
         let codec = match self.compression {
@@ -293,30 +293,31 @@ impl Config {
         Compression { codec, threshold_bytes: self.compression_threshold }
     }
 
-    /// The memory limit for all connections' buffers if the data may take `memory_bytes` of the `room_bytes` that
-    /// there are.
+    /// The memory limit for all client buffers, given the limit for data (`memory_bytes`) and the
+    /// total available to the process (`available_bytes`).
     pub fn client_memory_bytes_max(&self, memory_bytes: u64, room_bytes: u64) -> u64 {
         let left_bytes = room_bytes.saturating_sub(memory_bytes).saturating_sub(RESERVE_BYTES);
         let auto_bytes = (memory_bytes / 10).max(64 << 20).min(left_bytes.max(8 << 20));
         self.client_memory.bytes(memory_bytes).unwrap_or(auto_bytes)
     }
 
-    /// When to alert operators. A cache that may evict is meant to be full.
+    /// The effective alert thresholds. The memory alert is disabled if the policy can always evict,
+    /// because such a cache is expected to be full.
     pub fn alert_thresholds(&self) -> Thresholds {
         let memory_permille = if self.eviction.refuses() { self.alerts.memory_permille } else { 0 };
         Thresholds { memory_permille, ..self.alerts }
     }
 
-    /// Whether the node belongs to a cluster. Otherwise it stays alone and needs no peer port.
+    /// Whether the node belongs to a cluster. A standalone node opens no peer port.
     pub fn is_clustered(&self) -> bool {
         self.peer_port != Some(0) && !(self.peers.is_empty() && self.join.is_empty())
     }
 
-    /// The port for the other nodes. Nodes on one machine that know each other by URL each need another,
-    /// which follows from the port for HTTP.
+    /// The port for node-to-node traffic. Nodes on one host that are listed by URL need distinct
+    /// peer ports, so each derives it from its HTTP port.
     pub fn peer_port(&self) -> u16 {
         let nodes = || self.peers.iter().chain(&self.join);
-        // Beside nodes elsewhere, this node's own URL tells of no neighbour.
+        // If the only local URL is this node's own and the rest are remote, the host is not shared.
         let is_apart = nodes().any(|node| !node.is_local())
             && nodes().all(|node| !node.is_local() || node.http_port == Some(self.http_port));
         let has_neighbours =
@@ -328,21 +329,21 @@ impl Config {
         }
     }
 
-    /// How many nodes run on this machine, as far as the settings tell.
+    /// The number of nodes on this host, inferred from the local URLs in `peers` and `join`.
     pub fn nodes_here(&self) -> u64 {
         let nodes = self.peers.iter().chain(&self.join);
         let is_other = |node: &&Address| node.http_port.is_some_and(|port| port != self.http_port);
         1 + nodes.filter(is_other).count() as u64
     }
 
-    /// This node as others on its machine find it.
+    /// The peer address at which other nodes on this host reach this node.
     pub fn own_peer(&self) -> Address {
         let host = self.bind.iter().find(|ip| ip.is_loopback());
         let host = host.map_or("localhost".into(), IpAddr::to_string);
         Address { host, port: Some(self.peer_port()), http_port: None }
     }
 
-    /// Where another node listens for this one.
+    /// The `HOST:PORT` of another node's peer listener.
     pub fn peer_address(&self, node: &Address) -> String {
         match node.http_port {
             Some(port) if port != self.http_port => node.with_port(peer_port_beside(port)),
@@ -350,13 +351,14 @@ impl Config {
         }
     }
 
-    /// Whether every client is told that this is a cluster, also one that only wonders. A node alone is one
-    /// for everybody if its cores have ports of their own, which only cluster clients find.
+    /// Whether the node reports cluster mode to every client, including those that only probe for
+    /// it. A standalone node does so with `--port-per-core`, because only cluster clients can
+    /// discover the per-shard ports.
     pub fn is_openly_clustered(&self) -> bool {
         self.cluster_mode != ClusterMode::Off && (self.is_clustered() || self.port_per_core)
     }
 
-    /// `--peers` as `HOST:PORT`. This node may be among them.
+    /// `--peers` as `HOST:PORT`. The list may include this node.
     pub fn peer_addresses(&self) -> Vec<String> {
         self.peers.iter().map(|peer| self.peer_address(peer)).collect()
     }
@@ -366,35 +368,36 @@ impl Config {
         self.join.iter().map(|node| self.peer_address(node)).collect()
     }
 
-    /// Whether the data survives a restart. A cluster's node needs a log or rules for snapshots, because its
-    /// data directory also keeps what all nodes agree on.
+    /// Whether the data is persisted. A cluster node also needs `appendonly` or `save` for that,
+    /// because its data directory may be meant for the Raft state only.
     pub fn is_durable(&self) -> bool {
         let is_wanted = !self.is_clustered() || self.appendonly || !self.save.0.is_empty();
         self.data_dir.is_some() && is_wanted
     }
 
-    /// Whether a damaged log ends where the damage begins. Otherwise the node does not start.
+    /// Whether a corrupt append-only log is truncated at the corruption instead of failing
+    /// start-up.
     pub fn cuts_damage(&self) -> bool {
         self.recover == DamageChoice::Truncate
     }
 
-    /// The port that plain clients are told: the one for TLS if there is no other.
+    /// The port advertised to standalone clients: the TLS port if the plaintext port is disabled.
     pub fn client_port(&self) -> u16 {
         if self.resp_port == 0 { self.tls_port } else { self.resp_port }
     }
 
-    /// The port that HTTP clients are told: the one for HTTPS if there is no other.
+    /// The port advertised to HTTP clients: the HTTPS port if the plaintext port is disabled.
     pub fn announced_http_port(&self) -> u16 {
         if self.has_only_https() { self.http_tls_port } else { self.http_port }
     }
 
-    /// Whether HTTP is served over TLS alone.
+    /// Whether HTTP is served only over TLS.
     pub fn has_only_https(&self) -> bool {
         self.http_port == 0 && self.http_tls_port != 0
     }
 
-    /// The port that cluster clients are told. They ask each node for its own keys, while clients of
-    /// `resp_port` see the keys of all nodes.
+    /// The port advertised to cluster clients. On it a node exposes only its own keys, whereas
+    /// `resp_port` exposes the whole keyspace.
     pub fn cluster_port(&self) -> u16 {
         match self.cluster_client_port {
             Some(0) => self.resp_port,
@@ -404,7 +407,7 @@ impl Config {
         }
     }
 
-    /// The same for clients over TLS.
+    /// The TLS counterpart of `cluster_port`.
     pub fn cluster_tls_port(&self) -> u16 {
         match self.cluster_client_port {
             None if self.tls_port != 0 => {
@@ -419,8 +422,8 @@ impl Config {
         if !self.port_per_core {
             return Vec::new();
         }
-        // Nodes on one machine have neighbouring ports for clients: this leaves each of them 100
-        // ports, below those that the system gives to outgoing connections.
+        // Nodes on one host usually have consecutive RESP ports. This gives each of them a block of
+        // 100 ports below the ephemeral port range.
         let first = self.core_port.unwrap_or(20_000 + self.resp_port % 100 * 100);
         (first..).take(shards).collect()
     }
@@ -431,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_follows_the_machine_unless_told() {
+    fn memory_limits_default_to_a_fraction_of_ram() {
         let mut config = Config::default();
         assert_eq!(config.memory_bytes_max(100 << 30, 60 << 30), 60 << 30);
         config.max_memory = MemoryLimit::Percent(50);
@@ -443,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_alone_unless_told_of_others() {
+    fn a_node_without_peers_is_standalone() {
         let mut config = Config::default();
         assert!(!config.is_clustered());
         config.peers = address::parse_peers("a,b:7000").unwrap();
@@ -454,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_on_one_machine_find_each_other_by_their_urls() {
+    fn local_urls_determine_peer_ports() {
         let peers = address::parse_peers("http://localhost:8080,http://localhost:8081").unwrap();
         let mut config = Config { peers, ..Config::default() };
         for http_port in [8080, 8081, 3000] {
@@ -471,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_on_one_machine_share_no_port() {
+    fn per_shard_ports_of_colocated_nodes_do_not_overlap() {
         let mut config = Config::default();
         assert!(config.core_ports(4).is_empty());
         config.port_per_core = true;

@@ -17,12 +17,12 @@ use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
 use super::{Config, file, rules, sections, settings};
 
-/// Set for a node that starts again in a cluster: the nodes that it shall know, whatever its settings say.
+/// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
 pub const INVITATION: &str = "VELODROME_INVITATION";
 
-/// The file with the settings.
+/// The environment variable that names the configuration file.
 const FILE: &str = "VELODROME_CONFIG";
-/// Variables that are no settings. Those of tests stand at the end.
+/// `VELODROME_*` variables that are not settings. The last five are used by tests.
 const VARIABLES: [&str; 8] = [
     FILE,
     INVITATION,
@@ -34,10 +34,10 @@ const VARIABLES: [&str; 8] = [
     "VELODROME_KILLS",
 ];
 
-/// The ports that are open unless a setting says otherwise.
+/// The ports that are enabled by default.
 const DEFAULT_PORTS: [&str; 3] = ["resp-port", "memcached-port", "http-port"];
 
-/// The variables of a process.
+/// The environment variables of a process.
 type Environment = BTreeMap<String, String>;
 
 /// What the command line asks for.
@@ -58,9 +58,9 @@ pub struct Loaded {
     pub config: Config,
     /// What to do with it.
     pub action: Action,
-    /// Remarks for the log, one per line.
+    /// Informational messages for the server log.
     pub notes: Vec<String>,
-    /// The same, for what is probably a mistake.
+    /// Warnings for the server log about probable mistakes.
     pub warnings: Vec<String>,
     /// The path of the configuration file; empty if there is none.
     pub file: String,
@@ -75,7 +75,7 @@ impl Loaded {
         self.origins.get(index)
     }
 
-    /// The effective configuration as a table for people.
+    /// The effective configuration as a human-readable table.
     pub fn table(&self) -> String {
         table(&self.config, &self.origins)
     }
@@ -90,7 +90,8 @@ impl Config {
         Config::load(std::env::args_os(), environment(), &read_to_limit)
     }
 
-    /// What the environment and its file say of the node that runs in it, as far as they are right.
+    /// The configuration that a node started in this environment would have, from the variables and
+    /// the file that they name. Invalid values are ignored.
     pub fn of_environment() -> Config {
         let mut layers = Layers::new();
         layers.lay_all(&environment(), None, &read_to_limit);
@@ -102,7 +103,7 @@ impl Config {
     /// text.
     ///
     /// # Errors
-    /// Lists every unknown name and every invalid value, each with its place and what was expected.
+    /// Lists every unknown name and every invalid value, each with its source and what was expected.
     pub fn load(
         args: impl IntoIterator<Item = OsString>,
         env: BTreeMap<String, String>,
@@ -119,7 +120,7 @@ impl Config {
         layers.close_default_ports(arguments.has_port_zero);
         layers.name_unused("the command line", arguments.without_effect.clone());
         if let Some(nodes) = env.get(INVITATION) {
-            let (peers, _) = settings::find("peers").expect("a setting of the table");
+            let (peers, _) = settings::find("peers").expect("the setting exists");
             layers.lay(peers, nodes, Origin::Environment(INVITATION.into()));
             layers.config.join.clear();
         }
@@ -133,24 +134,25 @@ impl Config {
     }
 }
 
-/// Reads a text file up to one byte beyond the limit. An endless device is then refused like any
-/// other file that is too long.
+/// Reads a text file up to one byte beyond the limit, so that an endless device is rejected like
+/// any other file that is too long.
 fn read_to_limit(path: &Path) -> io::Result<String> {
     let mut text = Vec::new();
     File::open(path)?.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut text)?;
-    // Comments in another encoding do no harm.
+    // Tolerate invalid UTF-8, which is harmless in comments.
     Ok(String::from_utf8(text)
         .unwrap_or_else(|text| String::from_utf8_lossy(text.as_bytes()).into()))
 }
 
-/// The variables of this process. Invalid UTF-8 is shown with replacement characters; the setting refuses it if it
-/// matters.
+/// This process's environment. Invalid UTF-8 becomes replacement characters, which a setting's
+/// parser rejects where it matters.
 fn environment() -> Environment {
     let text = |text: OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
-/// Whether the system that starts containers sets such a variable: for each service, where it is.
+/// Whether this is a service-link variable, which Kubernetes and Docker inject with the address of
+/// each service.
 fn is_service_link(name: &str, text: &str) -> bool {
     let parts = ["_SERVICE_HOST", "_SERVICE_PORT", "_TCP_", "_UDP_"];
     text.contains("://") || parts.iter().any(|part| name.contains(part)) || name.ends_with("_TCP")
@@ -183,7 +185,7 @@ impl Layers {
         Loaded { config, action, notes, warnings, file, origins }
     }
 
-    /// Everything but flags. `file` outweighs the one that the environment names.
+    /// Applies the file, then the environment. `file` overrides `VELODROME_CONFIG`.
     fn lay_all(
         &mut self,
         env: &Environment,
@@ -199,7 +201,7 @@ impl Layers {
         self.lay_environment(&env);
     }
 
-    /// Warns of variables that look like settings, but are none.
+    /// Warns about `VELODROME_*` variables that match no setting.
     fn name_unknown(&mut self, env: &Environment) {
         let names = settings::all().flat_map(|(_, setting)| {
             setting.also.iter().map(|alias| env_name(alias.name)).chain([setting.env_name()])
@@ -210,19 +212,18 @@ impl Layers {
         };
         for (name, _) in env.iter().filter(is_unknown) {
             let near = nearest(name, known.iter().map(String::as_str));
-            let cure = near
-                .map_or("velodrome --help lists all".into(), |it| format!("did you mean {it}?"));
-            self.warnings.push(format!("environment {name} is no setting: {cure}"));
+            let cure =
+                near.map_or("see velodrome --help".into(), |it| format!("did you mean {it}?"));
+            self.warnings.push(format!("environment {name} is not a known setting: {cure}"));
         }
     }
 
-    /// Names what was given and changes nothing.
+    /// Reports the settings from `source` that were accepted and ignored.
     fn name_unused(&mut self, place: &str, mut names: Vec<String>) {
         names.sort();
         names.dedup();
         if !names.is_empty() {
-            self.notes
-                .push(format!("{place} has settings without effect here: {}", names.join(", ")));
+            self.notes.push(format!("{place} has settings that are ignored: {}", names.join(", ")));
         }
     }
 
@@ -236,12 +237,13 @@ impl Layers {
 
     fn origin_mut(&mut self, name: &str) -> &mut Origin {
         let index = settings::all().position(|(_, setting)| setting.name == name);
-        &mut self.origins[index.expect("a setting of the table")]
+        &mut self.origins[index.expect("the setting exists")]
     }
 
-    /// Closes the ports that are open only by default if the settings switch TCP off as Redis and memcached do, with
-    /// `port 0`. Their operators rely on a socket's permissions or on TLS, and know of no other port. Our own
-    /// `--resp-port 0` closes just that port, and `--port 0` just HTTP unless there is a socket or TLS to serve instead.
+    /// Disables the ports that are still at their defaults if TCP was disabled with `port 0`, as in
+    /// Redis and memcached. Such operators rely on socket permissions or TLS and do not expect
+    /// other listeners. Our own `--resp-port 0` disables only that port, and `--port 0` only HTTP,
+    /// unless a Unix socket or a TLS port is configured.
     fn close_default_ports(&mut self, has_port_zero: bool) {
         let Config { resp_port, tls_port, memcached_tls_port, .. } = self.config;
         let has_other =
@@ -256,19 +258,16 @@ impl Layers {
         };
         for name in DEFAULT_PORTS {
             if *self.origin_mut(name) == Origin::Default {
-                self.lay(
-                    settings::find(name).expect("a setting of the table").0,
-                    "0",
-                    origin.clone(),
-                );
+                self.lay(settings::find(name).expect("the setting exists").0, "0", origin.clone());
                 self.notes.push(format!(
-                    "{name} is off, because port 0 switches TCP off: set it to open it"
+                    "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
                 ));
             }
         }
     }
 
-    /// Warns of ports that undo the protection of a socket or of TLS, where RESP is served only by these.
+    /// Warns if RESP is restricted to a Unix socket or TLS while a default plaintext port bypasses
+    /// that protection.
     fn warn_of_default_ports(&mut self) {
         let Config { resp_port, tls_port, .. } = self.config;
         if resp_port != 0 || self.config.unix_socket.is_none() && tls_port == 0 {
@@ -276,8 +275,9 @@ impl Layers {
         }
         for name in DEFAULT_PORTS {
             if *self.origin_mut(name) == Origin::Default {
-                self.warnings
-                    .push(format!("resp-port is 0, but {name} is open: --{name} 0 closes it"));
+                self.warnings.push(format!(
+                    "resp-port is 0, but {name} is open: disable it with --{name} 0"
+                ));
             }
         }
     }
@@ -304,7 +304,7 @@ impl Layers {
             }
         };
         if entries.iter().any(|entry| entry.key.contains('.')) {
-            // Whether something is on is said before how.
+            // Apply `*.enabled` first, so that a section's other keys refine it.
             entries.sort_by_key(|entry| !entry.key.ends_with(".enabled"));
             return self.lay_sections(path, &entries);
         }
@@ -318,7 +318,7 @@ impl Layers {
             };
             if let Some((_, line)) = seen.iter().find(|(name, _)| *name == setting.name) {
                 let key = setting.file_key();
-                self.problems.push(origin.refuse(&format!("line {line} sets {key} already")));
+                self.problems.push(origin.refuse(&format!("{key} is already set on line {line}")));
                 continue;
             }
             seen.push((setting.name, entry.line));
@@ -326,7 +326,7 @@ impl Layers {
         }
     }
 
-    /// Settings of an older cache, which may have others than this one.
+    /// Applies a nested file written for another cache. Unknown keys are reported, not rejected.
     fn lay_sections(&mut self, path: &str, entries: &[file::Entry]) {
         let mut unused = Vec::new();
         let off = entries.iter().filter_map(|entry| sections::turned_off(&entry.key, &entry.text));
@@ -347,7 +347,8 @@ impl Layers {
         self.name_unused(path, unused);
     }
 
-    /// The settings of a Redis. Where its defaults would keep more than ours, they count.
+    /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
+    /// eviction, and snapshots.
     fn lay_redis(
         &mut self,
         path: &str,
@@ -359,15 +360,15 @@ impl Layers {
         for directive in redis_conf::read(path, text, read_file, &mut self.problems) {
             let origin = directive.origin;
             match redis_conf::meaning(&directive.name, &directive.words) {
-                // Each line adds rules, and one without any takes back those before.
+                // `save` lines accumulate, and an empty one clears the earlier rules.
                 Meaning::Sets("save", rules) => {
                     let all: &mut String = save.get_or_insert_default();
                     *all = if rules.is_empty() { rules } else { format!("{all} {rules}") };
                     let all = all.clone();
-                    self.lay(settings::find("save").expect("a setting").0, &all, origin);
+                    self.lay(settings::find("save").expect("the setting exists").0, &all, origin);
                 }
                 Meaning::Sets(name, text) => {
-                    let (setting, _) = settings::find(name).expect("a setting of the table");
+                    let (setting, _) = settings::find(name).expect("the setting exists");
                     self.lay(setting, &text, origin);
                 }
                 Meaning::Nothing => unused.push(directive.name),
@@ -376,8 +377,8 @@ impl Layers {
         }
         let config = &mut self.config;
         if save.is_none() && config.data_dir.is_some() {
-            config.save =
-                super::SaveRules::parse(redis_conf::SAVE_DEFAULT).expect("these are rules");
+            config.save = super::SaveRules::parse(redis_conf::SAVE_DEFAULT)
+                .expect("the default rules are valid");
         }
         if config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty()) {
             config.data_dir = Some(PathBuf::from("."));
@@ -407,14 +408,14 @@ impl Layers {
             let Some(text) = env(&name) else { continue };
             // Kubernetes sets such variables in every container if a service has a matching name.
             if setting.name.ends_with("-port") && text.starts_with("tcp://") {
-                self.notes.push(format!("{name}={text} names a service, not a port: ignored"));
+                self.notes.push(format!("{name}={text} is a service link, not a port: ignored"));
                 continue;
             }
             self.lay(setting, &text, Origin::Environment(name));
         }
     }
 
-    /// Reads the cluster's secret from its own file, if one is named.
+    /// Reads the cluster secret from `cluster-secret-file`, if that is set.
     fn read_secret(&mut self, read_file: &dyn Fn(&Path) -> io::Result<String>) {
         let Some(path) = self.config.cluster_secret_file.clone() else { return };
         let place = path.display();
@@ -432,11 +433,12 @@ impl Layers {
 
     fn lay_flags(&mut self, arguments: &Arguments) {
         for (name, text) in &arguments.values {
-            let (setting, _) = settings::find(name).expect("flags are made from the table");
+            let (setting, _) =
+                settings::find(name).expect("flags are generated from the settings table");
             self.lay(setting, text, Origin::Flag(name.to_string()));
             if setting.kind == Kind::Secret {
                 self.notes.push(format!(
-                    "--{name} is visible to other users of this machine: prefer the file or {}",
+                    "--{name} is visible to other users of this host: prefer the configuration file or {}",
                     setting.env_name()
                 ));
             }
@@ -448,7 +450,7 @@ fn unknown_key(key: &str) -> String {
     let keys: Vec<String> = settings::all().map(|(_, setting)| setting.file_key()).collect();
     match nearest(&key.replace('-', "_"), keys.iter().map(String::as_str)) {
         Some(near) => format!("unknown key: did you mean {near}?"),
-        None => "unknown key: velodrome --help lists all, written with _ for -".into(),
+        None => "unknown key: keys are the flags in velodrome --help, with _ instead of -".into(),
     }
 }
 
@@ -512,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_outweigh_environment_outweighs_file_outweighs_default() {
+    fn precedence_is_flags_environment_file_defaults() {
         let file = "shards = 1\ndatabases = 4\nmaxclients = 50\n";
         let env = [("VELODROME_SHARDS", "2"), ("VELODROME_DATABASES", "5")];
         let loaded = load(&["--shards", "3"], &env, Some(file)).unwrap();
@@ -531,7 +533,7 @@ mod tests {
 
     #[test]
     fn every_setting_can_be_set_everywhere() {
-        // The log and snapshots need a directory, and TLS needs certificates.
+        // Persistence needs a directory, and TLS needs certificates.
         let paths = [
             ("VELODROME_DATA_DIR", "/tmp/x"),
             ("VELODROME_TLS_CERT_FILE", "/tmp/x"),
@@ -588,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_systems_replaced() {
+    fn aliases_from_other_caches_are_accepted() {
         let env = [
             ("PORT", ":8081"),
             ("NODE_ID", "n1"),
@@ -617,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redis_conf_is_taken_over() {
+    fn a_redis_conf_is_applied() {
         let file = "\u{feff}# Redis\r\nPORT 7000\r\nbind 127.0.0.1 -::1\r\nmaxmemory 100mb\r\nsave 900 1\r\n\
                     save 300 10\r\nrequirepass \"a b\"\r\ninclude more.conf\r\ndaemonize yes\r\n";
         let loaded = load(&[], &[], Some(file)).unwrap();
@@ -629,9 +631,9 @@ mod tests {
         assert_eq!(
             config.data_dir,
             Some(PathBuf::from(".")),
-            "Redis keeps its data where it starts"
+            "Redis stores its data in the working directory"
         );
-        assert!(loaded.notes[0].contains("without effect here: daemonize"), "{:?}", loaded.notes);
+        assert!(loaded.notes[0].contains("ignored: daemonize"), "{:?}", loaded.notes);
         let config = load(&[], &[], Some("dir /data\n")).unwrap().config;
         assert_eq!(config.save.show(), redis_conf::SAVE_DEFAULT);
         let config = load(&[], &[], Some("save 900 1\nsave \"\"\n")).unwrap().config;
@@ -639,16 +641,16 @@ mod tests {
         let file =
             "port 7000\nreplicaof 10.0.0.1 6379\nrequirepass \"a\nmaxmemroy 1gb\ninclude gone\n";
         let expected = [
-            "node.conf line 3: a quote is not closed",
+            "node.conf line 3: unbalanced quotes",
             "node.conf line 5: include: 'gone' cannot be read",
-            "node.conf line 2: replicaof: a node does not follow",
+            "node.conf line 2: replicaof: a node cannot replicate",
             "node.conf line 4: maxmemroy: unknown setting: did you mean maxmemory?",
         ];
         check_refused(&[], &[], Some(file), &expected);
     }
 
     #[test]
-    fn port_zero_of_redis_and_memcached_opens_no_other_port_unless_asked_to() {
+    fn port_zero_disables_the_other_default_ports() {
         let socket = Some("port 0\nunixsocket /run/s\n");
         let tls = [("VELODROME_TLS_CERT_FILE", "c"), ("VELODROME_TLS_KEY_FILE", "k")];
         for (flags, file, expected) in [
@@ -679,7 +681,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_of_an_older_cache_are_understood() {
+    fn nested_files_of_other_caches_are_accepted() {
         let file = r#"{
             "server": {"port": 8081, "readTimeout": "30s"},
             "cache": {"max_items": 1000, "maxMemoryMB": 64, "evictionPolicy": "LFU", "defaultTTL": "1h0m0s",
@@ -700,14 +702,14 @@ mod tests {
             (false, &None, 100)
         );
         assert!(
-            loaded.notes[0].ends_with("here: security.apiKeys, server.readTimeout"),
+            loaded.notes[0].ends_with("ignored: security.apiKeys, server.readTimeout"),
             "{:?}",
             loaded.notes
         );
     }
 
     #[test]
-    fn misspelt_variables_are_named() {
+    fn misspelt_variables_are_reported() {
         let env = [
             ("VELODROME_MAX_MEMROY", "1gb"),
             ("VELODROME_SERVICE_HOST", "10.0.0.1"),
@@ -715,32 +717,31 @@ mod tests {
             ("VELODROME_PORT", "8081"),
         ];
         let loaded = load(&[], &env, None).unwrap();
-        let expected =
-            "environment VELODROME_MAX_MEMROY is no setting: did you mean VELODROME_MAX_MEMORY?";
+        let expected = "environment VELODROME_MAX_MEMROY is not a known setting: did you mean VELODROME_MAX_MEMORY?";
         assert_eq!(loaded.warnings, [expected]);
         assert_eq!(loaded.config.http_port, 8081);
     }
 
     #[test]
-    fn every_problem_is_placed() {
-        check_refused(&["--shards", "0"], &[], None, &["--shards: '0' is not possible"]);
+    fn every_problem_names_its_source() {
+        check_refused(&["--shards", "0"], &[], None, &["--shards: '0' is invalid"]);
         check_refused(&[], &[("PORT", "x")], None, &["environment PORT: 'x' is not a port"]);
         let file = "shard = 1\n\nmax_memory = 'lots'\nresp_port = 70000\nmaxmemory = '1gb'\n";
         let expected = [
             "node.conf line 1: shard: unknown key: did you mean shards?",
             "node.conf line 3: max_memory: 'lots' is not a size",
             "node.conf line 4: resp_port: '70000' is not a port",
-            "node.conf line 5: maxmemory: line 3 sets max_memory already",
+            "node.conf line 5: maxmemory: max_memory is already set on line 3",
         ];
         check_refused(&[], &[], Some(file), &expected);
-        check_refused(&[], &[], Some("shards = \n"), &["node.conf line 1: this is not TOML"]);
+        check_refused(&[], &[], Some("shards = \n"), &["node.conf line 1: invalid TOML"]);
         let missing = [("VELODROME_CONFIG", "missing.toml")];
         check_refused(&[], &missing, None, &["missing.toml: the file cannot be read"]);
         check_refused(&["--bind", "0.0.0.0"], &[], None, &["there is no password"]);
         check_refused(&["--resp-port", "8080"], &[], None, &["resp-port and http-port"]);
         check_refused(&["--eviction", "best"], &[], None, &["'best' is not a policy"]);
         let secret = [("VELODROME_CLUSTER_SECRET", "short")];
-        check_refused(&[], &secret, None, &["VELODROME_CLUSTER_SECRET: the secret must have 16"]);
+        check_refused(&[], &secret, None, &["VELODROME_CLUSTER_SECRET: the secret must be 16"]);
         let missing = ["--cluster-secret-file", "missing"];
         check_refused(&missing, &[], None, &["missing: cannot be read"]);
     }
@@ -750,7 +751,7 @@ mod tests {
         let env = [("PORT", ""), ("VELODROME_RESP_PORT", "tcp://10.0.0.7:6379")];
         let loaded = load(&[], &env, None).unwrap();
         assert_eq!(loaded.config, Config::default());
-        assert!(loaded.notes[0].contains("names a service"), "{:?}", loaded.notes);
+        assert!(loaded.notes[0].contains("is a service link"), "{:?}", loaded.notes);
     }
 
     #[test]
@@ -763,7 +764,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_prints_starts_nothing() {
+    fn help_and_check_config_do_not_start_the_node() {
         assert_eq!(load(&["--check-config"], &[], None).unwrap().action, Action::CheckConfig);
         let help = load(&["--help"], &[("VELODROME_SHARDS", "none")], None).unwrap();
         assert!(matches!(help.action, Action::Print(text) if text.contains("--max-memory")));

@@ -1,14 +1,14 @@
-//! The flags of memcached, such as `-p 11211 -m 1024`.
+//! memcached's command-line flags, such as `-p 11211 -m 1024`.
 
-/// What one of them comes to.
+/// How a memcached flag is translated.
 enum Meaning {
-    /// This setting gets the flag's value, with this unit behind a bare number.
+    /// Sets the named setting to the flag's value; a bare number has this unit.
     Sets(&'static str, &'static str),
-    /// The flag has no value, and this setting gets this text.
+    /// Takes no value, and sets the named setting to this constant.
     Means(&'static str, &'static str),
-    /// It changes nothing here. Says whether it has a value.
+    /// Accepted, but has no effect. The field is whether the flag takes a value.
     Nothing(bool),
-    /// It is possible only with one of these values; without any, not at all.
+    /// Accepted only with one of these values (never, if there are none); otherwise this error.
     Only(&'static [&'static str], &'static str),
 }
 
@@ -41,33 +41,27 @@ const FLAGS: &[(u8, Meaning)] = &[
     (b'a', Nothing(true)),
     (b'o', Nothing(true)),
     (b'N', Nothing(true)),
-    (b'U', Only(&["0"], "there is no UDP: expected 0")),
-    (b'B', Only(&["auto", "ascii"], "there is only the text protocol: expected ascii or auto")),
-    (
-        b's',
-        Only(
-            &[],
-            "memcached clients need a port: the socket of --unix-socket is for Redis clients",
-        ),
-    ),
-    (b'Y', Only(&[], "users stand in the file of --aclfile")),
-    (b'S', Only(&[], "there is no SASL: users stand in the file of --aclfile")),
-    (b'F', Only(&[], "the file of --aclfile says who may run flush_all")),
+    (b'U', Only(&["0"], "UDP is not supported: expected 0")),
+    (b'B', Only(&["auto", "ascii"], "only the text protocol is supported: expected ascii or auto")),
+    (b's', Only(&[], "memcached clients must use TCP: --unix-socket serves only Redis clients")),
+    (b'Y', Only(&[], "define users in --aclfile")),
+    (b'S', Only(&[], "SASL is not supported: define users in --aclfile")),
+    (b'F', Only(&[], "restrict flush_all with ACL rules in --aclfile")),
     (b'Z', Only(&[], "for TLS, set --memcached-tls-port, --tls-cert-file and --tls-key-file")),
 ];
 
-/// What the flags say.
+/// The result of extracting memcached's flags.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// Settings by canonical name, with their texts.
+    /// Settings by canonical name, with their unparsed values.
     pub values: Vec<(&'static str, String)>,
-    /// Flags that change nothing.
+    /// Flags that were accepted and ignored.
     pub without_effect: Vec<String>,
-    /// The arguments that are none of memcached's.
+    /// The remaining arguments.
     pub others: Vec<String>,
 }
 
-/// Takes memcached's flags out of the arguments. `is_ours` tells which of those with one dash are others.
+/// Extracts memcached's flags. `is_ours` identifies single-dash arguments that are our own flags.
 pub(crate) fn take(args: Vec<String>, is_ours: impl Fn(&str) -> bool) -> Result<Taken, String> {
     let mut taken = Taken::default();
     let mut args = args.into_iter();
@@ -85,7 +79,7 @@ pub(crate) fn take(args: Vec<String>, is_ours: impl Fn(&str) -> bool) -> Result<
             let flag = format!("-{letter}");
             let found = FLAGS.iter().find(|(known, _)| *known == letter.as_bytes()[0]);
             let Some((_, meaning)) = found else {
-                return Err(format!("unknown flag {flag} in {arg}: velodrome --help lists all"));
+                return Err(format!("unknown flag {flag} in {arg}: see velodrome --help"));
             };
             letters = rest;
             let has_value = match meaning {
@@ -116,7 +110,7 @@ pub(crate) fn take(args: Vec<String>, is_ours: impl Fn(&str) -> bool) -> Result<
     Ok(taken)
 }
 
-/// `2m` is 2 MiB for memcached, and 2 MB for Redis.
+/// Makes a size suffix binary: `2m` means 2 MiB to memcached, but 2 MB to Redis and to us.
 fn binary(size: &str) -> String {
     if size.ends_with(['k', 'm', 'K', 'M']) { format!("{size}b") } else { size.into() }
 }
@@ -130,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_starts_memcached_starts_a_node() {
+    fn a_typical_memcached_command_line_is_accepted() {
         let taken = read("-d -m 1024 -p11211 -vv -c 4096 -I 2m -M -u memcache -U 0").unwrap();
         let expected = [
             ("max-memory", "1024mb"),
@@ -145,13 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn others_stay_and_what_is_impossible_says_why() {
+    fn other_arguments_are_kept_and_unsupported_flags_are_explained() {
         let taken = read("-port 8081 --shards 2 -m 64 -h").unwrap();
         assert_eq!(taken.others, ["-port", "8081", "--shards", "2", "-h"]);
         for (line, part) in [
-            ("-U 11211", "-U 11211: there is no UDP"),
-            ("-S", "-S: there is no SASL"),
-            ("-s /run/memcached.sock", "-s: memcached clients need a port"),
+            ("-U 11211", "-U 11211: UDP is not supported"),
+            ("-S", "-S: SASL is not supported"),
+            ("-s /run/memcached.sock", "-s: memcached clients must use TCP"),
             ("-m", "-m needs a value"),
             ("-vq", "unknown flag -q"),
         ] {

@@ -1,7 +1,8 @@
-//! Settings as Redis has them: in its file, and in the arguments behind the file's name.
+//! Redis configuration directives, from a redis.conf or from the arguments that follow its path.
 //!
-//! `velodrome /etc/redis/redis.conf` takes over what it can. What would change nothing here is named in the
-//! log. What a client or an operator relies on, but cannot have, keeps the node from starting.
+//! `velodrome /etc/redis/redis.conf` applies every directive that has an equivalent. Directives
+//! with no effect are listed in the server log. An unsupported directive that clients or operators
+//! would rely on is a start-up error.
 
 use std::io;
 use std::path::Path;
@@ -12,18 +13,18 @@ use super::error::{Origin, nearest};
 use super::redis_names::{self, Parameter};
 use super::settings;
 
-/// What one of Redis's settings comes to.
+/// How a Redis directive is translated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// This setting gets this text.
+    /// Sets the named setting to this value.
     Sets(&'static str, String),
-    /// It changes nothing here.
+    /// Accepted, but has no effect.
     Nothing,
-    /// The node would not be what the file says.
+    /// Cannot be honoured, for this reason.
     Refused(String),
 }
 
-/// One line of a file.
+/// One line of a redis.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Directive {
     pub name: String,
@@ -31,34 +32,38 @@ pub(crate) struct Directive {
     pub origin: Origin,
 }
 
-/// Snapshots of a Redis that is told nothing about them.
+/// Redis's default snapshot schedule.
 pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
-/// Most files that include each other.
+/// Maximum number of `include` directives followed.
 const INCLUDES_MAX: usize = 8;
 
-/// What a node cannot do, and what to do instead. `no`, `0` and nothing are always possible.
+/// Unsupported directives and their alternatives. `no`, `0` and an empty value are always accepted.
 const REFUSED: &[(&str, &str)] = &[
     ("replicaof", REPLICA),
     ("slaveof", REPLICA),
     (
         "cluster-enabled",
-        "the nodes of a cluster name each other: remove this line, and set VELODROME_PEERS",
+        "clustering is configured with a peer list: remove this line and set VELODROME_PEERS",
     ),
-    ("rename-command", "commands keep their names: say in an aclfile who may run which"),
-    ("loadmodule", "modules of Redis do not run here"),
-    ("user", "users stand in a file of their own: move these lines there, and name it as aclfile"),
+    ("rename-command", "commands cannot be renamed: restrict them with ACL rules in an aclfile"),
+    ("loadmodule", "Redis modules are not supported: remove this line"),
+    ("user", "ACL users belong in a separate file: move these lines there and set aclfile"),
     ("min-replicas-to-write", COPIES),
     ("min-slaves-to-write", COPIES),
-    ("tls-ca-cert-dir", "expected one file with all of them: set tls-ca-cert-file"),
-    ("tls-key-file-pass", "the key must have no password: `openssl pkey` removes it"),
-    ("tls-client-key-file-pass", "the key must have no password: `openssl pkey` removes it"),
-    ("sentinel", "nodes of a cluster take over by themselves: this node is no Sentinel"),
+    (
+        "tls-ca-cert-dir",
+        "CA directories are not supported: concatenate the files and set tls-ca-cert-file",
+    ),
+    ("tls-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
+    ("tls-client-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
+    ("sentinel", "Sentinel mode is not supported: a cluster fails over automatically"),
 ];
-const REPLICA: &str = "a node does not follow a Redis server: `velodrome data import` copies its keys, and \
-                       the nodes of a cluster (VELODROME_PEERS) copy each other";
-const COPIES: &str = "VELODROME_CONSISTENCY says how many copies must have a write";
+const REPLICA: &str = "a node cannot replicate from a Redis server: import its keys with \
+                       `velodrome data import`, and set VELODROME_PEERS for replication between \
+                       nodes";
+const COPIES: &str = "set the number of write acknowledgements with VELODROME_CONSISTENCY";
 
-/// Whether this is the text of such a file: its first setting is a name with a value behind it, without `=`.
+/// Whether `text` looks like a redis.conf: its first directive is `name value`, without `=`.
 pub(crate) fn is_one(text: &str) -> bool {
     let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let first = text.trim_start_matches('\u{feff}').lines().map(str::trim).find(is_setting);
@@ -67,7 +72,7 @@ pub(crate) fn is_one(text: &str) -> bool {
     is_name && !name.is_empty() && !value.trim_start().starts_with('=')
 }
 
-/// The lines of a file and of those that it includes. Adds what is wrong to `problems`.
+/// Parses the directives of a file and its includes. Appends errors to `problems`.
 pub(crate) fn read(
     path: &str,
     text: &str,
@@ -92,7 +97,7 @@ fn add(
             continue;
         }
         let Some(words) = inline_words(line.as_bytes()) else {
-            problems.push(format!("{path} line {}: a quote is not closed", index + 1));
+            problems.push(format!("{path} line {}: unbalanced quotes", index + 1));
             continue;
         };
         let mut words = words.iter().map(|word| String::from_utf8_lossy(word).into_owned());
@@ -109,7 +114,9 @@ fn add(
             if Path::new(&other).is_absolute() { Err(error) } else { read_file(&beside) }
         });
         match text {
-            Ok(_) if *left == 0 => problems.push(origin.refuse("too many files include others")),
+            Ok(_) if *left == 0 => {
+                problems.push(origin.refuse("too many includes; check for a cycle"))
+            }
             Ok(text) => {
                 *left -= 1;
                 add(&other, &text, read_file, &mut (*left, problems), found);
@@ -121,12 +128,12 @@ fn add(
     }
 }
 
-/// Whether Redis has a setting of this name, as far as this node knows.
+/// Whether `name` is a Redis directive that this crate recognises.
 pub(crate) fn is_known(name: &str) -> bool {
     redis_names::find(name).is_some() || REFUSED.iter().any(|(refused, _)| *refused == name)
 }
 
-/// What a setting with these values comes to.
+/// Translates a directive and its values.
 pub(crate) fn meaning(name: &str, words: &[String]) -> Meaning {
     let text = words.join(" ");
     let is_off = ["", "0", "no", "no one"].contains(&&*text.to_ascii_lowercase());
@@ -147,8 +154,8 @@ pub(crate) fn meaning(name: &str, words: &[String]) -> Meaning {
             Ok(level) => Meaning::Sets("log-level", level.name().into()),
             Err(reason) => Meaning::Refused(reason),
         },
-        // The first has a counterpart, but the number of shards follows from the machine. The others only
-        // resemble settings of this node.
+        // `io-threads` corresponds to `shards`, but the shard count is better derived from the
+        // host. The others only resemble our settings by name.
         "io-threads" | "cluster-port" | "pidfile" | "rdbcompression" => Meaning::Nothing,
         _ => match redis_names::find(name) {
             Some(Parameter::Live(setting) | Parameter::Start(setting)) => {
@@ -160,7 +167,8 @@ pub(crate) fn meaning(name: &str, words: &[String]) -> Meaning {
     }
 }
 
-/// A name that Redis may have and this node has not, one of ours, or a slip of the pen.
+/// Translates an unrecognised name: one of our own settings, a typo of a Redis directive, or a
+/// Redis directive that has no effect here.
 fn unknown(name: &str, text: String) -> Meaning {
     if let Some((setting, unit)) = settings::find(name) {
         return Meaning::Sets(setting.name, super::args::with_unit(&text, unit));
@@ -182,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_redis_have_their_counterparts() {
+    fn redis_directives_map_to_settings() {
         let sets = |name, text: &str| Meaning::Sets(name, text.into());
         check("port 7000", sets("resp-port", "7000"));
         check("bind 127.0.0.1 -::1", sets("bind", "127.0.0.1,::1"));
@@ -204,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_redis_has_are_no_slips() {
+    fn real_redis_directives_are_not_reported_as_typos() {
         let names = "tcp-backlog pidfile always-show-logo set-proc-title proc-title-template \
             stop-writes-on-bgsave-error rdbcompression rdbchecksum rdb-del-sync-files \
             replica-serve-stale-data repl-diskless-sync repl-diskless-sync-delay repl-diskless-load \
@@ -228,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_told_apart() {
+    fn redis_conf_is_distinguished_from_toml_and_json() {
         for text in ["\u{feff}# Redis\r\n\r\nport 6379\r\n", "save \"\"", "bind\t::1"] {
             assert!(is_one(text), "{text}");
         }

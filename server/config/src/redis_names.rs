@@ -1,17 +1,17 @@
-//! CONFIG GET and CONFIG SET: settings under their names in Redis.
+//! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
 
 use super::setting::Setting;
 use super::settings::{self, any_memory};
 use super::{Config, LogLevel, address, rules, size};
 
-/// What stands behind a name in CONFIG.
+/// What a CONFIG parameter maps to.
 #[derive(Clone, Copy)]
 pub enum Parameter {
-    /// The setting of this name, which can change while the node runs.
+    /// The named setting, which CONFIG SET can change.
     Live(&'static str),
-    /// The setting of this name, which needs a restart.
+    /// The named setting, which can change only with a restart.
     Start(&'static str),
-    /// Clients and tools ask for it, but it has only this value.
+    /// A fixed value, reported because clients and tools query it.
     Only(&'static str),
 }
 
@@ -81,19 +81,19 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("hz", Only("10")),
 ];
 
-/// The parameter of this name in Redis.
+/// Looks up a parameter by its Redis name.
 pub fn find(name: &str) -> Option<&'static Parameter> {
     let found = PARAMETERS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     found.map(|(_, parameter)| parameter)
 }
 
-/// The names in Redis of what can be set here.
+/// The Redis names of all parameters that map to a setting.
 pub fn settings() -> impl Iterator<Item = &'static str> {
     let is_setting = |parameter: &Parameter| !matches!(parameter, Only(_));
     PARAMETERS.iter().filter(move |(_, parameter)| is_setting(parameter)).map(|(name, _)| *name)
 }
 
-/// The row of a parameter by its name in Redis or, if Redis has none like it, by its flag.
+/// Looks up a parameter by its Redis name or, failing that, by its flag.
 fn row(name: &str) -> Option<(&'static str, Parameter)> {
     let known = PARAMETERS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     let of_flag = || {
@@ -105,24 +105,25 @@ fn row(name: &str) -> Option<(&'static str, Parameter)> {
     known.copied().or_else(of_flag)
 }
 
-/// Every parameter whose lower-case name `matches`, with its value, in the order of the table. Put
-/// the memory limit into `config` as bytes first, because Redis clients expect a number.
+/// Every parameter whose lower-case name `matches`, with its value, in table order. The caller must
+/// first resolve the memory limit in `config` to bytes, because Redis clients expect a number.
 pub fn get(config: &Config, matches: &mut dyn FnMut(&str) -> bool) -> Vec<(&'static str, String)> {
     let wanted = PARAMETERS.iter().filter(|(name, _)| matches(name));
     wanted.map(|(name, parameter)| (*name, show(config, name, parameter))).collect()
 }
 
-/// The setting of a flag that has another name in Redis, with its value as the flag would have it.
+/// Looks up a flag that is not also a Redis parameter name, and returns its value in the flag's
+/// format. Secrets are never returned.
 pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
     let (setting, _) = settings::find(&name.to_ascii_lowercase())?;
     let is_other = find(name).is_none() && !setting.kind.is_secret();
     is_other.then(|| (setting.name, (setting.show)(config)))
 }
 
-/// Returns a value in the form that Redis gives it.
+/// Formats a value as Redis would.
 fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
     let (Live(setting) | Start(setting)) = parameter else {
-        let Only(value) = parameter else { unreachable!("the two others have a setting") };
+        let Only(value) = parameter else { unreachable!("the other variants name a setting") };
         return (*value).into();
     };
     let text = || (setting_of(setting).show)(config);
@@ -141,7 +142,7 @@ fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
 }
 
 fn setting_of(name: &str) -> &'static Setting {
-    settings::find(name).expect("the table names only settings").0
+    settings::find(name).expect("every parameter maps to an existing setting").0
 }
 
 /// The name under which CONFIG SET changes a setting; `None` if that needs a restart.
@@ -150,7 +151,7 @@ pub fn live_name(setting: &str) -> Option<&'static str> {
     PARAMETERS.iter().find(|(_, parameter)| is_it(parameter)).map(|(name, _)| *name)
 }
 
-/// Sets all pairs of one CONFIG SET, or none. Returns the text of the error reply if it refuses.
+/// Applies all pairs of one CONFIG SET atomically. The error is the text of the error reply.
 pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     let failed = |name: &str, reason: &str| {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
@@ -166,7 +167,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             return Err(failed(name, "duplicate parameter"));
         }
         let done = match (known, parameter) {
-            // Test suites allow so little memory that writes are refused.
+            // No minimum here: test suites set a tiny limit to provoke OOM errors.
             ("maxmemory", _) => any_memory(value).map(|limit| next.max_memory = limit),
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
             (_, Live(setting)) => {
@@ -177,11 +178,11 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             }
             (_, Start(_)) => Err("can't set immutable config".into()),
             (_, Only(only)) if *value == only => Ok(()),
-            (_, Only(only)) => Err(format!("this version offers only '{only}'")),
+            (_, Only(only)) => Err(format!("the only supported value is '{only}'")),
         };
         done.map_err(|reason| failed(name, &reason))?;
     }
-    // Without a password from the start, the file of users has one.
+    // If `requirepass` was never set, the start-up check was satisfied by the ACL file.
     let has_password = next.requirepass.is_some() || config.requirepass.is_none();
     if let Some(reason) = rules::exposed(&next.bind, has_password, next.insecure) {
         return Err(failed("requirepass", &reason));
@@ -196,7 +197,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     Ok(())
 }
 
-/// The words of Redis.
+/// Redis's exact error text.
 const NO_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 const LEVELS: [(&str, LogLevel); 5] = [
@@ -207,10 +208,10 @@ const LEVELS: [(&str, LogLevel); 5] = [
     ("nothing", LogLevel::Off),
 ];
 
-/// A level of the log, in the words of Redis or of Velodrome.
+/// Parses a server log level by its Redis or Velodrome name.
 pub fn parse_level(text: &str) -> Result<LogLevel, String> {
     let found = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
-    // `debug` is Redis's, which is more than ours.
+    // Redis's names take precedence: its `debug` is our `trace`.
     found.map(|(_, level)| *level).or_else(|| LogLevel::parse(text).ok()).ok_or_else(|| {
         "argument(s) must be one of the following: debug, verbose, notice, warning, nothing".into()
     })
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_ask_for_is_answered() {
+    fn parameters_that_clients_query_are_reported() {
         let config = Config::default();
         for (name, expected) in [
             ("save", ""),
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_known_by_their_names() {
+    fn flag_names_work_as_parameters() {
         let mut config = Config::default();
         let pairs = [("max-memory", "100mb"), ("eviction", "lfu"), ("log-level", "warning")];
         assert_eq!(set(&mut config, &pairs), Ok(()));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_set_together_or_not_at_all() {
+    fn config_set_is_atomic() {
         let mut config = Config::default();
         let changes = set(&mut config, &[("MaxMemory", "100mb"), ("timeout", "30")]);
         assert_eq!(changes, Ok(()));
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_the_setting_and_say_what_is_possible() {
+    fn errors_name_the_parameter_and_its_valid_values() {
         let failed = |name: &str, reason: &str| {
             format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
         };
@@ -301,20 +302,23 @@ mod tests {
         let size = "'lots' is not a size: expected bytes, or a number with kb, mb, gb, 25% or auto";
         check(&[("maxmemory", "lots")], failed("maxmemory", size));
         check(&[("timeout", "soon")], failed("timeout", NO_INTEGER));
-        let range = "'0' is not possible: expected a whole number 1 to 1000000";
+        let range = "'0' is invalid: expected an integer from 1 to 1000000";
         check(&[("maxclients", "0")], failed("maxclients", range));
         let twice = [("timeout", "1"), ("TIMEOUT", "2")];
         check(&twice, failed("TIMEOUT", "duplicate parameter"));
-        let codec = "'best' is not understood: expected one of none, lz4, zstd, gzip";
+        let codec = "'best' is invalid: expected one of none, lz4, zstd, gzip";
         check(&[("compression", "best")], failed("compression", codec));
         let level = "compression-level: gzip has no level 12: expected 1 to 9 or auto";
         let pairs = [("compression", "gzip"), ("compression-level", "12")];
         check(&pairs, failed("compression-level", level));
-        check(&[("activedefrag", "yes")], failed("activedefrag", "this version offers only 'no'"));
+        check(
+            &[("activedefrag", "yes")],
+            failed("activedefrag", "the only supported value is 'no'"),
+        );
     }
 
     #[test]
-    fn the_password_of_an_open_node_cannot_be_taken_away() {
+    fn the_password_of_an_exposed_node_cannot_be_removed() {
         let bind = vec!["10.0.0.1".parse().unwrap()];
         let mut config = Config { bind, requirepass: Some("secret".into()), ..Config::default() };
         let refusal = set(&mut config, &[("requirepass", "")]).unwrap_err();

@@ -1,4 +1,4 @@
-//! Rules about combinations of settings that are valid on their own.
+//! Validation across settings. Each rule returns an error message, or `None` if it is satisfied.
 
 use std::net::IpAddr;
 
@@ -6,68 +6,68 @@ use velodrome_engine::Codec;
 
 use super::{ClientCertificates, CompressionChoice, Config};
 
-/// How long a node may take to answer a health check. Checks follow each other more slowly.
+/// How long a node may take to acknowledge a health check. The check interval must be longer.
 pub const HEALTH_ANSWER_MS_MAX: u64 = 100;
 
-/// Why the node may not listen on these addresses; `None` if it may. Anything but loopback needs a
-/// password or `--insecure`.
+/// Binding a non-loopback address requires a password or `--insecure`.
 pub fn exposed(bind: &[IpAddr], has_password: bool, insecure: bool) -> Option<String> {
     if has_password || insecure {
         return None;
     }
     let open = bind.iter().find(|address| !address.to_canonical().is_loopback())?;
     Some(format!(
-        "bind: {open} can be reached by other machines and there is no password: set requirepass, \
-         or say --insecure if the network is trusted"
+        "bind: {open} is reachable from other hosts and there is no password: set requirepass, or \
+         pass --insecure if the network is trusted"
     ))
 }
 
-/// Why other machines may not reach the peer port, if that is so: nodes that trust each other need a
-/// common secret.
+/// A cluster node that is reachable from other hosts requires a cluster secret.
 pub fn no_secret(config: &Config) -> Option<String> {
     let open = config.bind.iter().find(|address| !address.to_canonical().is_loopback())?;
     (config.is_clustered() && config.cluster_secret.is_none()).then(|| {
         format!(
-            "cluster-secret: {open} can be reached by other machines, so the nodes need a common \
-             secret: make one with `openssl rand -hex 32` and give it to every node in \
+            "cluster-secret: {open} is reachable from other hosts, so the nodes need a shared \
+             secret: generate one with `openssl rand -hex 32` and set it on every node with \
              VELODROME_CLUSTER_SECRET or --cluster-secret-file"
         )
     })
 }
 
-/// Why it is unclear whether a cluster begins or exists, if that is so.
+/// `peers` (bootstrap a cluster) and `join` (join an existing one) are mutually exclusive.
 pub fn both_peers_and_join(config: &Config) -> Option<String> {
     (!config.peers.is_empty() && !config.join.is_empty()).then(|| {
-        "peers and join are both set: expected peers to start a cluster, or join for one that runs"
+        "peers and join are both set: use peers to bootstrap a new cluster, or join for an \
+         existing one"
             .into()
     })
 }
 
-/// Which node is named twice, if any is: several nodes on one host need their ports. Otherwise each of them would
-/// take the others for itself, and be a cluster of its own.
+/// Peer addresses must be distinct, so nodes that share a host need explicit ports. Otherwise each
+/// would mistake the others for itself and form a single-node cluster.
 pub fn same_peer(config: &Config) -> Option<String> {
     let peers = config.peer_addresses();
     let twin = (1..peers.len()).find(|&at| peers[..at].contains(&peers[at]))?;
     Some(format!(
-        "peers: {} is there twice: name each node with its peer-port, such as \
-         VELODROME_PEERS=localhost:7946,localhost:7947. The ports of URLs are for HTTP, and count only on this \
-         machine",
+        "peers: {} is listed twice: give each node's peer-port, such as \
+         VELODROME_PEERS=localhost:7946,localhost:7947. The port in a URL is the HTTP port, and \
+         distinguishes nodes only on this host",
         peers[twin]
     ))
 }
 
-/// Why the other nodes cannot be checked so often, if that is so: each check waits for its answer.
+/// The health check interval must exceed the time that each check waits for its acknowledgement.
 pub fn hasty_checks(config: &Config) -> Option<String> {
     let interval_ms = config.health_check_interval_ms;
     (config.is_clustered() && interval_ms <= HEALTH_ANSWER_MS_MAX).then(|| {
         format!(
-            "health-check-interval: {interval_ms} is too short: it counts milliseconds, and an answer may \
-             take {HEALTH_ANSWER_MS_MAX} of them. The default is 300; 1s stands for a second"
+            "health-check-interval: {interval_ms} is too short: the unit is milliseconds, and a \
+             reply may take up to {HEALTH_ANSWER_MS_MAX} ms. The default is 300; write 1s for one \
+             second"
         )
     })
 }
 
-/// Names the services that share a port, if any do.
+/// No two listeners may share a port.
 pub fn same_port(config: &Config) -> Option<String> {
     let ports = [
         ("resp-port", config.resp_port),
@@ -87,15 +87,16 @@ pub fn same_port(config: &Config) -> Option<String> {
     None
 }
 
-/// Why nobody could connect to the node, if that is so.
+/// At least one listener must be enabled.
 pub fn nothing_listens(config: &Config) -> Option<String> {
     let plain = [config.resp_port, config.memcached_port, config.http_port];
     let tls = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
     let silent = plain.iter().chain(&tls).all(|port| *port == 0) && config.unix_socket.is_none();
-    silent.then(|| "every port is 0 and there is no unix-socket: nobody could connect".to_string())
+    silent.then(|| "every port is 0 and unix-socket is not set: enable at least one".to_string())
 }
 
-/// Which file is missing for TLS, if any is.
+/// TLS requires a certificate and its key; verifying peers or clients also requires CA
+/// certificates.
 pub fn no_certificate(config: &Config) -> Option<String> {
     let files = &config.tls;
     let ports = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
@@ -108,13 +109,11 @@ pub fn no_certificate(config: &Config) -> Option<String> {
     }
     let asks = config.tls_cluster || files.client_certificates() != ClientCertificates::No;
     (asks && files.authorities.is_none()).then(|| {
-        "tls-auth-clients and tls-cluster need the authorities of the certificates: set \
-         tls-ca-cert-file"
-            .into()
+        "tls-auth-clients and tls-cluster require CA certificates: set tls-ca-cert-file".into()
     })
 }
 
-/// Why the codec does not have the configured level, if that is so.
+/// The codec must support the configured compression level.
 pub fn no_such_level(config: &Config) -> Option<String> {
     let level = config.compression_level?;
     let levels = match config.compression {
@@ -130,19 +129,22 @@ pub fn no_such_level(config: &Config) -> Option<String> {
     })
 }
 
-/// Why there can be no log or no snapshots, if that is so.
+/// The append-only log and snapshots require a data directory.
 pub fn no_log(config: &Config) -> Option<String> {
     let name = match config.appendonly {
         true => "appendonly",
         false if !config.save.0.is_empty() => "save",
         false => return None,
     };
-    config.data_dir.is_none().then(|| format!("{name}: there is no directory for it: set data-dir"))
+    config
+        .data_dir
+        .is_none()
+        .then(|| format!("{name}: persistence needs a directory: set data-dir"))
 }
 
-/// Every rule that `config` breaks, one per line.
+/// One message for each rule that `config` violates.
 pub fn broken(config: &Config) -> Vec<String> {
-    // Whether the file of users has one is seen when it is read.
+    // Whether the ACL file sets a password is checked when that file is loaded.
     let password = config.requirepass.is_some() || config.acl_file.is_some();
     let rules = [
         exposed(&config.bind, password, config.insecure),
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopback_goes_without_a_password() {
+    fn only_loopback_is_allowed_without_a_password() {
         let cases = [
             ("127.0.0.1", false, false, true),
             ("127.9.9.9", false, false, true),
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_on_several_machines_share_a_secret() {
+    fn a_multi_host_cluster_requires_a_secret() {
         let bind = vec!["10.0.0.1".parse().unwrap()];
         let mut config = Config { bind, insecure: true, ..Config::default() };
         assert_eq!(broken(&config), Vec::<String>::new());
@@ -202,19 +204,19 @@ mod tests {
     }
 
     #[test]
-    fn nodes_on_one_machine_are_told_apart() {
+    fn duplicate_peers_are_rejected() {
         let broken = |peers: &str| {
             let peers = super::super::address::parse_peers(peers).unwrap();
             same_peer(&Config { peers, ..Config::default() })
         };
         assert!(broken("http://a:3001,http://b:3001,a:7947").is_none());
         for peers in ["http://a:3001,http://b:3001,http://a:3002", "a,a:7946"] {
-            assert!(broken(peers).unwrap().contains("peers: a:7946 is there twice"), "{peers}");
+            assert!(broken(peers).unwrap().contains("peers: a:7946 is listed twice"), "{peers}");
         }
     }
 
     #[test]
-    fn levels_are_those_of_the_codec() {
+    fn the_compression_level_must_suit_the_codec() {
         use CompressionChoice::{Gzip, Lz4, Zstd};
         for (compression, level, possible) in [
             (Gzip, Some(9), true),
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_differ_and_one_is_on() {
+    fn ports_must_differ_and_one_listener_must_be_enabled() {
         let mut config = Config::default();
         assert_eq!(broken(&config), Vec::<String>::new());
         config.http_port = config.resp_port;

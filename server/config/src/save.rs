@@ -1,27 +1,28 @@
-//! When the node writes a snapshot by itself.
+//! The schedule for automatic snapshots (`save`).
 
-/// Rules of which one is enough; none turns such snapshots off.
+/// A snapshot is due when any rule matches. An empty list disables automatic snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SaveRules(pub Vec<SaveRule>);
 
-/// A snapshot is due when the last one is this old and this much has changed since.
+/// Matches when the last snapshot is at least `seconds` old and `changes` writes have happened
+/// since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SaveRule {
     /// Age of the last snapshot.
     pub seconds: u64,
-    /// Commands that have changed data.
+    /// Number of commands that modified data.
     pub changes: u64,
 }
 
-/// Most rules.
+/// Maximum number of rules.
 const RULES_MAX: usize = 16;
 
 impl SaveRules {
-    /// Reads pairs of seconds and changes, such as `3600 1 300 100`.
+    /// Parses pairs of seconds and changes, such as `3600 1 300 100`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let refusal = || {
             format!(
-                "'{text}' is not understood: expected seconds and changes, such as '3600 1 300 100'"
+                "'{text}' is invalid: expected pairs of seconds and changes, such as '3600 1 300 100'"
             )
         };
         let numbers = text.split_whitespace().map(str::parse).collect::<Result<Vec<u64>, _>>();
@@ -38,7 +39,7 @@ impl SaveRules {
         ))
     }
 
-    /// The text that `parse` reads back.
+    /// Formats the rules in the syntax that `parse` accepts.
     pub fn show(&self) -> String {
         let rules = self.0.iter().map(|rule| format!("{} {}", rule.seconds, rule.changes));
         rules.collect::<Vec<_>>().join(" ")

@@ -1,12 +1,12 @@
-//! Files of older caches, whose settings stand in sections: `{"cache": {"maxItems": 1000}}`.
+//! Nested configuration files written for other caches: `{"cache": {"maxItems": 1000}}`.
 //!
-//! A setting is found by its name, alone or behind its section's, in any spelling. What has no counterpart is
-//! named in the log.
+//! A key is matched with or without its section name as a prefix, in camelCase or snake_case. Keys
+//! with no equivalent setting are listed in the server log.
 
 use super::setting::Setting;
 use super::settings;
 
-/// Other names, with or without the section before them.
+/// Foreign key names, with or without a section prefix, and the settings that they map to.
 const NAMES: &[(&str, &str)] = &[
     ("host", "bind"),
     ("address", "bind"),
@@ -54,7 +54,7 @@ const NAMES: &[(&str, &str)] = &[
     ("logging-format", "log-format"),
 ];
 
-/// The setting that a key such as `cache.maxItems` means, and the unit of its bare numbers.
+/// Looks up the setting for a key such as `cache.maxItems`, and the unit of its bare numbers.
 pub(crate) fn find(key: &str) -> Option<(&'static Setting, &'static str)> {
     let (sections, name) = key.rsplit_once('.').unwrap_or(("", key));
     let section = sections.rsplit('.').next().unwrap_or_default();
@@ -66,7 +66,7 @@ pub(crate) fn find(key: &str) -> Option<(&'static Setting, &'static str)> {
     })
 }
 
-/// The text of a setting in a section. A switch stands for the codec that was in use.
+/// Translates a foreign value. A boolean `compression` selects lz4 or no compression.
 pub(crate) fn text_of(setting: &Setting, text: &str) -> String {
     match (setting.name, text) {
         ("compression", "true") => "lz4".into(),
@@ -75,12 +75,12 @@ pub(crate) fn text_of(setting: &Setting, text: &str) -> String {
     }
 }
 
-/// The section that `key` turns off, if it does.
+/// The section that `key` disables, if any.
 pub(crate) fn turned_off<'a>(key: &'a str, text: &str) -> Option<&'a str> {
     key.strip_suffix(".enabled").filter(|_| text.eq_ignore_ascii_case("false"))
 }
 
-/// `maxItems`, `MaxItems` and `max_items` are `max-items`.
+/// Converts `maxItems`, `MaxItems` and `max_items` to `max-items`.
 fn in_dashes(name: &str) -> String {
     let mut dashed = String::new();
     let mut before = '-';
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_any_spelling() {
+    fn keys_match_in_any_case_style() {
         for (key, setting) in [
             ("server.port", "http-port"),
             ("cache.maxItems", "max-items"),

@@ -1,14 +1,14 @@
-//! One setting: its names, and how its text becomes a value and back.
+//! One setting: its names, and how its value is parsed and formatted.
 //!
 //! The flag `--max-memory` is `max_memory` in a file and `VELODROME_MAX_MEMORY` in the environment.
-//! `set` must read back what `show` returns, and must not change the configuration if it refuses.
+//! `set` must accept what `show` returns, and must leave the configuration unchanged on error.
 
 use super::Config;
 
 /// Another name for a setting, and the unit of bare numbers under that name.
 #[derive(Clone, Copy, Debug)]
 pub struct Alias {
-    /// With dashes for flags and file keys, as it is for the environment.
+    /// A flag or file key (written with dashes), or the exact name of an environment variable.
     pub name: &'static str,
     /// Appended to the value, such as `mb` for `MAX_MEMORY_MB`.
     pub unit: &'static str,
@@ -19,13 +19,13 @@ pub struct Alias {
 pub enum Kind {
     /// One value.
     One,
-    /// Several values: the flag may be repeated, and its texts are joined by commas.
+    /// Several values: the flag may be repeated, and its values are joined by commas.
     List,
     /// The bare flag means `yes`.
     Switch,
     /// One value that is never printed.
     Secret,
-    /// The same, but without a flag, because other users can see the command line.
+    /// A secret that has no flag, because command lines are visible to other users.
     SecretWithoutFlag,
 }
 
@@ -44,11 +44,11 @@ pub struct Setting {
     /// The description in `--help`.
     pub help: &'static str,
     pub kind: Kind,
-    /// Other flags and file keys.
+    /// Alternative flags and file keys.
     pub also: &'static [Alias],
-    /// Other environment variables, which the derived one overrides.
+    /// Alternative environment variables. The one derived from `name` takes precedence.
     pub env: &'static [Alias],
-    /// Reads the text into the configuration, or says what was expected.
+    /// Parses the text into the configuration. The error states what was expected.
     pub set: fn(&mut Config, &str) -> Result<(), String>,
     /// Returns the current value as text.
     pub show: fn(&Config) -> String,
@@ -109,7 +109,7 @@ impl Setting {
         self.also.iter().find(|alias| alias.name == name).map(|alias| alias.unit)
     }
 
-    /// The current value, with secrets hidden.
+    /// The current value, with secrets redacted.
     pub fn shown(&self, config: &Config) -> String {
         match (self.kind, (self.show)(config)) {
             (Kind::Secret | Kind::SecretWithoutFlag, text) if !text.is_empty() => {

@@ -1,7 +1,7 @@
-//! Sizes in bytes as Redis writes them, and memory limits that may be a percentage.
+//! Sizes in Redis's notation, memory limits that may be a percentage, and durations.
 //!
 //! `k m g t` are powers of 1000 and `kb mb gb tb` powers of 1024, in any case; a bare number means
-//! bytes. `parse` must read back the same number that `show` prints.
+//! bytes. `parse` and `show` must round-trip.
 
 use super::settings::DURATION_MS_MAX;
 
@@ -20,7 +20,7 @@ const UNITS: [(&str, u64); 12] = [
     ("b", 1),
 ];
 
-/// Reads a size such as `4gb`, `512m` or `1048576`. The error says what was expected.
+/// Parses a size such as `4gb`, `512m` or `1048576`. The error states what was expected.
 pub fn parse(text: &str) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase();
     let unit = UNITS.iter().find(|(name, _)| lower.ends_with(name));
@@ -34,7 +34,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
         return Err(expected());
     }
     let number: u64 = number.parse().map_err(|_| expected())?;
-    number.checked_mul(scale).ok_or_else(|| format!("'{text}' is larger than any machine"))
+    number.checked_mul(scale).ok_or_else(|| format!("'{text}' is too large"))
 }
 
 /// Formats a size in the largest power of 1024 that divides it.
@@ -50,7 +50,7 @@ pub fn show(bytes: u64) -> String {
 /// A limit on memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryLimit {
-    /// The node decides. `Bytes(0)` means the same, and is shown as it was given.
+    /// Derived from the host. `Bytes(0)` means the same, but is displayed as `0`.
     Auto,
     /// Percentage of the machine's memory or, for clients, of `max-memory`.
     Percent(u8),
@@ -59,7 +59,7 @@ pub enum MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// Reads `auto` or `0` (the node decides), `25%`, or a size.
+    /// Parses `auto` or `0` (automatic), `25%`, or a size.
     pub fn parse(text: &str) -> Result<MemoryLimit, String> {
         let text = text.trim();
         if text.eq_ignore_ascii_case("auto") {
@@ -68,13 +68,13 @@ impl MemoryLimit {
         if let Some(number) = text.strip_suffix('%') {
             return match number.trim_end().parse::<u8>() {
                 Ok(percent @ 1..=100) => Ok(MemoryLimit::Percent(percent)),
-                _ => Err(format!("'{text}' is not a share: expected 1% to 100%")),
+                _ => Err(format!("'{text}' is not a percentage: expected 1% to 100%")),
             };
         }
         parse(text).map(MemoryLimit::Bytes).map_err(|reason| format!("{reason}, 25% or auto"))
     }
 
-    /// The limit in bytes if 100 % is `whole_bytes`; `None` if the node decides.
+    /// The limit in bytes if 100 % is `whole_bytes`; `None` if it is automatic.
     pub fn bytes(self, whole_bytes: u64) -> Option<u64> {
         match self {
             MemoryLimit::Auto | MemoryLimit::Bytes(0) => None,
@@ -85,7 +85,7 @@ impl MemoryLimit {
         }
     }
 
-    /// The text that `parse` reads back.
+    /// Formats the limit in the syntax that `parse` accepts.
     pub fn show(self) -> String {
         match self {
             MemoryLimit::Auto => "auto".into(),
@@ -98,16 +98,18 @@ impl MemoryLimit {
 const UNITS_MS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Reads a duration in milliseconds. A bare number is in units of `bare_ms` milliseconds.
+/// Parses a duration in milliseconds. A bare number is in units of `bare_ms` milliseconds.
 pub fn parse_ms(text: &str, bare_ms: u64) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase();
-    // Go writes 1h30m0s.
+    // Accept compound durations as Go prints them: 1h30m0s.
     let parts = lower.split_inclusive(|letter: char| letter.is_ascii_alphabetic());
     if parts.clone().count() > 1 && !lower.ends_with("ms") {
         let mut parts = parts.map(|part| parse_ms(part, bare_ms).ok());
         let whole = parts.try_fold(0, |sum: u64, part| sum.checked_add(part?));
         return whole.filter(|ms| *ms <= DURATION_MS_MAX).ok_or_else(|| {
-            format!("'{text}' is not a time: expected such as 500ms, 30s, 5m, 2h, 7d or 1h30m")
+            format!(
+                "'{text}' is not a duration: expected, for example, 500ms, 30s, 5m, 2h, 7d or 1h30m"
+            )
         });
     }
     let unit = UNITS_MS.iter().find(|(name, _)| lower.ends_with(name));
@@ -116,7 +118,8 @@ pub fn parse_ms(text: &str, bare_ms: u64) -> Result<u64, String> {
         None => (lower.as_str(), bare_ms),
     };
     let unit = if bare_ms == 1 { "milliseconds" } else { "seconds" };
-    let expected = || format!("'{text}' is not a time: expected {unit}, or 500ms, 30s, 5m, 2h, 7d");
+    let expected =
+        || format!("'{text}' is not a duration: expected {unit}, or 500ms, 30s, 5m, 2h, 7d");
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
         return Err(expected());
     }
@@ -137,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_those_of_redis() {
+    fn size_units_match_redis() {
         for (text, bytes) in [
             ("0", 0),
             ("17", 17),
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn sizes_round_trip() {
         for bytes in [1, 1000, 1024, 1025, 3 << 20, 5 << 30, (5 << 30) + 1] {
             assert_eq!(parse(&show(bytes)), Ok(bytes));
         }
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_and_auto() {
+    fn percentages_and_auto() {
         assert_eq!(MemoryLimit::parse("25%").unwrap().bytes(1000), Some(250));
         assert_eq!(MemoryLimit::parse("0").unwrap().bytes(1000), None);
         assert_eq!(MemoryLimit::Auto.bytes(1000), None);
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn units() {
+    fn duration_units() {
         for (text, ms) in [
             ("0", 0),
             ("30", 30_000),
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_that_are_shown_read_back() {
+    fn durations_round_trip() {
         for ms in [0, 1, 999, 1000, 61_500] {
             assert_eq!(parse_ms(&show_seconds(ms), 1000), Ok(ms));
         }

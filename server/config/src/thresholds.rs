@@ -1,17 +1,17 @@
-//! When the node alerts its operators.
+//! Alert thresholds.
 
-/// The limits beyond which an alert is raised. 0 turns an alert off.
+/// The limits beyond which an alert is raised. 0 disables an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
-    /// Least share of reads that find their key, in thousandths.
+    /// Minimum hit ratio, in thousandths.
     pub hit_ratio_permille: u16,
-    /// Longest 99th percentile of latency, in microseconds.
+    /// Maximum p99 latency, in microseconds.
     pub p99_us: u64,
-    /// Largest used share of the memory limit, in thousandths.
+    /// Maximum memory usage relative to the limit, in thousandths.
     pub memory_permille: u16,
     /// How long another node may be down, in milliseconds.
     pub node_down_ms: u64,
-    /// How long keys may take to move between nodes, in milliseconds.
+    /// How long rebalancing may take, in milliseconds.
     pub rebalance_ms: u64,
 }
 
@@ -27,7 +27,7 @@ impl Default for Thresholds {
     }
 }
 
-/// Reads a share such as `0.9` or `90%` as thousandths.
+/// Parses a ratio such as `0.9` or `90%` as thousandths.
 pub(crate) fn parse_share(text: &str) -> Result<u16, String> {
     let (number, whole) = match text.trim().strip_suffix('%') {
         Some(number) => (number.trim_end(), 100.0),
@@ -36,30 +36,30 @@ pub(crate) fn parse_share(text: &str) -> Result<u16, String> {
     let share = number.parse::<f64>().ok().map(|number| number / whole);
     match share.filter(|share| (0.0..=1.0).contains(share)) {
         Some(share) => Ok((share * 1000.0).round() as u16),
-        None => Err(format!("'{text}' is not a share: expected 0 to 1, or 0% to 100%")),
+        None => Err(format!("'{text}' is not a ratio: expected 0 to 1, or 0% to 100%")),
     }
 }
 
-/// The text that [`parse_share`] reads back.
+/// The inverse of [`parse_ratio`].
 pub(crate) fn show_share(permille: u16) -> String {
     (f64::from(permille) / 1000.0).to_string()
 }
 
-/// Reads milliseconds with fractions as microseconds.
+/// Parses fractional milliseconds into microseconds.
 pub(crate) fn parse_fine_ms(text: &str) -> Result<u64, String> {
     let number = text.trim().trim_end_matches("ms").trim_end().parse::<f64>().ok();
     match number.filter(|ms| (0.0..=MS_MAX).contains(ms)) {
         Some(ms) => Ok((ms * 1000.0).round() as u64),
-        None => Err(format!("'{text}' is not possible: expected 0 to {MS_MAX} milliseconds")),
+        None => Err(format!("'{text}' is invalid: expected 0 to {MS_MAX} milliseconds")),
     }
 }
 
-/// The text that [`parse_fine_ms`] reads back.
+/// The inverse of [`parse_fractional_ms`].
 pub(crate) fn show_fine_ms(us: u64) -> String {
     (us as f64 / 1000.0).to_string()
 }
 
-/// Longest latency that can be a threshold: longer ones are not told apart.
+/// Maximum latency threshold: the histogram does not resolve longer latencies.
 const MS_MAX: f64 = 10_000.0;
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_and_times_are_read_back() {
+    fn ratios_and_durations_round_trip() {
         for (text, permille) in
             [("0.9", 900), ("90%", 900), ("0", 0), ("1", 1000), (" 99.9 % ", 999)]
         {

@@ -1,25 +1,25 @@
-//! Settings of certificates.
+//! TLS certificate settings.
 
 use std::path::PathBuf;
 
 use super::ClientCertificates;
 
-/// Where the certificates are, and who must show one.
+/// Certificate paths and the client authentication mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This node's certificate, and those between it and its authority.
+    /// This node's certificate, followed by any intermediate certificates.
     pub certificate: Option<PathBuf>,
-    /// The key of the certificate.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
-    /// Certificates of the authorities whom this node trusts.
+    /// Trusted CA certificates.
     pub authorities: Option<PathBuf>,
-    /// Whether clients show a certificate; see `client_certificates`.
+    /// Whether clients must present a certificate; see `client_certificates`.
     pub auth_clients: Option<ClientCertificates>,
 }
 
 impl TlsFiles {
-    /// Whether clients show a certificate. As in Redis they must, unless told otherwise; but without
-    /// `authorities` nobody could check it.
+    /// The effective client authentication mode. As in Redis, certificates are required by default,
+    /// but only if there are CA certificates to verify them against.
     pub fn client_certificates(&self) -> ClientCertificates {
         self.auth_clients.unwrap_or(match self.authorities {
             Some(_) => ClientCertificates::Yes,
