@@ -8,3 +8,7 @@ pub mod command;
 pub mod glob;
 pub mod memcached;
 pub mod resp;
+
+/// The Redis version that INFO and HELLO report. Clients enable features by it: redis-py requires this version
+/// for client-side caching.
+pub const REDIS_VERSION: &str = "7.4.0";

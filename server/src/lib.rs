@@ -2,15 +2,12 @@
 //! ARCHITECTURE.md says what each module is for.
 
 mod admin;
+mod allocator;
 mod cluster;
 mod durability;
-mod http;
 mod limits;
 mod mail;
-mod monitoring;
 pub mod node;
-pub mod operator;
-pub mod process;
 mod pubsub;
 mod request;
 mod session;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use velodrome_monitoring::sample::IDLE_PUBLISH_MS;
+
 /// Commands that a shard runs in one turn; the rest wait for the next.
 pub(crate) const COMMANDS_PER_TURN_MAX: usize = 4096;
 
@@ -183,6 +185,7 @@ pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 /// A link that has been idle for this long carries an empty frame.
 pub(crate) const LINK_BEAT_MS: u64 = 200;
+const _: () = assert!(LINK_BEAT_MS == IDLE_PUBLISH_MS, "an idle shard publishes at each heartbeat");
 
 /// A node that has sent nothing for this long is taken for dead.
 pub(crate) const LINK_SILENCE_MS_MAX: u64 = 1_000;
@@ -272,9 +275,6 @@ pub(crate) const ADDRESS_RETRY_MS: u64 = 10;
 /// How many ports are tried in place of a default one that is taken.
 pub(crate) const PORTS_TRIED_MAX: u16 = 100;
 
-/// File descriptors for everything but clients: listeners, rings, wake-ups and log files.
-pub(crate) const DESCRIPTORS_BESIDE_CLIENTS: u64 = 128;
-
 /// Changes of the node's limits that a quota may miss on its way to another shard.
 pub(crate) const LIMIT_CHANGES_MAX: usize = 8;
 
@@ -308,20 +308,11 @@ pub(crate) const LOG_FILE_BYTES_MAX: u64 = 64 << 20;
 /// Records that are gathered for one frame of the log, if as many wait.
 pub(crate) const FRAME_BYTES_WANTED: usize = 4 << 20;
 
-/// Zeros that are written ahead of the log at a time.
-pub(crate) const FILL_BYTES: u64 = 1 << 20;
-
-/// Bytes of the log that are read at a time.
-pub(crate) const READ_BYTES: usize = 4 << 20;
-
 /// Pieces of the log that may wait for a shard while the node starts.
 pub(crate) const PIECES_WAITING_MAX: usize = 2;
 
 /// Turns of a shard whose changes may wait for the log; those of later turns are gathered.
 pub(crate) const LOGGED_TURNS_WAITING_MAX: usize = 1024;
-
-/// Buffer capacity for changes that is kept for reuse.
-pub(crate) const LOG_BUFFER_KEPT_BYTES: usize = 1 << 20;
 
 /// While this many bytes of changes wait for the log, writes wait, too.
 pub(crate) const UNLOGGED_BYTES_MAX: u64 = 128 << 20;
@@ -355,13 +346,6 @@ pub(crate) const SNAPSHOT_REST: u64 = 24;
 /// Bytes of a snapshot that may wait for the disk.
 pub(crate) const SNAPSHOT_UNSYNCED_BYTES_MAX: u64 = 32 << 20;
 
-/// Bytes of a snapshot that the disk gets at once. The log's syncs wait behind them.
-pub(crate) const DIRECT_WRITE_BYTES: usize = 128 << 10;
-
-/// A log that was off for a while goes on with the next multiple of this, and begins with a snapshot. What comes
-/// after such a gap does not count until that is complete.
-pub(crate) const FRAMES_PER_ERA: u64 = 1 << 48;
-
 /// Most confirmations to other nodes' primaries that wait on a shard until the log is on the disk.
 pub(crate) const CONFIRMATIONS_WAITING_MAX: usize = 64 * 1024;
 
@@ -394,9 +378,3 @@ pub(crate) const LOG_GROWTH_BYTES_MAX: u64 = 512 << 20;
 pub(crate) const SHARES_WAIT_MS_MAX: u64 = 10;
 /// They wait for so many turns in any case, which may take longer on a busy machine.
 pub(crate) const SHARES_WAIT_TURNS: u32 = 16;
-
-/// Bytes of the log's lines that may wait until somebody reads them.
-pub(crate) const OUTPUT_WAITING_BYTES_MAX: usize = 1 << 20;
-
-/// How long a process that ends waits until its last lines are read.
-pub(crate) const OUTPUT_END_MAX: Duration = Duration::from_secs(1);

@@ -4,19 +4,19 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use velodrome_config::{Action, Config, INVITATION};
+use velodrome_process::capacity;
+use velodrome_process::failure::{Failure, STOPPED};
+use velodrome_process::logging;
 use velodrome_server::node::Node;
-use velodrome_server::process::capacity;
-use velodrome_server::process::failure::{Failure, STOPPED};
-use velodrome_server::process::logging;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if let Some(code) = velodrome_server::operator::run_if_asked(std::env::args_os()) {
+    if let Some(code) = velodrome_cli::run_if_asked(std::env::args_os()) {
         return code;
     }
-    velodrome_server::operator::end_with_parent();
+    velodrome_cli::end_with_parent();
     let (code, reason) = match start() {
         Ok(()) => (ExitCode::SUCCESS, String::new()),
         Err(stopped) if stopped.code == STOPPED => {

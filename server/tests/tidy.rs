@@ -5,54 +5,49 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The crates of the workspace that each crate may use.
-const WALLS: [(&str, &[&str]); 16] = [
-    ("collections", &[]),
-    ("engine", &["collections"]),
-    ("protocol", &[]),
-    ("data", &["collections", "engine", "protocol", "ring"]),
-    ("config", &["engine", "protocol", "ring", "tuning"]),
-    ("access", &["config", "data", "protocol", "ring"]),
-    ("metrics", &["access", "engine", "protocol"]),
-    ("tls", &["config"]),
-    ("control", &["access", "config", "protocol", "ring", "tls"]),
-    ("net", &[]),
-    ("ring", &[]),
-    ("scripts", &["protocol"]),
-    ("tuning", &[]),
-    ("bench", &["engine", "net", "protocol", "tls"]),
-    ("client", &[]),
+/// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
+/// The server may use all of them, and none may use it.
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
+    ("bench", "engine net protocol tls"),
+    ("client", ""),
+    ("engine", "collections"),
+    ("engine/collections", ""),
+    ("net", ""),
+    ("protocol", ""),
+    ("ring", ""),
+    ("server/acl", "config data protocol ring"),
     (
-        "server",
-        &[
-            "access",
-            "collections",
-            "config",
-            "control",
-            "data",
-            "engine",
-            "metrics",
-            "net",
-            "protocol",
-            "ring",
-            "scripts",
-            "tls",
-            "tuning",
-        ],
+        "server/cli",
+        "access config control data engine monitoring net process protocol ring storage tls tuning",
     ),
+    ("server/commands", "collections engine protocol ring"),
+    ("server/config", "engine protocol ring tuning"),
+    ("server/control-plane", "access config protocol ring tls"),
+    (
+        "server/http",
+        "access collections config control data engine metrics monitoring process protocol ring storage tls",
+    ),
+    ("server/lua", "protocol"),
+    ("server/metrics", "access engine protocol"),
+    ("server/monitoring", "config engine metrics process protocol ring"),
+    ("server/process", "config engine tuning"),
+    ("server/storage", "engine process"),
+    ("server/tls", "config"),
+    ("tuning", ""),
 ];
 
 /// Crates without I/O, which get time, bytes and randomness as arguments.
-const SANS_IO: [&str; 6] = ["collections", "data", "engine", "protocol", "ring", "scripts"];
+const SANS_IO: [&str; 6] =
+    ["engine", "engine/collections", "protocol", "ring", "server/commands", "server/lua"];
 
 /// What those crates must not name.
 const OUTSIDE_WORLD: [&str; 5] = ["std::fs", "std::net", "std::thread", "SystemTime", "Instant"];
 
 /// The rooms of the server, from the lowest to the highest. Each may use those before it. `shard` and the rooms
 /// after it are one type seen from several sides: they add methods to `Shard`, which may call each other.
-const ROOMS: [&str; 17] = [
+const ROOMS: [&str; 14] = [
     "limits",
-    "process",
+    "allocator",
     "tracking",
     "pubsub",
     "mail",
@@ -61,12 +56,9 @@ const ROOMS: [&str; 17] = [
     "transaction",
     "cluster",
     "shard",
-    "monitoring",
     "admin",
     "request",
-    "http",
     "node",
-    "operator",
     "simulation",
 ];
 
@@ -91,13 +83,16 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 
 #[test]
 fn crates_are_walls() {
-    for (folder, allowed) in WALLS {
+    for (folder, allowed) in ALLOWED_DEPENDENCIES {
         let manifest = fs::read_to_string(workspace().join(folder).join("Cargo.toml"));
         let manifest: toml::Table = manifest.expect("a manifest").parse().expect("TOML");
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(toml::Value::Table(section)) = manifest.get(section) else { continue };
             for other in section.keys().filter_map(|name| name.strip_prefix("velodrome-")) {
-                assert!(allowed.contains(&other), "{folder}/Cargo.toml may not use {other}");
+                assert!(
+                    allowed.split(' ').any(|name| name == other),
+                    "{folder}/Cargo.toml may not use {other}"
+                );
             }
         }
     }
@@ -237,7 +232,8 @@ fn the_outside_world_is_an_argument() {
 #[test]
 fn every_file_is_a_module() {
     let mut files = Vec::new();
-    WALLS.iter().for_each(|(name, _)| sources(&workspace().join(name).join("src"), &mut files));
+    let crates = ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["server"]);
+    crates.for_each(|name| sources(&workspace().join(name).join("src"), &mut files));
     for file in files {
         let folder_is_module = file.ends_with("mod.rs");
         let module = if folder_is_module { file.parent().expect("a folder") } else { &file };

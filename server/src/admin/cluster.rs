@@ -22,6 +22,7 @@ use std::sync::{Arc, PoisonError};
 use velodrome_config::{ClusterMode, Config, parse_peers, rules};
 use velodrome_control::Operation;
 use velodrome_control::status::{self, Council};
+use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
 use velodrome_protocol::resp::{Args, Encoded, Encoder};
 use velodrome_ring::cluster::{Cluster, Group, NodeInfo, SLOTS_PER_GROUP};
@@ -29,7 +30,6 @@ use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use crate::admin::cluster_stats::of_cluster;
 use crate::admin::{NO_CLUSTER, container_help};
-use crate::process::signals;
 use crate::session::Session;
 use crate::shard::Shard;
 

@@ -4,69 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use serde::Serialize;
 use velodrome_metrics::calls::{DELETES, SETS};
+use velodrome_monitoring::cluster_stats::{ClusterStats, Figures, NodeStats};
 use velodrome_protocol::command::find;
 use velodrome_ring::cluster::Cluster;
 
 use crate::shard::Shard;
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct ClusterStats {
-    /// By name.
-    pub(crate) nodes: Vec<NodeStats>,
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct NodeStats {
-    pub(crate) name: String,
-    pub(crate) id: String,
-    /// Whether the node could be asked. If not, the figures are missing.
-    pub(crate) answers: bool,
-    #[serde(flatten)]
-    pub(crate) figures: Option<Figures>,
-}
-
-/// The figures of one shard, or of all shards of a node.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Figures {
-    pub(crate) uptime_ms: u64,
-    /// Without copies of what other nodes have.
-    pub(crate) items: u64,
-    /// Copies included.
-    pub(crate) memory_bytes: u64,
-    /// The node's limit.
-    pub(crate) memory_max_bytes: u64,
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
-    /// Commands such as SET and DEL, each counted once however many keys it names.
-    pub(crate) sets: u64,
-    pub(crate) deletes: u64,
-    pub(crate) evictions: u64,
-    pub(crate) expired: u64,
-    pub(crate) ops_per_second: u64,
-    pub(crate) connections: u64,
-}
-
-impl Figures {
-    /// Adds another shard of the same node.
-    fn add(&mut self, other: &Self) {
-        self.uptime_ms = self.uptime_ms.max(other.uptime_ms);
-        self.memory_max_bytes = self.memory_max_bytes.max(other.memory_max_bytes);
-        self.items += other.items;
-        self.memory_bytes += other.memory_bytes;
-        self.hits += other.hits;
-        self.misses += other.misses;
-        self.sets += other.sets;
-        self.deletes += other.deletes;
-        self.evictions += other.evictions;
-        self.expired += other.expired;
-        self.ops_per_second += other.ops_per_second;
-        self.connections += other.connections;
-    }
-}
 
 /// What this shard tells.
 pub(crate) fn of_shard(shard: &mut Shard) -> String {

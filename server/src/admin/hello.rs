@@ -4,12 +4,12 @@
 
 use velodrome_access::audit::Denial;
 use velodrome_access::user::DEFAULT;
+use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::Hello;
 use velodrome_protocol::resp::Encoder;
 
 use crate::session::Session;
 use crate::shard::Shard;
-use crate::shard::facts::REDIS_VERSION;
 
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use velodrome_metrics::calls::merge_errors;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_metrics::turn_times;
+use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoded, Encoder};
 
 use crate::admin::cluster::known;
 use crate::admin::sections;
 use crate::admin::sections::Facets;
-use crate::process::usage::Process;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use velodrome_metrics::buckets::{Buckets, least_us};
+use velodrome_monitoring::by_command::{OfCommand, by_command};
 use velodrome_protocol::command::{LatencyCommand, SlowlogCommand, Spec};
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
-use crate::monitoring::by_command::{OfCommand, by_command};
 use crate::shard::Shard;
 
 pub(crate) fn slowlog(shard: &mut Shard, command: SlowlogCommand, out: &mut Encoder<'_>) {

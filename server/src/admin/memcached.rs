@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_data::{Counts, Event, Listener as _, ONLY_MEMCACHED};
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemcachedCommand;
 use velodrome_protocol::memcached::Form;
 use velodrome_protocol::resp::{Encoded, Encoder};
@@ -12,7 +13,6 @@ use velodrome_protocol::resp::{Encoded, Encoder};
 use crate::admin::After;
 use crate::admin::cluster::{View, known};
 use crate::admin::hello::log_in;
-use crate::process::usage::Process;
 use crate::session::Session;
 use crate::shard::Shard;
 

@@ -5,13 +5,13 @@
 use std::sync::atomic::Ordering;
 
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::sizes::Part;
+use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemoryCommand;
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
 use crate::limits::{MAINTENANCE_STEPS_PER_TURN_MAX, SEGMENTS_TOLD_MAX};
-use crate::monitoring::sizes::Part;
-use crate::process::usage::Process;
 use crate::shard::Shard;
 
 /// The doctor accepts resident memory up to this percentage of the limit plus

@@ -6,7 +6,7 @@
 mod acl;
 mod client;
 mod cluster;
-pub(crate) mod cluster_stats;
+mod cluster_stats;
 mod functions;
 mod hello;
 mod info;
@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 use velodrome_config::ClusterMode;
 use velodrome_control::Operation;
 use velodrome_data::{Counts, NO_DATABASE};
+use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
@@ -31,8 +32,6 @@ use velodrome_protocol::resp::{Done, Encoder};
 use velodrome_ring::programs::Lesson;
 
 use crate::mail::parcel::Caller;
-use crate::monitoring::by_command::{CommandLatency, by_command};
-use crate::monitoring::sample::Reading;
 use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
@@ -178,7 +177,7 @@ fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.bulk_str(&(ms * 1000).to_string());
         }
         Command::Gauges => {
-            let reading = Reading::take(&shard.facts, shard.moment.now_ms);
+            let reading = shard.facts.reading(shard.moment.now_ms);
             out.bulk_str(&serde_json::to_string(&reading).expect("numbers are JSON"));
         }
         Command::Latency(LatencyCommand::Commands) => {

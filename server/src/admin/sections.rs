@@ -11,14 +11,15 @@ use hdrhistogram::Histogram;
 use velodrome_config::Config;
 use velodrome_data::Moment;
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::by_command::{OfCommand, by_command, called_or_rejected};
+use velodrome_process::usage::Process;
+use velodrome_protocol::REDIS_VERSION;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
 use crate::durability::log::Log;
 use crate::durability::snapshot::{Last, Snapshots};
-use crate::monitoring::by_command::{OfCommand, by_command, called_or_rejected};
-use crate::process::usage::Process;
-use crate::shard::facts::{Facts, REDIS_VERSION};
+use crate::shard::facts::Facts;
 
 /// The data from which sections are written.
 pub(crate) struct Facets<'a> {

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, MemoryLimit, redis_names};
 use velodrome_metrics::calls::Calls;
+use velodrome_process::{capacity, logging};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::process::{capacity, logging};
 use crate::shard::Shard;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {

@@ -23,18 +23,19 @@ use hashbrown::HashMap;
 use velodrome_config::SyncChoice;
 use velodrome_engine::limits::FRAME_BYTES_MAX;
 use velodrome_engine::log;
+use velodrome_process::clock::boot_ns;
+use velodrome_process::signals;
+use velodrome_storage::disk::Disk;
+use velodrome_storage::limits::LOG_BUFFER_KEPT_BYTES;
+use velodrome_storage::writer::{Trouble, Writer};
 
-use crate::durability::disk::Disk;
 use crate::durability::records::Records;
-use crate::durability::writer::{Trouble, Writer};
 use crate::limits::{
-    FRAME_BYTES_WANTED, FULL_RETRY, GATHER, LOG_BUFFER_KEPT_BYTES, LOGGED_TURNS_WAITING_MAX,
-    SYNC_EVERY, SYNC_LAG_MAX, UNLOGGED_BYTES_MAX,
+    FRAME_BYTES_WANTED, FULL_RETRY, GATHER, LOGGED_TURNS_WAITING_MAX, SYNC_EVERY, SYNC_LAG_MAX,
+    UNLOGGED_BYTES_MAX,
 };
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::parcel::TransactionId;
-use crate::process::clock::boot_ns;
-use crate::process::signals;
 
 /// What the log allows shards to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

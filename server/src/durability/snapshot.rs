@@ -22,21 +22,22 @@ use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_config::Config;
 use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead};
+use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Done;
+use velodrome_storage::disk::{Disk, LOG, NEW, SNAPSHOT, first_of, name_of};
+use velodrome_storage::limits::LOG_BUFFER_KEPT_BYTES;
+use velodrome_storage::recovery::Recovered;
 
-use crate::durability::disk::{Disk, LOG, NEW, SNAPSHOT, first_of, name_of};
 use crate::durability::log::{Log, Pace};
 use crate::durability::records::Records;
-use crate::durability::recovery::Recovered;
 use crate::limits::{
-    FRAME_BYTES_WANTED, ITEM_BUFFERS_WAITING_MAX, LOG_BUFFER_KEPT_BYTES, LOG_GROWTH_BYTES_MAX,
-    LOG_GROWTH_BYTES_MIN, LOG_GROWTH_DISK_SHARE, SAVE_LOOK, SAVE_RETRY, SAVES_WAITING_MAX,
-    SNAPSHOT_LOOK, SNAPSHOT_UNSYNCED_BYTES_MAX,
+    FRAME_BYTES_WANTED, ITEM_BUFFERS_WAITING_MAX, LOG_GROWTH_BYTES_MAX, LOG_GROWTH_BYTES_MIN,
+    LOG_GROWTH_DISK_SHARE, SAVE_LOOK, SAVE_RETRY, SAVES_WAITING_MAX, SNAPSHOT_LOOK,
+    SNAPSHOT_UNSYNCED_BYTES_MAX,
 };
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::news::News;
 use crate::mail::parcel::Ticket;
-use crate::process::clock::wall_ms;
 
 /// The node, as far as its snapshots need to know it.
 pub(crate) trait Owner: Send + Sync {

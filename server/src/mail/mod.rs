@@ -17,9 +17,9 @@ pub(crate) mod routes;
 
 use std::collections::VecDeque;
 
+use crate::allocator::RemoteFrees;
 use crate::mail::parcel::Parcel;
 use crate::mail::pool::ParcelPool;
-use crate::process::allocator::RemoteFrees;
 
 /// One shard's parcels.
 #[derive(Debug)]

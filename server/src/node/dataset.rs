@@ -2,9 +2,9 @@
 
 use velodrome_config::Config;
 use velodrome_engine::{Config as EngineConfig, KeyHasher, StartError, Version};
+use velodrome_process::clock::boot_ns;
 
-use crate::process::allocator::MIMALLOC;
-use crate::process::clock::boot_ns;
+use crate::allocator::MIMALLOC;
 use crate::shard::Engine;
 use crate::shard::consumers::Consumers;
 use crate::shard::facts::Facts;

@@ -3,6 +3,7 @@
 //! Either every shard starts and listens, or the process ends with one line that says what to do.
 
 pub(crate) mod dataset;
+mod http;
 mod listeners;
 pub(crate) mod packing_worker;
 pub(crate) mod replay;
@@ -23,27 +24,34 @@ use sha2::{Digest, Sha256};
 use velodrome_access::users::LatestUsers;
 use velodrome_config::settings::CLIENTS_MAX;
 use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, rules};
+use velodrome_control::NodeMemory;
 use velodrome_control::programs::LatestPrograms;
 use velodrome_control::{self as control, Asks, Control, Setup};
+use velodrome_engine::Policy;
 use velodrome_engine::{KeyHasher, SLOT_COUNT};
+use velodrome_http::Http;
+use velodrome_monitoring::sample::Reading;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
+use velodrome_process::clock::Clock;
+use velodrome_process::failure::{Failure, UNUSABLE};
+use velodrome_process::signals::StopSignals;
+use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
 use velodrome_ring::replication::Member;
+use velodrome_storage::direct::DirectFolder;
+use velodrome_storage::disk::Folder;
+use velodrome_storage::recovery::Recovered;
+use velodrome_storage::writer::Writer;
 use velodrome_tls::Watch;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
-use crate::durability::direct::DirectFolder;
-use crate::durability::disk::Folder;
 use crate::durability::handover::LogEnd;
 use crate::durability::log::Log;
-use crate::durability::recovery::Recovered;
 use crate::durability::snapshot::Snapshots;
 use crate::durability::standings;
 use crate::durability::standings::Noted;
-use crate::durability::writer::Writer;
-use crate::http;
-use crate::http::Http;
+use crate::limits::REPLICA_HEADROOM_SHARE;
 use crate::limits::{
     HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, LOG_FILE_BYTES_MAX, MEMORY_PER_SHARD_MIN,
     REPLACE_AFTER_MS, TICK_MS,
@@ -51,16 +59,12 @@ use crate::limits::{
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::news::News;
 use crate::mail::routes::Routes;
-use crate::monitoring::sample::Reading;
 use crate::node::dataset::Origin;
+use crate::node::http::HttpBackend;
 use crate::node::listeners::Listener;
 use crate::node::packing_worker::PackingWorker;
 use crate::node::replay::{Heard, Replay};
 use crate::node::turn::{Errand, Turn};
-use crate::process::clock::Clock;
-use crate::process::failure::{Failure, UNUSABLE};
-use crate::process::signals::StopSignals;
-use crate::process::{capacity, signals};
 use crate::shard::Shard;
 use crate::shard::facts::Facts;
 
@@ -319,7 +323,7 @@ impl control::Shards for Newsboy {
     }
 
     fn figures(&self) -> Vec<u8> {
-        let reading = Reading::take(&self.facts, self.clock.now_ms());
+        let reading = self.facts.reading(self.clock.now_ms());
         serde_json::to_vec(&reading.summed()).unwrap_or_default()
     }
 
@@ -330,7 +334,7 @@ impl control::Shards for Newsboy {
     fn memory_of(&self, node: NodeId) -> Option<control::NodeMemory> {
         let report =
             if node == self.facts.node { self.figures() } else { self.facts.report_of(node)? };
-        serde_json::from_slice::<Reading>(&report).ok()?.memory(self.facts.config().eviction)
+        memory_demand(&serde_json::from_slice(&report).ok()?, self.facts.config().eviction)
     }
 
     fn parted(&self, outcome: Result<(), String>) {
@@ -343,6 +347,18 @@ impl control::Shards for Newsboy {
         }
         signals::ask_to_stop();
     }
+}
+
+/// The memory that the node needs under this policy; `None` if all keys may be evicted.
+fn memory_demand(reading: &Reading, policy: Policy) -> Option<NodeMemory> {
+    let sum = *reading.summed().shards.first().filter(|_| policy.refuses())?;
+    let evictable = if policy == Policy::NoEviction { 0 } else { sum.expires.iter().sum() };
+    let kept_share = 1.0 - evictable as f64 / sum.items.max(1) as f64;
+    let used_bytes = sum.accounted_bytes.saturating_sub(sum.dead_bytes);
+    Some(NodeMemory {
+        kept_bytes: (used_bytes as f64 * kept_share) as u64,
+        usable_bytes: reading.memory_max_bytes - reading.memory_max_bytes / REPLICA_HEADROOM_SHARE,
+    })
 }
 
 /// Starts the thread for HTTP. It runs beside the control thread, and only when nothing else wants to.
@@ -359,7 +375,8 @@ fn start_http(
         }
     };
     let Blueprint { config, facts, mailboxes, clock, .. } = blueprint;
-    http::start(config, facts.clone(), mailboxes.clone(), *clock, sockets, settle)
+    let backend = Arc::new(HttpBackend::new(facts.clone(), mailboxes.clone()));
+    velodrome_http::start(config, backend, *clock, sockets, settle)
 }
 
 /// Starts the thread that does for the shards what has to wait for the disk, one after the other. It ends after them.

@@ -16,11 +16,11 @@ use std::time::Duration;
 use crossbeam_queue::ArrayQueue;
 use velodrome_engine::limits::PACK_JOBS_MAX;
 use velodrome_engine::{PackDone, PackJob, Packer};
+use velodrome_process::clock::thread_cpu_ns;
 use velodrome_tuning as tuning;
 
 use crate::limits::PACKER_IDLE_MS_MAX;
 use crate::mail::mailbox::Mailboxes;
-use crate::process::clock::thread_cpu_ns;
 use crate::shard::Shard;
 
 /// The compression thread and its queues, shared by all shards.

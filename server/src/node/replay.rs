@@ -13,14 +13,14 @@ use std::time::Instant;
 use velodrome_engine::{
     Cause, Change, Effect, Key, KeyHasher, Limits, Refused, SLOT_COUNT, Version, log,
 };
+use velodrome_process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_storage::disk::Folder;
+use velodrome_storage::recovery::{Damage, Piece, Recovered, clean, recover};
 
-use crate::durability::disk::Folder;
 use crate::durability::records::Records;
-use crate::durability::recovery::{Damage, Piece, Recovered, clean, recover};
 use crate::durability::standings::{Noted, Standings};
 use crate::limits::{COMMANDS_PER_BATCH_MAX, LOADING_LOOK, PIECES_WAITING_MAX, REPLAY_TOLD_EVERY};
-use crate::process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use crate::shard::Engine;
 use crate::shard::facts::Loading;
 

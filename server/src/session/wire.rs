@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use velodrome_engine::LargeValue;
 use velodrome_net::{ConnId, Driver, Event, Waker, mono_ns};
-
-use crate::process::clock::{boot_ns, wall_ms};
+use velodrome_process::clock::{boot_ns, wall_ms};
 
 /// The connections of one shard.
 pub(crate) trait Wire {

@@ -180,12 +180,9 @@ pub(crate) fn profile(socket: &OwnedFd, entrance: Entrance) -> Profile {
     Profile { peer, local: local_text, is_memcached, is_encrypted, ..Profile::default() }
 }
 
-/// What CLIENT LIST shows as the address of the HTTP thread.
-pub(crate) const HTTP_ADDRESS: &str = "http:0";
-
 /// A connection of the HTTP thread, which checks its clients itself.
 pub(crate) fn profile_of_http() -> Profile {
-    let [peer, local] = [HTTP_ADDRESS; 2].map(str::to_owned);
+    let [peer, local] = [velodrome_http::CLIENT_ADDRESS; 2].map(str::to_owned);
     Profile { peer, local, is_http: true, ..Profile::default() }
 }
 

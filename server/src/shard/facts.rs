@@ -13,6 +13,7 @@ use velodrome_config::Config;
 use velodrome_control::programs::LatestPrograms;
 use velodrome_control::status;
 use velodrome_metrics::gauges::Gauges;
+use velodrome_monitoring::sample::Reading;
 use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, flags};
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
@@ -25,10 +26,6 @@ use crate::durability::snapshot::{Owner, Snapshots};
 use crate::limits::{DETOUR_MS_MAX, HOPELESS_MS_MAX, MAPPINGS_DEFAULT};
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::Texts;
-
-/// The Redis version that INFO and HELLO report. Clients enable features by it: redis-py caches near the
-/// application only with this one or a later one.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 pub(crate) struct Facts {
     /// 40 hexadecimal digits, random at each start.
@@ -278,6 +275,11 @@ impl Facts {
     /// How long a request may wait for a key that nobody serves.
     pub(crate) fn patience_ms(&self) -> u64 {
         if self.is_undecided.load(Ordering::Relaxed) { HOPELESS_MS_MAX } else { DETOUR_MS_MAX }
+    }
+
+    /// The metrics that the shards have published.
+    pub(crate) fn reading(&self, at_ms: u64) -> Reading {
+        Reading::take(&self.gauges, self.memory_bytes_max.load(Ordering::Relaxed), at_ms)
     }
 
     pub(crate) fn shard_count(&self) -> usize {

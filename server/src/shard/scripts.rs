@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use velodrome_control::programs::LatestPrograms;
+use velodrome_process::clock;
+use velodrome_protocol::REDIS_VERSION;
 use velodrome_scripts::{Library, Machine, Script};
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
-use crate::process::clock;
-use crate::shard::facts::{Facts, REDIS_VERSION};
+use crate::shard::facts::Facts;
 use crate::shard::functions::{self, Functions};
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";

@@ -13,14 +13,14 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_config::SyncChoice;
 use velodrome_engine::{Cause, Change, Effect, ValueRef, Version, log};
+use velodrome_storage::recovery::{clean, recover};
+use velodrome_storage::writer::Writer;
 
 use super::disk::{Fault, SimulatedDisk};
 use super::seeds::each_seed;
 use crate::durability::log::{Keeper, Log, Next, Share};
 use crate::durability::records::Records;
-use crate::durability::recovery::{clean, recover};
 use crate::durability::snapshot::{Part, Saver, Snapshots};
-use crate::durability::writer::Writer;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::parcel::TransactionId;
 

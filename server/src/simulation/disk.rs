@@ -12,8 +12,7 @@ use std::rc::Rc;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rustix::io::Errno;
-
-use crate::durability::disk::Disk;
+use velodrome_storage::disk::Disk;
 
 const SECTOR: usize = 512;
 

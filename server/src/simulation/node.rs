@@ -7,6 +7,7 @@ use rand::{Rng, SeedableRng};
 use velodrome_config::Config;
 use velodrome_engine::{Compression, Engine, KeyHasher, Packer};
 use velodrome_net::{Chunk, ConnId, Event};
+use velodrome_process::clock::Clock;
 
 use super::actor::{Actor, Client, Line};
 use super::wire::SimulatedWire;
@@ -15,7 +16,6 @@ use crate::mail::parcel::{Note, Scope};
 use crate::mail::routes::Routes;
 use crate::node::packing_worker::PackingWorker;
 use crate::node::turn::Turn;
-use crate::process::clock::Clock;
 use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::Shard;

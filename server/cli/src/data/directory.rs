@@ -1,0 +1,136 @@
+//! Looks at a data directory that no node uses.
+
+use std::fmt::Write;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use serde_json::json;
+use velodrome_engine::{Change, Effect};
+use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
+use velodrome_storage::disk::Folder;
+use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
+
+use crate::{Stop, print};
+
+/// What to do with the directory.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Task {
+    Verify,
+    Dump,
+    Repair,
+}
+
+pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Stop> {
+    let unusable = |error: std::io::Error| Stop {
+        code: UNUSABLE,
+        text: format!("{}: {error}", directory.display()),
+    };
+    let folder = match task {
+        Task::Repair => {
+            // `open` would make a directory that is only misspelt.
+            std::fs::metadata(directory).map_err(unusable)?;
+            Folder::open(directory)?
+        }
+        Task::Verify | Task::Dump => {
+            Folder::open_to_read(directory).map_err(|error| match error.kind() {
+                ErrorKind::WouldBlock => Stop {
+                    code: IN_USE,
+                    text: format!("{}: a node uses it; stop that node first", directory.display()),
+                },
+                _ => unusable(error),
+            })?
+        }
+    };
+    let (mut changes, mut unknown, mut lines) = (0_u64, 0_u64, String::new());
+    let found = recover(&folder, &mut |piece, _| {
+        for effect in piece.effects(&|_| {}) {
+            changes += 1;
+            match effect {
+                None => unknown += 1,
+                Some(effect) if task == Task::Dump => {
+                    let _ = writeln!(lines, "{}", line_of(&effect));
+                }
+                Some(_) => {}
+            }
+        }
+        print(&lines);
+        lines.clear();
+        Ok(())
+    });
+    let found = found.map_err(unusable)?;
+    if unknown > 0 {
+        let text =
+            format!("{unknown} changes are unknown to this version: use the one that wrote them");
+        return Err(Stop { code: DAMAGED, text });
+    }
+    if let Some(Damage { name, frame, .. }) = found.damage.as_ref().filter(|it| it.is_of_snapshot) {
+        let text = format!(
+            "{name} lacks frame {frame}, and only a node can write another snapshot: restore a backup, or start the \
+             node once with --recover truncate to go on with what is readable"
+        );
+        return Err(Stop { code: DAMAGED, text });
+    }
+    match (task, &found.damage) {
+        (Task::Repair, damage) => {
+            clean(&folder, &found).map_err(unusable)?;
+            Ok(match damage {
+                Some(damage) => format!("cut off at frame {} of {}\n", damage.frame, damage.name),
+                None => "nothing was lost\n".into(),
+            })
+        }
+        (_, Some(damage)) => Err(Stop {
+            code: DAMAGED,
+            text: format!(
+                "{} lacks frame {}, which was once there: restore a backup, or `velodrome data repair` removes \
+                 everything from there on",
+                damage.name, damage.frame
+            ),
+        }),
+        (Task::Verify, None) => Ok(summary(directory, &found, changes)),
+        (Task::Dump, None) => Ok(String::new()),
+    }
+}
+
+fn summary(directory: &Path, found: &Recovered, changes: u64) -> String {
+    let Recovered { next, log_bytes, snapshot_bytes, torn_bytes, .. } = found;
+    if snapshot_bytes + log_bytes == 0 {
+        return format!("{} has no data: neither a snapshot nor a log\n", directory.display());
+    }
+    let torn = match torn_bytes {
+        0 => String::new(),
+        _ => format!(
+            "; {torn_bytes} bytes at its end were never finished, and a start cuts them off"
+        ),
+    };
+    format!(
+        "nothing is missing: {changes} items and changes up to frame {}, {snapshot_bytes} bytes in the snapshot and \
+         {log_bytes} in the log{torn}\n",
+        next - 1
+    )
+}
+
+fn line_of(effect: &Effect<'_>) -> serde_json::Value {
+    let Effect { slot, db, version, change } = effect;
+    let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    let mut line = match change {
+        Change::Written { key, value, deadline_ms, client_flags, tag } => json!({
+            "change": "written", "key": text(key), "value": text(&value.as_bytes()), "deadlineMs": deadline_ms,
+            "clientFlags": client_flags, "type": tag,
+        }),
+        Change::Edited { key, before, tag, edits } => json!({
+            "change": "edited", "key": text(key), "type": tag, "before": before.0, "edits": text(edits),
+        }),
+        Change::Redated { key, deadline_ms } => {
+            json!({ "change": "redated", "key": text(key), "deadlineMs": deadline_ms })
+        }
+        Change::Removed { key, cause } => {
+            json!({ "change": "removed", "key": text(key), "cause": format!("{cause:?}").to_lowercase() })
+        }
+        Change::Flushed => json!({ "change": "flushed" }),
+        Change::Swapped { with } => json!({ "change": "swapped", "with": with }),
+    };
+    line["database"] = json!(db);
+    line["slot"] = json!(slot);
+    line["version"] = json!(version.0);
+    line
+}

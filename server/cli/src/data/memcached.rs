@@ -1,0 +1,199 @@
+//! Keys of a memcached server.
+//!
+//! One connection lists the keys while another one reads their values.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::time::Instant;
+
+use percent_encoding::percent_decode;
+use velodrome_config::Address;
+
+use super::import::{Source, misused};
+use super::target::Target;
+use crate::Stop;
+use crate::connection::connected;
+
+const PORT: u16 = 11211;
+/// How many values are asked for at once.
+const PAGE_KEYS: usize = 100;
+/// Longest value that is accepted, bytes.
+const VALUE_LEN_MAX: usize = 512 << 20;
+
+pub(super) struct Memcached {
+    address: String,
+    list: BufReader<TcpStream>,
+    values: BufReader<TcpStream>,
+    item_count: u64,
+    clock: Clock,
+}
+
+/// The server's clock, by which its keys expire. It may differ from the clock of this machine.
+struct Clock {
+    /// What it showed, in seconds since 1970.
+    shown_s: u64,
+    at: Instant,
+}
+
+/// A key and when it expires, in seconds since 1970.
+struct Listed {
+    key: Vec<u8>,
+    expires_s: Option<u64>,
+}
+
+impl Memcached {
+    /// Connects, and asks for the list of all keys.
+    pub(super) fn open(address: &Address) -> Result<Self, Stop> {
+        let address = address.with_port(PORT);
+        let open = || -> io::Result<_> {
+            let mut values = BufReader::new(connected(&address)?);
+            let (item_count, clock) = statistics(&mut values)?;
+            let mut list = BufReader::new(connected(&address)?);
+            list.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
+            Ok((list, values, item_count, clock))
+        };
+        let (list, values, item_count, clock) =
+            open().map_err(|error| unreadable(&address, &error))?;
+        Ok(Self { address, list, values, item_count, clock })
+    }
+
+    fn listed(&mut self) -> io::Result<Vec<Listed>> {
+        let (mut page, mut line) = (Vec::new(), Vec::new());
+        while page.len() < PAGE_KEYS {
+            read_line(&mut self.list, &mut line)?;
+            if line == b"END" {
+                break;
+            }
+            let Some(listed) = Listed::parse(&line) else { return Err(unexpected(&line)) };
+            page.push(listed);
+        }
+        Ok(page)
+    }
+
+    fn copy(&mut self, page: &[Listed], target: &mut Target) -> io::Result<Result<(), Stop>> {
+        let mut request = b"get".to_vec();
+        for listed in page {
+            if listed.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
+                target.skip("only the binary protocol can name the key".into());
+                continue;
+            }
+            request.push(b' ');
+            request.extend_from_slice(&listed.key);
+        }
+        if request.len() == 3 {
+            return Ok(Ok(()));
+        }
+        request.extend_from_slice(b"\r\n");
+        self.values.get_mut().write_all(&request)?;
+        let (mut line, mut value) = (Vec::new(), Vec::new());
+        loop {
+            read_line(&mut self.values, &mut line)?;
+            if line == b"END" {
+                return Ok(Ok(()));
+            }
+            let Some((key, client_flags, len)) = header(&line) else {
+                return Err(unexpected(&line));
+            };
+            value.resize(len + 2, 0);
+            self.values.read_exact(&mut value)?;
+            let expires_s =
+                page.iter().find(|listed| listed.key == key).and_then(|it| it.expires_s);
+            let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
+            if let Err(stop) = target.set(key, &value[..len], ttl_ms, client_flags) {
+                return Ok(Err(stop));
+            }
+        }
+    }
+}
+
+impl Clock {
+    fn ms_until(&self, at_s: u64) -> u64 {
+        let ms = at_s.saturating_sub(self.shown_s).saturating_mul(1000);
+        ms.saturating_sub(self.at.elapsed().as_millis() as u64)
+    }
+}
+
+impl Listed {
+    /// Reads a line such as `key=a%20b exp=1700000000 la=… cas=… fetch=no cls=1 size=63`.
+    fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|&byte| byte == b' ');
+        let key = fields.next()?.strip_prefix(b"key=")?;
+        let expires = std::str::from_utf8(fields.next()?.strip_prefix(b"exp=")?).ok()?;
+        let expires_s = expires.parse::<i64>().ok()?;
+        Some(Self {
+            key: percent_decode(key).collect(),
+            expires_s: expires_s.try_into().ok().filter(|at_s| *at_s > 0),
+        })
+    }
+}
+
+/// Reads the line before a value: `VALUE key flags length`.
+fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
+    let mut words = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
+    let key = words.next()?;
+    let flags = std::str::from_utf8(words.next()?).ok()?.parse().ok()?;
+    let len = std::str::from_utf8(words.next()?).ok()?.parse().ok()?;
+    (len <= VALUE_LEN_MAX).then_some((key, flags, len))
+}
+
+/// Asks how many items there are and what the server's clock shows.
+fn statistics(server: &mut BufReader<TcpStream>) -> io::Result<(u64, Clock)> {
+    server.get_mut().write_all(b"stats\r\n")?;
+    let (mut line, mut item_count, mut clock) = (Vec::new(), 0, None);
+    loop {
+        read_line(server, &mut line)?;
+        if line == b"END" {
+            let clock = clock.ok_or_else(|| io::Error::other("its stats tell no time"))?;
+            return Ok((item_count, clock));
+        }
+        if let Some(count) = stat(&line, "curr_items") {
+            item_count = count;
+        } else if let Some(shown_s) = stat(&line, "time") {
+            clock = Some(Clock { shown_s, at: Instant::now() });
+        }
+    }
+}
+
+/// Reads a line such as `STAT curr_items 7`.
+fn stat(line: &[u8], name: &str) -> Option<u64> {
+    let line = std::str::from_utf8(line).ok()?.strip_prefix("STAT ")?;
+    line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()
+}
+
+/// Reads a line without its end.
+fn read_line(from: &mut BufReader<TcpStream>, line: &mut Vec<u8>) -> io::Result<()> {
+    const LINE_LEN_MAX: u64 = 8 << 10;
+    line.clear();
+    from.take(LINE_LEN_MAX).read_until(b'\n', line)?;
+    match line.pop() {
+        Some(b'\n') => {
+            line.pop_if(|byte| *byte == b'\r');
+            Ok(())
+        }
+        Some(_) => Err(unexpected(line)),
+        None => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+fn unexpected(line: &[u8]) -> io::Error {
+    let line = String::from_utf8_lossy(&line[..line.len().min(80)]).into_owned();
+    io::Error::other(format!("it answers {line:?}"))
+}
+
+impl Source for Memcached {
+    fn count(&mut self) -> Result<u64, Stop> {
+        Ok(self.item_count)
+    }
+
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop> {
+        let page = self.listed().map_err(|error| unreadable(&self.address, &error))?;
+        let copied = self.copy(&page, target);
+        copied.map_err(|error| unreadable(&self.address, &error))??;
+        // The last page is not full.
+        Ok(page.len() == PAGE_KEYS)
+    }
+}
+
+fn unreadable(address: &str, error: &io::Error) -> Stop {
+    misused(format!("the keys of the memcached at {address} cannot be read: {error}"))
+}

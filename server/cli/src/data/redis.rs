@@ -1,0 +1,285 @@
+//! Keys of a Redis server, or of any other that speaks its protocol.
+
+use std::collections::VecDeque;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use velodrome_data::{dumps_of_object, functions_of};
+use velodrome_protocol::resp::{Value, encode_command};
+
+use super::import::{Source, Url};
+use super::target::Target;
+use crate::Stop;
+use crate::connection::{Connection, Failure, Trust, text_of};
+
+const PORT: u16 = 6379;
+/// How many keys the server is asked for at once.
+const PAGE_KEYS: &str = "500";
+
+/// The first database is the current one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Position {
+    databases: VecDeque<u64>,
+    cursor: String,
+}
+
+pub(super) struct Redis {
+    connection: Connection,
+    pattern: String,
+    position: Position,
+    /// The database that both servers use.
+    selected: Option<u64>,
+    /// Its functions are copied.
+    has_functions: bool,
+    /// Whether fields of hashes may expire there.
+    dates_fields: bool,
+}
+
+/// What the server says about a key before it tells the value.
+struct Key {
+    name: Vec<u8>,
+    kind: String,
+    ttl_ms: Option<u64>,
+}
+
+/// How collections of a type are copied.
+struct Collection {
+    /// What reads one, without the key.
+    read: &'static [&'static str],
+    /// What writes rows of as many words.
+    write: &'static str,
+    width: usize,
+}
+
+impl Collection {
+    fn of(kind: &str, dates_fields: bool) -> Option<Self> {
+        let (read, write, width): (&[&str], _, _) = match kind {
+            // Only this tells when fields expire.
+            "hash" if dates_fields => (&["DUMP"], "RESTORE", 1),
+            "hash" => (&["HGETALL"], "HSET", 2),
+            "list" => (&["LRANGE", "0", "-1"], "RPUSH", 1),
+            "set" => (&["SMEMBERS"], "SADD", 1),
+            "zset" => (&["ZRANGE", "0", "-1", "WITHSCORES"], "ZADD", 2),
+            "stream" => (&["DUMP"], "RESTORE", 1),
+            _ => return None,
+        };
+        Some(Self { read, write, width })
+    }
+}
+
+impl Redis {
+    /// Connects, and goes on at `position` if there is one.
+    pub(super) fn open(
+        url: &Url,
+        trust: &Trust,
+        pattern: Option<String>,
+        position: Option<Position>,
+    ) -> Result<Self, Stop> {
+        let mut connection = connect(url, trust)?;
+        let pattern = pattern.unwrap_or_else(|| "*".into());
+        let position = match position {
+            Some(position) => position,
+            None => {
+                let databases = match url.database {
+                    Some(database) => VecDeque::from([database]),
+                    None => databases(&mut connection)?.into_iter().map(|(db, _)| db).collect(),
+                };
+                Position { databases, cursor: "0".into() }
+            }
+        };
+        let known = connection.read(&["COMMAND", "INFO", "HPEXPIRETIME"], |reply| match reply {
+            Value::Array(known) => Some(known.iter().any(|it| matches!(it, Value::Array(_)))),
+            _ => Some(false),
+        });
+        let dates_fields = match known {
+            Err(failure @ Failure::Broken { .. }) => return Err(unreadable(failure)),
+            // Older servers and others do not know this question.
+            known => known.unwrap_or(false),
+        };
+        let (selected, has_functions) = (None, false);
+        Ok(Self { connection, pattern, position, selected, has_functions, dates_fields })
+    }
+
+    /// The names of the next keys, and the cursor behind them.
+    fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), Failure> {
+        let words = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
+        self.connection.read(&words, |reply| {
+            let Value::Array(parts) = reply else { return None };
+            let [cursor, Value::Array(names)] = &parts[..] else { return None };
+            let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
+            Some((text_of(cursor.as_bytes()?), names.collect::<Option<_>>()?))
+        })
+    }
+
+    fn copy_functions(&mut self, target: &mut Target) -> Result<(), Stop> {
+        let dumped =
+            self.connection.read(&["FUNCTION", "DUMP"], |reply| functions_of(reply.as_bytes()?));
+        match dumped {
+            Ok(texts) => texts.iter().try_for_each(|text| target.load_library(text)),
+            // Redis has them since 7.0, and others have none.
+            Err(Failure::Refused(_)) => Ok(()),
+            Err(failure) => Err(unreadable(failure)),
+        }
+    }
+
+    /// Copies these keys. Their values are asked for together, and passed on one by one.
+    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut Target) -> Result<(), Stop> {
+        let (source, dates_fields) = (&mut self.connection, self.dates_fields);
+        let mut requests = Vec::new();
+        for name in &names {
+            encode_command(&mut requests, &[b"TYPE", name]);
+            encode_command(&mut requests, &[b"PTTL", name]);
+            encode_command(&mut requests, &[b"GET", name]);
+        }
+        source.send(&requests).map_err(unreadable)?;
+        let mut collections = Vec::new();
+        for name in names {
+            let kind = source.receive(|reply| reply.as_bytes().map(text_of)).map_err(unreadable)?;
+            let ttl_ms = source.receive(|reply| match reply {
+                Value::Integer(ttl_ms) => Some(u64::try_from(*ttl_ms).ok()),
+                _ => None,
+            });
+            // A key that is about to expire gets its last millisecond.
+            let ttl_ms = ttl_ms.map_err(unreadable)?.map(|ttl_ms| ttl_ms.max(1));
+            let key = Key { name, kind, ttl_ms };
+            let copied = source.receive(|reply| match reply {
+                Value::Bulk(value) => Some(target.set(&key.name, value, key.ttl_ms, 0)),
+                // It has expired in the meantime.
+                _ => Some(Ok(())),
+            });
+            match copied {
+                Ok(copied) => copied?,
+                Err(Failure::Refused(text)) if text.starts_with("WRONGTYPE") => {
+                    match Collection::of(&key.kind, dates_fields) {
+                        Some(collection) => collections.push((key, collection)),
+                        None => target.skip(format!("Velodrome has no type {}", key.kind)),
+                    }
+                }
+                Err(failure) => return Err(unreadable(failure)),
+            }
+        }
+        self.copy_collections(&collections, target)
+    }
+
+    fn copy_collections(
+        &mut self,
+        collections: &[(Key, Collection)],
+        target: &mut Target,
+    ) -> Result<(), Stop> {
+        let mut requests = Vec::new();
+        for (key, collection) in collections {
+            let words = collection.read.iter().map(|word| word.as_bytes());
+            let mut words: Vec<&[u8]> = words.collect();
+            words.insert(1, &key.name);
+            encode_command(&mut requests, &words);
+        }
+        self.connection.send(&requests).map_err(unreadable)?;
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let now_ms = now_ms as u64;
+        for (key, collection) in collections {
+            let copied = self.connection.receive(|reply| {
+                let words = match reply {
+                    Value::Array(words) => words,
+                    // The reply to DUMP.
+                    Value::Bulk(payload) => {
+                        let deadline_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
+                        return Some(target.restore(&key.name, &parts_of(payload)?, deadline_ms));
+                    }
+                    Value::Null => return Some(Ok(())),
+                    _ => return None,
+                };
+                let mut words: Vec<&[u8]> = words.iter().filter_map(Value::as_bytes).collect();
+                if collection.write == "ZADD" {
+                    // Scores are told behind the members, and written before them.
+                    words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                }
+                // It has expired in the meantime.
+                if words.is_empty() {
+                    return Some(Ok(()));
+                }
+                let command = (collection.write, collection.width);
+                Some(target.set_collection(&key.name, command, &words, key.ttl_ms))
+            });
+            copied.map_err(unreadable)??;
+        }
+        Ok(())
+    }
+}
+
+impl Source for Redis {
+    fn count(&mut self) -> Result<u64, Stop> {
+        let wanted = &self.position.databases;
+        let all = databases(&mut self.connection)?;
+        Ok(all.iter().filter(|(db, _)| wanted.contains(db)).map(|(_, keys)| keys).sum())
+    }
+
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop> {
+        if !std::mem::replace(&mut self.has_functions, true) {
+            self.copy_functions(target)?;
+        }
+        let Some(&database) = self.position.databases.front() else { return Ok(false) };
+        if self.selected != Some(database) {
+            self.connection.ask(&["SELECT", &database.to_string()]).map_err(unreadable)?;
+            target.select(database)?;
+            self.selected = Some(database);
+        }
+        let (cursor, names) = self.page().map_err(unreadable)?;
+        self.copy(names, target)?;
+        if cursor == "0" {
+            self.position.databases.pop_front();
+        }
+        self.position.cursor = cursor;
+        Ok(!self.position.databases.is_empty())
+    }
+
+    fn position(&self) -> Option<&Position> {
+        Some(&self.position)
+    }
+}
+
+/// Connects and logs in.
+pub(super) fn connect(url: &Url, trust: &Trust) -> Result<Connection, Stop> {
+    let address = url.address.with_port(PORT);
+    let mut connection =
+        Connection::open(&address, url.is_encrypted.then_some(trust)).map_err(unreadable)?;
+    if !url.password.is_empty() {
+        let words = ["AUTH", &url.user, &url.password];
+        let words = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>();
+        connection.ask(&words).map_err(unreadable)?;
+    }
+    Ok(connection)
+}
+
+/// What DUMP has answered, in parts if it is long. It ends with a version of two bytes and a checksum of eight.
+fn parts_of(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (kind, object) = payload.get(..payload.len().checked_sub(10)?)?.split_first()?;
+    dumps_of_object(*kind, object)
+}
+
+/// The databases that have keys, and how many.
+fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Stop> {
+    let info = connection.ask(&["INFO", "keyspace"]).map_err(unreadable)?;
+    let database = |line: &str| {
+        let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+        Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+    };
+    Ok(info.lines().filter_map(database).collect())
+}
+
+/// Why the keys cannot be read.
+fn unreadable(failure: Failure) -> Stop {
+    match failure {
+        Failure::Broken { address, error } => {
+            super::import::misused(format!("no Redis answers at {address}: {error}"))
+        }
+        Failure::Refused(text) if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") => {
+            Stop {
+                code: 1,
+                text: "the other cache wants its password: redis://:PASSWORD@HOST".into(),
+            }
+        }
+        Failure::Refused(text) => {
+            Stop { code: 1, text: format!("the other cache refuses: {text}") }
+        }
+    }
+}

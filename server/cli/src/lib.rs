@@ -1,0 +1,97 @@
+//! Sub-commands of the binary, for operators. Without one, the binary is a node.
+
+mod api_key;
+mod cluster;
+mod connection;
+mod data;
+mod doctor;
+mod keys;
+mod local;
+mod ready;
+mod table;
+mod top;
+mod tune;
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::Parser;
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use velodrome_process::failure::Failure as Stop;
+
+/// The exit code for arguments that are not understood, and when no node answers.
+const NOT_UNDERSTOOD: u8 = 2;
+/// Set for nodes of `velodrome local`: the process that they must not outlive.
+const PARENT: &str = "VELODROME_LOCAL_PARENT";
+
+/// Runs the sub-command that the first argument names. `args` begins with the program's name. Returns
+/// `None` if the arguments are for a node.
+#[must_use]
+pub fn run_if_asked(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+    let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
+    let name = args.first()?.to_str()?.to_owned();
+    // What help and errors call the program.
+    args[0] = format!("velodrome {name}").into();
+    match name.as_str() {
+        "api-key" => Some(parsed(&args, api_key::run)),
+        "cluster" => Some(parsed(&args, cluster::run)),
+        "data" => Some(parsed(&args, data::run)),
+        "doctor" => Some(parsed(&args, doctor::run)),
+        "keys" => Some(parsed(&args, keys::run)),
+        "local" => Some(parsed(&args, local::run)),
+        "ready" => Some(parsed(&args, ready::run)),
+        "top" => Some(parsed(&args, top::run)),
+        "tune" => Some(parsed(&args, tune::run)),
+        _ => None,
+    }
+}
+
+fn parsed<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
+    let command = A::command().max_term_width(100).disable_help_subcommand(true);
+    let matches = command.try_get_matches_from(args);
+    match matches.and_then(|matches| A::from_arg_matches(&matches)) {
+        Ok(args) => run(&args),
+        Err(error) => {
+            // `--help` goes to standard output and is not an error.
+            let code = if error.use_stderr() { NOT_UNDERSTOOD } else { 0 };
+            let _ = error.print();
+            code.into()
+        }
+    }
+}
+
+/// Lets this process end with `velodrome local`, if that has started it.
+pub fn end_with_parent() {
+    let parent = std::env::var(PARENT).ok().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+    if let Some(parent) = parent {
+        let bound = set_parent_process_death_signal(Some(Signal::TERM));
+        if bound.is_err() || getppid() != Some(parent) {
+            std::process::exit(1);
+        }
+    }
+}
+
+/// Prints what a sub-command has found out, or why it could not.
+fn finish(name: &str, outcome: Result<String, Stop>) -> ExitCode {
+    judge(name, outcome.map(|text| (text, true)))
+}
+
+/// The same for a sub-command that also says whether all is well.
+fn judge(name: &str, outcome: Result<(String, bool), Stop>) -> ExitCode {
+    match outcome {
+        Ok((text, is_well)) => {
+            print(&text);
+            u8::from(!is_well).into()
+        }
+        Err(Stop { code, text }) => {
+            eprintln!("velodrome {name}: {text}");
+            code.into()
+        }
+    }
+}
+
+/// Prints to standard output. A closed pipe is not an error.
+fn print(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}

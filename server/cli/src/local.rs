@@ -1,0 +1,295 @@
+//! The sub-command `velodrome local`: a cluster on this machine, to try things out.
+//!
+//! Nodes are child processes on loopback. They end with this process, however it ends.
+
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use velodrome_tuning::Host;
+
+use crate::connection::{Connection, Failure, connected, password};
+use crate::{PARENT, Stop, finish, print};
+
+/// Most nodes.
+const NODES_MAX: i64 = 16;
+/// How long the nodes may take to form a cluster.
+const START_MAX: Duration = Duration::from_secs(30);
+/// How long the nodes may take to stop before they are killed.
+const STOP_MAX: Duration = Duration::from_secs(10);
+/// Time between two looks at the nodes while they start or stop.
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// How many lines are shown of the log of a node that has failed.
+const LOG_LINES_SHOWN: usize = 5;
+
+#[derive(Parser)]
+#[command(
+    about = "Starts a cluster on this machine, to try it out. Ctrl-C ends all its nodes",
+    after_help = "Example:\n  velodrome local --nodes 5 -- --replicas 2 --max-memory 1gb"
+)]
+pub(crate) struct Local {
+    /// Number of nodes
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
+    nodes: u16,
+    /// The first node's port for Redis clients. If a port is taken, the next free one is used
+    #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// Flags for every node
+    #[arg(last = true, value_name = "FLAGS")]
+    flags: Vec<String>,
+}
+
+struct Node {
+    name: String,
+    port: u16,
+    http: u16,
+    log: PathBuf,
+    /// None once it has ended.
+    process: Option<Child>,
+}
+
+/// All nodes. They stop when this is dropped.
+struct Nodes(Vec<Node>);
+
+/// Runs the sub-command.
+pub(crate) fn run(local: &Local) -> ExitCode {
+    finish("local", carry_out(local).map(|()| String::new()).map_err(Stop::from))
+}
+
+fn carry_out(local: &Local) -> Result<(), String> {
+    let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD]);
+    let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
+    let folder = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
+    fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let mut nodes = Nodes(Vec::new());
+    start(local, &folder, &mut nodes)?;
+    let until = Instant::now() + START_MAX;
+    while !nodes.are_ready() {
+        if let Some(failed) = nodes.ended().first() {
+            return Err(failed.clone());
+        }
+        if signals.pending().any(|signal| signal != SIGCHLD) {
+            drop(nodes);
+            let _ = fs::remove_dir_all(&folder);
+            return Ok(());
+        }
+        if Instant::now() > until {
+            let (folder, after_s) = (folder.display(), START_MAX.as_secs());
+            return Err(format!("no cluster after {after_s} s: the logs in {folder} say why"));
+        }
+        std::thread::sleep(LOOK_PAUSE);
+    }
+    print(&nodes.welcome(&folder));
+    let mut all_well = true;
+    while signals.wait().all(|signal| signal == SIGCHLD) {
+        for failed in nodes.ended() {
+            all_well = false;
+            eprintln!("{failed}");
+        }
+        if nodes.0.iter().all(|node| node.process.is_none()) {
+            return Err("no node is left".into());
+        }
+    }
+    drop(nodes);
+    if all_well {
+        let _ = fs::remove_dir_all(&folder);
+    } else {
+        eprintln!("The logs are still in {}", folder.display());
+    }
+    Ok(())
+}
+
+fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> {
+    let count = usize::from(local.nodes);
+    let program = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
+    let clients = free_ports(local.port, count)?;
+    // Two clusters that start together must not find the same ports free.
+    let peers = free_ports(local.port.checked_add(7946 - 6379).unwrap_or(7946), count)?;
+    let (http, memcached) = (free_ports(8080, count)?, free_ports(11211, count)?);
+    let all_peers: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let cpus: Vec<usize> = Host::read_here().allowed().iter().collect();
+    for index in 0..count {
+        let name = format!("node-{}", index + 1);
+        let log = folder.join(format!("{name}.log"));
+        let failed = |error| format!("{}: {error}", log.display());
+        let output = File::create(&log).map_err(failed)?;
+        let errors = output.try_clone().map_err(failed)?;
+        let mut command = Command::new(&program);
+        // Flags outweigh variables, so the user's own flags count.
+        let settings = [
+            ("BIND", "127.0.0.1".to_owned()),
+            ("NODE_ID", name.clone()),
+            ("PEERS", if count > 1 { all_peers.join(",") } else { String::new() }),
+            ("PEER_PORT", peers[index].to_string()),
+            ("RESP_PORT", clients[index].to_string()),
+            ("HTTP_PORT", http[index].to_string()),
+            ("MEMCACHED_PORT", memcached[index].to_string()),
+            ("CORES", own_cpus(&cpus, index, count)),
+            ("MAX_MEMORY", "256mb".to_owned()),
+            ("LOG_FORMAT", "pretty".to_owned()),
+        ];
+        command.envs(settings.map(|(name, value)| (format!("VELODROME_{name}"), value)));
+        command.env(PARENT, std::process::id().to_string()).args(&local.flags);
+        command.stdin(Stdio::null()).stdout(output).stderr(errors);
+        // Ctrl-C reaches only this process, which then stops the nodes in peace.
+        let process = command.process_group(0).spawn();
+        let process = process.map_err(|error| format!("{}: {error}", program.display()))?;
+        let (port, http) = (clients[index], http[index]);
+        nodes.0.push(Node { name, port, http, log, process: Some(process) });
+    }
+    Ok(())
+}
+
+/// The first free ports from `first` on. Nodes also use the port 10000 above the one for Redis clients.
+fn free_ports(first: u16, count: usize) -> Result<Vec<u16>, String> {
+    let is_free = |port: &u16| {
+        let address = (Ipv4Addr::LOCALHOST, *port);
+        let above = (Ipv4Addr::LOCALHOST, port.checked_add(10_000).unwrap_or(0));
+        TcpListener::bind(address).is_ok()
+            && UdpSocket::bind(address).is_ok()
+            && TcpListener::bind(above).is_ok()
+    };
+    let ports: Vec<u16> = (first..=u16::MAX).filter(is_free).take(count).collect();
+    if ports.len() < count {
+        return Err(format!("from {first} on there are only {} free ports", ports.len()));
+    }
+    Ok(ports)
+}
+
+/// The CPUs of one node, such as `0,1`: its part, or one that it shares if there are too few.
+fn own_cpus(cpus: &[usize], index: usize, count: usize) -> String {
+    if cpus.is_empty() {
+        return "auto".into();
+    }
+    let part = match cpus.len() / count {
+        0 => &cpus[index % cpus.len()..][..1],
+        part => &cpus[index * part..][..part],
+    };
+    part.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+}
+
+impl Node {
+    fn info(&self) -> Result<String, Failure> {
+        let mut connection = Connection::open(&format!("127.0.0.1:{}", self.port), None)?;
+        if let Some(password) = password() {
+            connection.ask(&["AUTH", &password])?;
+        }
+        connection.ask(&["CLUSTER", "INFO"])
+    }
+
+    /// A line about the dashboard, unless the flags have turned it off.
+    fn dashboard(&self) -> String {
+        let address = format!("127.0.0.1:{}", self.http);
+        connected(&address).map_or(String::new(), |_| format!("  http://{address}/\n"))
+    }
+}
+
+impl Nodes {
+    /// Whether every node sees a complete cluster.
+    fn are_ready(&self) -> bool {
+        let known = format!("cluster_known_nodes:{}\r\n", self.0.len());
+        self.0.iter().all(|node| match node.info() {
+            Ok(info) => info.contains("cluster_state:ok") && info.contains(&known),
+            // The flags set a password. It is enough that the node answers.
+            Err(Failure::Refused(text)) => text.starts_with("NOAUTH"),
+            Err(Failure::Broken { .. }) => false,
+        })
+    }
+
+    /// One text for each node that has ended since the last call.
+    fn ended(&mut self) -> Vec<String> {
+        let mut texts = Vec::new();
+        for node in &mut self.0 {
+            let status = node.process.as_mut().and_then(|process| process.try_wait().ok()?);
+            if let Some(status) = status {
+                node.process = None;
+                let log = fs::read_to_string(&node.log).unwrap_or_default();
+                let lines: Vec<&str> = log.lines().collect();
+                let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
+                let (name, path) = (&node.name, node.log.display());
+                texts.push(format!("{name} has ended ({status}):\n{}\n{path}", last.join("\n")));
+            }
+        }
+        texts
+    }
+
+    fn welcome(&self, folder: &Path) -> String {
+        let port = self.0[0].port;
+        let nodes: Vec<_> =
+            self.0.iter().map(|node| format!("  {}  127.0.0.1:{}", node.name, node.port)).collect();
+        format!(
+            "\
+The cluster is ready. Any node answers any key:
+{nodes}
+
+To try it:
+  redis-cli -p {port}
+  velodrome cluster status --connect 127.0.0.1:{port}
+{dashboard}
+Python:
+  import redis
+  r = redis.Redis(port={port})
+  r = redis.RedisCluster(host=\"127.0.0.1\", port={port})
+
+Node.js, with ioredis:
+  const r = new Redis.Cluster([{{ host: \"127.0.0.1\", port: {port} }}])
+
+Logs: {folder}
+Ctrl-C ends all nodes.
+",
+            nodes = nodes.join("\n"),
+            dashboard = self.0[0].dashboard(),
+            folder = folder.display(),
+        )
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        for process in self.0.iter().filter_map(|node| node.process.as_ref()) {
+            if let Some(pid) = Pid::from_raw(process.id() as i32) {
+                // This fails only if the node has just ended by itself.
+                let _ = kill_process(pid, Signal::TERM);
+            }
+        }
+        let until = Instant::now() + STOP_MAX;
+        for process in self.0.iter_mut().filter_map(|node| node.process.as_mut()) {
+            while matches!(process.try_wait(), Ok(None)) {
+                if Instant::now() > until {
+                    let _ = process.kill();
+                    let _ = process.wait();
+                }
+                std::thread::sleep(LOOK_PAUSE);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_share_the_processors() {
+        let parts = |cpus: &[usize], count| {
+            (0..count).map(|index| own_cpus(cpus, index, count)).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(parts(&[0, 1, 2, 3, 6, 7], 3), "0,1 2,3 6,7");
+        assert_eq!(parts(&[4, 5], 3), "4 5 4");
+        assert_eq!(parts(&[], 1), "auto");
+    }
+
+    #[test]
+    fn taken_ports_are_left_out() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = taken.local_addr().unwrap().port();
+        assert!(free_ports(port, 1).is_ok_and(|ports| ports[0] > port));
+    }
+}

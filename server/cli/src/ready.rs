@@ -1,0 +1,78 @@
+//! The sub-command `velodrome ready`: asks a node whether it can take requests, for containers and scripts.
+//!
+//! Exit codes: 0 if it is ready, 1 if not yet, 2 for invalid arguments and if no node answers.
+
+use std::io::{self, Read, Write};
+use std::process::ExitCode;
+
+use clap::Parser;
+use velodrome_config::Config;
+
+use crate::connection::{Trust, connected, own_address, read_address};
+use crate::{NOT_UNDERSTOOD, Stop, finish};
+
+/// The port for HTTP if `--connect` names none.
+const PORT_DEFAULT: u16 = 8080;
+
+#[derive(Parser)]
+#[command(
+    about = "Tells whether a node has joined its cluster and takes requests",
+    after_help = "Exit code: 0 if the node is ready, 1 if it is not, 2 if none answers."
+)]
+pub(crate) struct Ready {
+    /// The node's port for HTTP [default: 127.0.0.1:8080, or where its own variables and file say]
+    #[arg(long, value_name = "HOST:PORT")]
+    connect: Option<String>,
+    /// The port is one for HTTPS
+    #[arg(long)]
+    tls: bool,
+    #[command(flatten)]
+    trust: Trust,
+}
+
+/// Runs the sub-command.
+pub(crate) fn run(ready: &Ready) -> ExitCode {
+    finish("ready", carry_out(ready))
+}
+
+fn carry_out(ready: &Ready) -> Result<String, Stop> {
+    let mut trust = ready.trust.clone();
+    let (address, is_encrypted) = match &ready.connect {
+        Some(text) => (read_address(text, PORT_DEFAULT)?, ready.tls),
+        None => {
+            let own = Config::of_environment();
+            let is_encrypted = own.has_only_https() || ready.tls && own.http_tls_port != 0;
+            let port = if is_encrypted { own.http_tls_port } else { own.http_port };
+            if port == 0 {
+                let text = "VELODROME_HTTP_PORT is 0, and this asks over HTTP".to_owned();
+                return Err(Stop { code: NOT_UNDERSTOOD, text });
+            }
+            let address = own_address(&own, port);
+            trust.own = Some(own.tls);
+            (address, is_encrypted || ready.tls)
+        }
+    };
+    let silent = |error: io::Error| {
+        let text = format!("no node answers HTTP at {address} ({error}): name one with --connect");
+        Stop { code: NOT_UNDERSTOOD, text }
+    };
+    let answer = ask(&address, is_encrypted.then_some(&trust)).map_err(silent)?;
+    if answer.starts_with("HTTP/1.1 200 ") {
+        return Ok("ready\n".to_owned());
+    }
+    let (_, problem) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    let problem: serde_json::Value = serde_json::from_str(problem)?;
+    Err(Stop { code: 1, text: problem["detail"].as_str().unwrap_or("not ready").to_owned() })
+}
+
+fn ask(address: &str, trust: Option<&Trust>) -> io::Result<String> {
+    let stream = connected(address)?;
+    let mut stream = match trust {
+        None => Box::new(stream),
+        Some(trust) => trust.encrypt(address, stream)?,
+    };
+    write!(stream, "GET /ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}

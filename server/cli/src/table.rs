@@ -1,0 +1,120 @@
+//! Tables and numbers for people.
+
+use std::io::{self, IsTerminal};
+
+/// Longest text from outside in a table, in letters.
+const SHOWN_LEN_MAX: usize = 80;
+/// Width of a full bar.
+const BAR_WIDTH: f64 = 20.0;
+
+/// Aligns the columns, of which the first `numbers` are aligned to the right.
+pub(crate) fn table<const N: usize>(rows: &[[String; N]], numbers: usize) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: Vec<usize> = (0..N).filter_map(width).collect();
+    let mut text = String::new();
+    for row in rows {
+        let cells = row.iter().zip(&widths).enumerate();
+        let cells = cells.map(|(at, (cell, &width))| match at < numbers {
+            true => format!("{cell:>width$}"),
+            false => format!("{cell:width$}"),
+        });
+        text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+/// Whether standard output shows colours.
+pub(crate) fn has_colour() -> bool {
+    let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    io::stdout().is_terminal() && !plain
+}
+
+/// A bar for a share from 0 to 1.
+pub(crate) fn bar(share: f64) -> String {
+    const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
+    let eighths = (share.clamp(0.0, 1.0) * BAR_WIDTH * 8.0).round() as usize;
+    format!("{}{}", "█".repeat(eighths / 8), EIGHTHS[eighths % 8])
+}
+
+/// Bytes in the largest unit that leaves a number above 1: `1.5 MiB`.
+pub(crate) fn bytes(bytes: u64) -> String {
+    let mut amount = bytes as f64;
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if amount < 1000.0 {
+            return in_unit(amount, unit);
+        }
+        amount /= 1024.0;
+    }
+    in_unit(amount, "TiB")
+}
+
+fn in_unit(amount: f64, unit: &str) -> String {
+    let decimals = usize::from(unit != "B" && amount < 100.0);
+    format!("{amount:.decimals$} {unit}")
+}
+
+/// A number with a comma between each three digits.
+pub(crate) fn number(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.char_indices() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// A time in whole units, the largest that is not too coarse: `90 s`.
+pub(crate) fn duration(ms: u64) -> String {
+    match ms {
+        1..1000 => format!("{ms} ms"),
+        0..120_000 => format!("{} s", ms / 1000),
+        120_000..7_200_000 => format!("{} min", ms / 60_000),
+        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
+        _ => format!("{} d", ms / 86_400_000),
+    }
+}
+
+/// A key or another text from outside, without control characters and with a bounded length.
+pub(crate) fn shown(text: &str) -> String {
+    let visible = |letter: char| if letter.is_control() { '?' } else { letter };
+    let mut shown: String = text.chars().take(SHOWN_LEN_MAX).map(visible).collect();
+    if text.chars().nth(SHOWN_LEN_MAX).is_some() {
+        shown.push('…');
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_short() {
+        for (amount, expected) in [
+            (0, "0 B"),
+            (999, "999 B"),
+            (1_000, "1.0 KiB"),
+            (1_572_864, "1.5 MiB"),
+            (500 << 20, "500 MiB"),
+            (7 << 40, "7.0 TiB"),
+        ] {
+            assert_eq!(bytes(amount), expected);
+        }
+        assert_eq!([0, 999, 1000, 1_234_567].map(number), ["0", "999", "1,000", "1,234,567"]);
+        let times = [0, 999, 1999, 90_000, 7_200_000, 200_000_000].map(duration);
+        assert_eq!(times, ["0 s", "999 ms", "1 s", "90 s", "2 h", "2 d"]);
+        assert_eq!(shown("a\x1b[31m\nb"), "a?[31m?b");
+        assert_eq!(shown(&"ä".repeat(90)), format!("{}…", "ä".repeat(80)));
+    }
+
+    #[test]
+    fn columns_are_aligned() {
+        let rows = [["a", "bcd", "x"], ["10", "7", ""]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(&rows, 1), " a  bcd  x\n10  7\n");
+        assert_eq!([0.0, 0.5, 7.0].map(|share| bar(share).chars().count()), [0, 10, 20]);
+    }
+}

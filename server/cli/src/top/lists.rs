@@ -1,0 +1,273 @@
+//! The lists below the cores: commands, hot keys, clients and the slow log.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use velodrome_monitoring::by_command::CommandLatency;
+use velodrome_monitoring::sample::Latency;
+use velodrome_protocol::resp::Value;
+
+use crate::connection::{Connection, Failure, NO_RIGHT, text_of};
+use crate::keys::hot_keys;
+use crate::table::{bytes, duration, number, shown};
+use crate::top::micros;
+
+/// Most hot keys and slow commands.
+const ROWS_ASKED: u32 = 100;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tab {
+    #[default]
+    Commands,
+    HotKeys,
+    Clients,
+    SlowLog,
+}
+
+/// A column: its title and its width. The last one gets all that is left.
+pub(super) type Column = (&'static str, u16);
+
+impl Tab {
+    pub(super) const ALL: [Self; 4] = [Self::Commands, Self::HotKeys, Self::Clients, Self::SlowLog];
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Commands => "Commands",
+            Self::HotKeys => "Hot keys",
+            Self::Clients => "Clients",
+            Self::SlowLog => "Slow log",
+        }
+    }
+
+    /// What a row is about stands in the last column. Of the others, narrow terminals leave out the last.
+    pub(super) fn columns(self) -> &'static [Column] {
+        match self {
+            Self::Commands => &[
+                ("calls/s", 10),
+                ("p99", 9),
+                ("running", 9),
+                ("failed", 9),
+                ("calls", 14),
+                ("command", 20),
+            ],
+            Self::HotKeys => &[("uses/min", 12), ("share", 8), ("db", 3), ("key", 15)],
+            Self::Clients => &[
+                ("calls/s", 10),
+                ("bytes/s", 9),
+                ("user", 12),
+                ("memory", 9),
+                ("idle", 8),
+                ("command", 18),
+                ("age", 8),
+                ("db", 3),
+                ("name and library", 24),
+                ("address", 15),
+            ],
+            Self::SlowLog => &[("took", 9), ("ago", 9), ("client", 21), ("command", 15)],
+        }
+    }
+}
+
+/// What is shown, and the number by which it is sorted if it is one.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Cell {
+    pub(super) text: String,
+    pub(super) number: Option<f64>,
+}
+
+impl Cell {
+    pub(super) fn number(number: f64, text: String) -> Self {
+        Self { text, number: Some(number) }
+    }
+
+    fn count(count: u64) -> Self {
+        Self::number(count as f64, number(count))
+    }
+
+    fn text(text: &str) -> Self {
+        Self { text: shown(text), number: None }
+    }
+}
+
+/// Rows with a cell for each column of their tab.
+pub(super) type List = Vec<Vec<Cell>>;
+
+/// What must be known of the last answers to make the next lists.
+#[derive(Default)]
+pub(super) struct Lists {
+    /// Calls of each command, and when they were told.
+    calls: BTreeMap<String, u64>,
+    told: Option<Instant>,
+}
+
+impl Lists {
+    /// A user without the right to a list is told so in its place, and sees the others.
+    pub(super) fn ask(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, Failure> {
+        match self.read(connection, tab) {
+            Err(Failure::Refused(why)) if why.starts_with(NO_RIGHT) => {
+                let mut row = vec![Cell::text(""); tab.columns().len()];
+                *row.last_mut().expect("every tab has columns") =
+                    Cell::text(&why[NO_RIGHT.len()..]);
+                Ok(vec![row])
+            }
+            answer => answer,
+        }
+    }
+
+    fn read(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, Failure> {
+        match tab {
+            Tab::Commands => {
+                let commands = connection.read(&["LATENCY", "COMMANDS"], |reply| {
+                    serde_json::from_slice(reply.as_bytes()?).ok()
+                });
+                Ok(self.commands(commands?))
+            }
+            Tab::HotKeys => {
+                let keys = hot_keys(connection, ROWS_ASKED)?.into_iter().map(|key| {
+                    let share = format!("{:.1} %", key.share * 100.0);
+                    vec![
+                        Cell::count(key.accesses),
+                        Cell::number(key.share, share),
+                        Cell::count(key.db),
+                        Cell::text(&key.key),
+                    ]
+                });
+                Ok(keys.collect())
+            }
+            Tab::Clients => {
+                let text = connection.ask(&["CLIENT", "LIST"])?;
+                Ok(text.lines().map(client).collect())
+            }
+            Tab::SlowLog => {
+                let now_s = std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |s| s.as_secs());
+                let count = ROWS_ASKED.to_string();
+                connection.read(&["SLOWLOG", "GET", &count], |reply| {
+                    let Value::Array(entries) = reply else { return None };
+                    entries.iter().map(|entry| slow(entry, now_s)).collect()
+                })
+            }
+        }
+    }
+
+    fn commands(&mut self, commands: Vec<CommandLatency>) -> List {
+        let now = Instant::now();
+        let passed_s = self.told.replace(now).map(|told| (now - told).as_secs_f64());
+        let row = |command: CommandLatency| {
+            let CommandLatency { name, calls, failed, total, executed, .. } = command;
+            // CONFIG RESETSTAT sets the counters back.
+            let before = self.calls.insert(name.clone(), calls).filter(|before| *before <= calls);
+            let per_s = match (before, passed_s) {
+                (Some(before), Some(s)) => (calls - before) as f64 / s.max(0.001),
+                _ => 0.0,
+            };
+            let p99 = |latency: Option<Latency>| match latency {
+                Some(latency) => Cell::number(latency.p99_us as f64, micros(latency.p99_us)),
+                None => Cell::number(0.0, "-".into()),
+            };
+            vec![
+                Cell::count(per_s.round() as u64),
+                p99(total),
+                p99(executed),
+                Cell::count(failed),
+                Cell::count(calls),
+                Cell::text(&name.replace('|', " ")),
+            ]
+        };
+        commands.into_iter().map(row).collect()
+    }
+}
+
+/// The value of `name=value` in a line of such pairs.
+fn field<'a>(line: &'a str, separator: char, name: &str) -> &'a str {
+    let mut pairs = line.split(separator).filter_map(|pair| pair.split_once('='));
+    pairs.find(|(known, _)| *known == name).map_or("", |(_, value)| value)
+}
+
+/// A line of CLIENT LIST.
+fn client(line: &str) -> Vec<Cell> {
+    let text = |name: &str| field(line, ' ', name);
+    let figure = |name: &str| text(name).parse::<u64>().unwrap_or(0);
+    let time = |name: &str| Cell::number(figure(name) as f64, duration(figure(name) * 1000));
+    let memory = figure("tot-mem");
+    let traffic = figure("net-in-per-s") + figure("net-out-per-s");
+    vec![
+        Cell::count(figure("cmds-per-s")),
+        Cell::number(traffic as f64, bytes(traffic)),
+        Cell::text(text("user")),
+        Cell::number(memory as f64, bytes(memory)),
+        time("idle"),
+        Cell::text(&text("cmd").replace('|', " ")),
+        time("age"),
+        Cell::count(figure("db")),
+        Cell::text(format!("{} {}", text("name"), text("lib-name")).trim()),
+        Cell::text(text("addr")),
+    ]
+}
+
+/// An entry of SLOWLOG GET: id, time, duration, arguments, client.
+fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
+    let Value::Array(fields) = entry else { return None };
+    let [_, Value::Integer(at_s), Value::Integer(us), Value::Array(args), client, ..] = &fields[..]
+    else {
+        return None;
+    };
+    let words: Vec<String> = args.iter().filter_map(Value::as_bytes).map(text_of).collect();
+    let (ago_s, us) = (now_s.saturating_sub(*at_s as u64), *us as u64);
+    Some(vec![
+        Cell::number(us as f64, micros(us)),
+        Cell::number(ago_s as f64, duration(ago_s * 1000)),
+        Cell::text(&client.as_bytes().map(text_of).unwrap_or_default()),
+        Cell::text(&words.join(" ")),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(row: &[Cell]) -> Vec<&str> {
+        row.iter().map(|cell| cell.text.as_str()).collect()
+    }
+
+    #[test]
+    fn answers_become_rows() {
+        let line = "id=7 addr=10.0.0.1:5 name=web age=90 idle=3 db=2 cmd=client|list tot-mem=2048 \
+                    lib-name=redis-py user=shop cmds-per-s=1200 net-in-per-s=24 net-out-per-s=1000";
+        let expected = ["2.0 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];
+        assert_eq!(texts(&client(line))[..3], ["1,200", "1.0 KiB", "shop"]);
+        assert_eq!(texts(&client(line))[3..], expected);
+        let mut lists = Lists::default();
+        let told = |calls| {
+            let p99_us = 12;
+            let latency = Latency { p50_us: 1, p95_us: 2, p99_us, p999_us: 40 };
+            let (name, total_ms) = ("client|id".into(), 9.0);
+            vec![CommandLatency {
+                name,
+                calls,
+                failed: 3,
+                total: Some(latency),
+                executed: None,
+                total_ms,
+            }]
+        };
+        let first = lists.commands(told(10));
+        assert_eq!(texts(&first[0]), ["0", "12 µs", "-", "3", "10", "client id"]);
+        lists.told = lists.told.map(|told| told - std::time::Duration::from_secs(2));
+        let later = lists.commands(told(4010));
+        assert!(later[0][0].number.is_some_and(|per_s| (1900.0..=2000.0).contains(&per_s)));
+        assert_eq!(lists.commands(told(5))[0][0].number, Some(0.0), "after CONFIG RESETSTAT");
+        assert_eq!(first[0].len(), Tab::Commands.columns().len());
+    }
+
+    #[test]
+    fn every_tab_says_what_its_cells_are() {
+        let bulk = |text: &'static str| Value::Bulk(text.as_bytes());
+        let args = Value::Array(vec![bulk("KEYS"), bulk("*")]);
+        let entry = [Value::Integer(1), Value::Integer(100), Value::Integer(12_000), args];
+        let entry = Value::Array([&entry[..], &[bulk("10.0.0.1:5"), bulk("")]].concat());
+        let row = slow(&entry, 160).unwrap();
+        assert_eq!(texts(&row), ["12 ms", "60 s", "10.0.0.1:5", "KEYS *"]);
+        assert_eq!(row.len(), Tab::SlowLog.columns().len());
+        assert_eq!(client("").len(), Tab::Clients.columns().len());
+    }
+}

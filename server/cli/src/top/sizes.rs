@@ -1,0 +1,53 @@
+//! `velodrome top --sizes`: the hit ratio at other sizes, and which keys are worth their memory.
+
+use velodrome_monitoring::sizes::Sizes;
+
+use crate::table::{bar, bytes, number, shown, table};
+
+pub(super) fn report(sizes: &Sizes) -> String {
+    let mut parts = vec![format!("{}\n", sizes.advice)];
+    if !sizes.by_bytes.is_empty() {
+        parts.push(curve(sizes));
+    }
+    if !sizes.prefixes.is_empty() {
+        parts.push(prefixes(sizes));
+    }
+    parts.join("\n")
+}
+
+fn curve(sizes: &Sizes) -> String {
+    let mut points = vec![(sizes.limit_bytes, sizes.hit_ratio, "today".to_owned())];
+    for point in &sizes.by_bytes {
+        let goal = sizes.goals.iter().rfind(|goal| goal.bytes == Some(point.size));
+        let note = goal.map(|goal| format!("enough for {:.0} %", goal.hit_ratio * 100.0));
+        if point.size != sizes.limit_bytes && (note.is_some() || point.size.is_power_of_two()) {
+            points.push((point.size, point.hit_ratio, note.unwrap_or_default()));
+        }
+    }
+    points.sort_by_key(|(size, ..)| *size);
+    let mut rows = vec![["memory", "hits", "", ""].map(String::from)];
+    for (size, hit_ratio, note) in points {
+        rows.push([bytes(size), percent(hit_ratio), bar(hit_ratio.into()), note]);
+    }
+    table(&rows, 2)
+}
+
+fn prefixes(sizes: &Sizes) -> String {
+    let titles = ["keys", "memory", "of all memory", "of all hits", "hit ratio", "prefix"];
+    let mut rows = vec![titles.map(String::from)];
+    rows.extend(sizes.prefixes.iter().map(|it| {
+        [
+            if it.items > 0 { number(it.items) } else { "few".into() },
+            if it.items > 0 { bytes(it.bytes) } else { "-".into() },
+            percent(it.memory_share),
+            percent(it.hit_share),
+            it.hit_ratio.map_or("-".into(), percent),
+            if it.prefix.is_empty() { "(others)".into() } else { shown(&it.prefix) },
+        ]
+    }));
+    table(&rows, 5)
+}
+
+fn percent(share: f32) -> String {
+    format!("{:.1} %", share * 100.0)
+}

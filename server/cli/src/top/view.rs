@@ -1,0 +1,493 @@
+//! What is on the screen, and what keys do to it.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use ratatui::Frame;
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use ratatui::layout::{Alignment, Constraint, Layout, Rect};
+use ratatui::style::{Color, Style, Stylize};
+use ratatui::text::{Line, Span, Text};
+use ratatui::widgets::{
+    Block, Cell as Place, Clear, Padding, Paragraph, RenderDirection, Row, Sparkline, Table,
+};
+use velodrome_monitoring::sample::{Latency, Sample};
+
+use crate::table::{bytes, number};
+use crate::top::feed::Update;
+use crate::top::lists::{Cell, Column, List, Tab};
+use crate::top::{hits, micros};
+
+/// Seconds of which the commands are drawn.
+const HISTORY_MAX: usize = 300;
+/// From this height on, there is room for the drawing.
+const DRAWN_HEIGHT_MIN: u16 = 20;
+/// Width of the drawing of a core's load.
+const LOAD_WIDTH: usize = 10;
+
+const CORES: &[Column] = &[
+    ("core", 4),
+    ("busy", 16),
+    ("ops/s", 11),
+    ("waiting", 9),
+    ("elsewhere", 9),
+    ("clients", 8),
+    ("keys", 12),
+    ("memory", 9),
+];
+
+const HELP: &str = "\
+Tab, 1 to 4   another list
+s, S          sort by the next column, or the one before
+r             reverse the order
+/             show only rows with a text; Esc shows all
+Up, Down      scroll; PgUp, PgDn, Home
+space         pause
+?             this help
+q             end
+
+waiting: how long requests waited for the core
+elsewhere: how many of its clients' commands another
+core or node answered";
+
+/// What a key asks of others.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Wish {
+    Nothing,
+    /// This list is shown now.
+    List(Tab),
+    End,
+}
+
+/// How a list is sorted: by which column, and whether upwards.
+#[derive(Clone, Copy, Debug, Default)]
+struct Order {
+    column: usize,
+    rises: bool,
+}
+
+pub(super) struct View {
+    about: String,
+    sample: Option<Sample>,
+    /// Commands per second, the latest first.
+    history: VecDeque<u64>,
+    silent: Option<String>,
+    tab: Tab,
+    list: List,
+    orders: [Order; Tab::ALL.len()],
+    filter: String,
+    is_typing: bool,
+    is_paused: bool,
+    is_helping: bool,
+    scrolled: usize,
+}
+
+impl View {
+    pub(super) fn new(about: String) -> Self {
+        let mut orders = [Order::default(); Tab::ALL.len()];
+        // The latest slow commands come first.
+        orders[Tab::SlowLog as usize] = Order { column: 1, rises: true };
+        Self {
+            about,
+            sample: None,
+            history: VecDeque::new(),
+            silent: None,
+            tab: Tab::default(),
+            list: List::new(),
+            orders,
+            filter: String::new(),
+            is_typing: false,
+            is_paused: false,
+            is_helping: false,
+            scrolled: 0,
+        }
+    }
+
+    /// Takes what the node has told. Returns whether that is seen.
+    pub(super) fn take(&mut self, update: Update) -> bool {
+        if self.is_paused {
+            // Another list may still be looked at.
+            let Update::List(tab, list) = update else { return false };
+            let is_new = self.list.is_empty() && tab == self.tab;
+            if is_new {
+                self.list = list;
+            }
+            return is_new;
+        }
+        match update {
+            Update::Sample(sample) => {
+                self.silent = None;
+                self.history.push_front(sample.ops);
+                self.history.truncate(HISTORY_MAX);
+                self.sample = Some(*sample);
+            }
+            Update::List(tab, list) if tab == self.tab => self.list = list,
+            Update::List(..) => return false,
+            Update::Silent(why) => self.silent = Some(why),
+        }
+        true
+    }
+
+    pub(super) fn press(&mut self, key: KeyEvent) -> Wish {
+        if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
+            return Wish::End;
+        }
+        if self.is_helping {
+            self.is_helping = false;
+            return Wish::Nothing;
+        }
+        if self.is_typing {
+            self.edit(key.code);
+            return Wish::Nothing;
+        }
+        let tabs = Tab::ALL.len();
+        let columns = self.tab.columns().len();
+        let order = &mut self.orders[self.tab as usize];
+        match key.code {
+            KeyCode::Char('q') => return Wish::End,
+            KeyCode::Esc if self.filter.is_empty() => return Wish::End,
+            KeyCode::Esc => self.filter.clear(),
+            KeyCode::Char('?' | 'h') => self.is_helping = true,
+            KeyCode::Char('/') => self.is_typing = true,
+            KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
+            KeyCode::Char('s') => order.column = (order.column + 1) % columns,
+            KeyCode::Char('S') => order.column = (order.column + columns - 1) % columns,
+            KeyCode::Char('r') => order.rises = !order.rises,
+            KeyCode::Up => self.scrolled = self.scrolled.saturating_sub(1),
+            KeyCode::Down => self.scrolled += 1,
+            KeyCode::PageUp => self.scrolled = self.scrolled.saturating_sub(10),
+            KeyCode::PageDown => self.scrolled += 10,
+            KeyCode::Home => self.scrolled = 0,
+            KeyCode::Tab | KeyCode::Right => return self.turn_to(self.tab as usize + 1),
+            KeyCode::BackTab | KeyCode::Left => return self.turn_to(self.tab as usize + tabs - 1),
+            KeyCode::Char(digit @ '1'..='4') => return self.turn_to(digit as usize - '1' as usize),
+            _ => {}
+        }
+        Wish::Nothing
+    }
+
+    fn edit(&mut self, key: KeyCode) {
+        match key {
+            KeyCode::Char(letter) => self.filter.push(letter),
+            KeyCode::Backspace => _ = self.filter.pop(),
+            KeyCode::Enter => self.is_typing = false,
+            KeyCode::Esc => {
+                self.filter.clear();
+                self.is_typing = false;
+            }
+            _ => {}
+        }
+    }
+
+    fn turn_to(&mut self, tab: usize) -> Wish {
+        self.tab = Tab::ALL[tab % Tab::ALL.len()];
+        self.list.clear();
+        self.scrolled = 0;
+        Wish::List(self.tab)
+    }
+
+    pub(super) fn draw(&mut self, frame: &mut Frame<'_>) {
+        let area = frame.area();
+        let head = self.head(area.width);
+        let cores = self.sample.as_ref().map_or(0, |sample| sample.cores.cpu.len()) as u16;
+        let drawn = if area.height >= DRAWN_HEIGHT_MIN { 3 } else { 0 };
+        let [top, history, middle, tabs, bottom] = Layout::vertical([
+            Constraint::Length(head.height() as u16),
+            Constraint::Length(drawn),
+            // The lists keep at least half of the screen.
+            Constraint::Length((cores + 1).min(area.height / 3) + 1),
+            Constraint::Length(1),
+            Constraint::Fill(1),
+        ])
+        .areas(area);
+        frame.render_widget(Paragraph::new(head), top);
+        let history_shown: Vec<u64> = self.history.iter().copied().collect();
+        let drawing = Sparkline::default().data(&history_shown).style(Color::Cyan);
+        frame.render_widget(drawing.direction(RenderDirection::RightToLeft), history);
+        let rows = self.sample.as_ref().map(core_rows).unwrap_or_default();
+        let room = usize::from(middle.height.saturating_sub(2));
+        // If there is no room for all cores, the busiest are shown.
+        let order = Order { column: usize::from(rows.len() > room), rises: rows.len() <= room };
+        draw_table(frame, middle, CORES, &sorted(rows.iter(), order), None);
+        frame.render_widget(self.tabs(), tabs);
+        let order = self.orders[self.tab as usize];
+        let wanted = self.filter.to_lowercase();
+        let matches =
+            |row: &&Vec<Cell>| row.iter().any(|cell| cell.text.to_lowercase().contains(&wanted));
+        let rows = sorted(self.list.iter().filter(matches), order);
+        self.scrolled = self.scrolled.min(rows.len().saturating_sub(1));
+        draw_table(frame, bottom, self.tab.columns(), &rows[self.scrolled..], Some(order));
+        if self.is_helping {
+            draw_help(frame, area);
+        }
+    }
+
+    /// The lines at the top: as many as the width needs.
+    fn head(&self, width: u16) -> Text<'static> {
+        let mut text = Text::from(Line::from(vec![self.about.clone().bold()]));
+        if self.is_paused {
+            text.lines[0].push_span("  PAUSED".yellow().bold());
+        }
+        if let Some(why) = &self.silent {
+            text.push_line(why.clone().red());
+        }
+        let Some(sample) = &self.sample else { return text };
+        let full = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
+        let memory = format!(
+            "{} of {} ({:.0} %)",
+            bytes(sample.memory_bytes),
+            bytes(sample.memory_max_bytes),
+            full * 100.0
+        );
+        let p99 =
+            |latency: Option<Latency>| latency.map_or("-".into(), |latency| micros(latency.p99_us));
+        let figures = [
+            ("ops/s", number(sample.ops)),
+            ("hits", hits(sample)),
+            ("p99", format!("{} ({} running)", p99(sample.total), p99(sample.executed))),
+            ("memory", memory),
+            ("evicted/s", number(sample.evicted)),
+            ("keys", number(sample.items)),
+            ("clients", number(sample.connections)),
+        ];
+        let mut line = Line::default();
+        for (name, figure) in figures {
+            let len = name.len() + figure.chars().count() + 3;
+            if line.width() > 0 && line.width() + len > usize::from(width) + 2 {
+                text.push_line(std::mem::take(&mut line));
+            }
+            line.push_span(format!("{name} ").dim());
+            line.push_span(Span::from(figure).bold());
+            line.push_span("  ");
+        }
+        text.push_line(line);
+        text
+    }
+
+    fn tabs(&self) -> Line<'static> {
+        let mut line = Line::default();
+        for tab in Tab::ALL {
+            let title = format!(" {} ", tab.title());
+            line.push_span(if tab == self.tab { title.reversed().bold() } else { title.into() });
+        }
+        match (self.is_typing, self.filter.is_empty()) {
+            (true, _) => line.push_span(format!("  /{}▏", self.filter).yellow()),
+            (false, false) => line.push_span(format!("  only {}", self.filter).yellow()),
+            (false, true) => line.push_span("  ? for help".dim()),
+        }
+        line
+    }
+}
+
+fn core_rows(sample: &Sample) -> List {
+    let cores = &sample.cores;
+    let count = |counts: &[u64], core| counts.get(core).copied().unwrap_or(0);
+    let share = |shares: &[f32], core| f64::from(shares.get(core).copied().unwrap_or(0.0));
+    let row = |core: usize| {
+        let busy = share(&cores.cpu, core);
+        let filled = (busy * LOAD_WIDTH as f64).round() as usize;
+        let load = format!(
+            "{}{} {:>3.0} %",
+            "■".repeat(filled.min(LOAD_WIDTH)),
+            "·".repeat(LOAD_WIDTH.saturating_sub(filled)),
+            busy * 100.0
+        );
+        let (waited, away) = (share(&cores.queued_us, core), share(&cores.crossing, core));
+        vec![
+            Cell::number(core as f64, core.to_string()),
+            Cell::number(busy, load),
+            Cell::number(0.0, number(count(&cores.ops, core))),
+            Cell::number(waited, format!("{waited:.1} µs")),
+            Cell::number(away, format!("{:.0} %", away * 100.0)),
+            Cell::number(0.0, number(count(&cores.connections, core))),
+            Cell::number(0.0, number(count(&cores.items, core))),
+            Cell::number(0.0, bytes(count(&cores.memory_bytes, core))),
+        ]
+    };
+    (0..cores.cpu.len()).map(row).collect()
+}
+
+fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'a Vec<Cell>> {
+    let mut rows: Vec<&Vec<Cell>> = rows.collect();
+    rows.sort_by(|one, other| {
+        let (Some(one), Some(other)) = (one.get(order.column), other.get(order.column)) else {
+            return Ordering::Equal;
+        };
+        match (one.number, other.number) {
+            (Some(one), Some(other)) if order.rises => one.total_cmp(&other),
+            (Some(one), Some(other)) => other.total_cmp(&one),
+            // Texts begin with A unless reversed.
+            _ if order.rises => other.text.cmp(&one.text),
+            _ => one.text.cmp(&other.text),
+        }
+    });
+    rows
+}
+
+/// The columns for which there is room: always the last one, which says what a row is about, and as many
+/// of the others as possible.
+fn fitting(columns: &[Column], width: u16) -> Vec<usize> {
+    let last = columns.len() - 1;
+    let mut left = width.saturating_sub(columns[last].1);
+    let fits = |at: &usize| {
+        let rest = left.checked_sub(columns[*at].1 + 1);
+        left = rest.unwrap_or(0);
+        rest.is_some()
+    };
+    let mut shown: Vec<usize> = (0..last).take_while(fits).collect();
+    shown.push(last);
+    shown
+}
+
+fn draw_table(
+    frame: &mut Frame<'_>,
+    area: Rect,
+    columns: &[Column],
+    rows: &[&Vec<Cell>],
+    order: Option<Order>,
+) {
+    let shown = fitting(columns, area.width);
+    let is_number = |at: usize| rows.first().is_some_and(|row| row[at].number.is_some());
+    let align = |at| if is_number(at) { Alignment::Right } else { Alignment::Left };
+    let widths = shown.iter().map(|at| match *at == columns.len() - 1 && !is_number(*at) {
+        true => Constraint::Fill(1),
+        false => Constraint::Length(columns[*at].1),
+    });
+    let head = Row::new(shown.iter().map(|at| {
+        let is_sorted = order.is_some_and(|order| order.column == *at);
+        let style = if is_sorted { Style::new().underlined().bold() } else { Style::new().dim() };
+        Place::from(Text::styled(columns[*at].0, style).alignment(align(*at)))
+    }));
+    let rows = rows.iter().take(usize::from(area.height)).map(|row| {
+        let text = |at: &usize| Text::from(row[*at].text.as_str()).alignment(align(*at));
+        Row::new(shown.iter().map(text))
+    });
+    frame.render_widget(Table::new(rows, widths).header(head), area);
+}
+
+fn draw_help(frame: &mut Frame<'_>, area: Rect) {
+    let help = Text::from(HELP);
+    let (width, height) = (help.width() as u16 + 4, help.height() as u16 + 2);
+    let place = area.centered(Constraint::Length(width), Constraint::Length(height));
+    frame.render_widget(Clear, place);
+    frame.render_widget(
+        Paragraph::new(help)
+            .block(Block::bordered().title(" Keys ").padding(Padding::horizontal(1))),
+        place,
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+    use velodrome_monitoring::sample::Cores;
+
+    use super::*;
+
+    fn sample(cores: usize) -> Sample {
+        Sample {
+            at_ms: 0,
+            ops: 1234,
+            hits: 3,
+            misses: 1,
+            evicted: 0,
+            expired: 0,
+            input_bytes: 0,
+            output_bytes: 0,
+            connections: 5,
+            items: 7,
+            memory_bytes: 1 << 20,
+            memory_max_bytes: 4 << 20,
+            client_bytes: 0,
+            total: None,
+            executed: None,
+            replication_lag: 0,
+            cores: Cores {
+                cpu: (0..cores).map(|core| core as f32 / 100.0).collect(),
+                ..Cores::default()
+            },
+        }
+    }
+
+    fn screen(view: &mut View, width: u16, height: u16) -> String {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("no terminal");
+        terminal.draw(|frame| view.draw(frame)).expect("it is drawn");
+        terminal.backend().to_string()
+    }
+
+    fn press(view: &mut View, keys: &str) {
+        for key in keys.chars() {
+            assert_eq!(view.press(KeyEvent::from(KeyCode::Char(key))), Wish::Nothing, "{key}");
+        }
+    }
+
+    fn view() -> View {
+        let mut view = View::new("velodrome".into());
+        view.take(Update::Sample(sample(2).into()));
+        let row = |per_s: f64, name: &str| {
+            let number = |number: f64| Cell::number(number, number.to_string());
+            let name = Cell { text: name.into(), number: None };
+            vec![number(per_s), number(1.0), number(1.0), number(1.0), number(1.0), name]
+        };
+        view.take(Update::List(Tab::Commands, vec![row(5.0, "set"), row(90.0, "get")]));
+        view
+    }
+
+    #[test]
+    fn every_size_is_drawn() {
+        let mut view = view();
+        view.take(Update::Sample(sample(64).into()));
+        for (width, height) in [(1, 1), (9, 40), (40, 12), (80, 24), (300, 100)] {
+            for _ in 0..2 {
+                screen(&mut view, width, height);
+                press(&mut view, "?");
+            }
+        }
+        let shown = screen(&mut view, 80, 24);
+        assert!(
+            shown.contains("hits 75.0 %") && shown.contains("1.0 MiB of 4.0 MiB (25 %)"),
+            "{shown}"
+        );
+        assert!(
+            shown.contains("63 %") && !shown.contains("  50 ■"),
+            "the busiest are shown: {shown}"
+        );
+    }
+
+    #[test]
+    fn rows_are_sorted_and_chosen() {
+        let mut view = view();
+        let order = |view: &mut View| {
+            let shown = screen(view, 100, 30);
+            let place = |name| shown.lines().position(|line| line.contains(name));
+            (place("90"), place("set"))
+        };
+        let (get, set) = order(&mut view);
+        assert!(get < set);
+        press(&mut view, "r");
+        let (get, set) = order(&mut view);
+        assert!(get > set);
+        press(&mut view, "/SE");
+        let (get, set) = order(&mut view);
+        assert!(get.is_none() && set.is_some());
+        view.press(KeyEvent::from(KeyCode::Esc));
+        assert!(order(&mut view).0.is_some());
+        assert_eq!(view.press(KeyEvent::from(KeyCode::Tab)), Wish::List(Tab::HotKeys));
+        assert_eq!(view.press(KeyEvent::from(KeyCode::BackTab)), Wish::List(Tab::Commands));
+        assert_eq!(view.press(KeyEvent::from(KeyCode::Char('q'))), Wish::End);
+    }
+
+    #[test]
+    fn what_is_paused_stands_still() {
+        let mut view = view();
+        press(&mut view, " ");
+        assert!(!view.take(Update::Sample(sample(3).into())));
+        assert!(screen(&mut view, 80, 24).contains("PAUSED"));
+        press(&mut view, " ");
+        assert!(view.take(Update::Silent("no node answers".into())));
+        assert!(screen(&mut view, 80, 24).contains("no node answers"));
+        assert!(view.take(Update::Sample(sample(3).into())));
+        assert!(!screen(&mut view, 80, 24).contains("no node answers"));
+    }
+}

@@ -1,0 +1,506 @@
+//! What requests and answers carry: JSON, raw bytes, and keys in paths.
+//!
+//! Values are bytes. JSON strings are stored as their text and whole numbers as their digits, so that
+//! Redis clients and INCR understand them. What would be read back as something else is marked with
+//! client flags: other JSON, and strings that look like numbers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::extract::path::ErrorKind;
+use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::{FromRequest, FromRequestParts, Path, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value as Json;
+use serde_json::value::{RawValue, to_raw_value};
+use utoipa::openapi::RefOr;
+use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType};
+use utoipa::{PartialSchema, ToSchema};
+use velodrome_collections::Kind;
+use velodrome_config::{Consistency, distance};
+use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
+use velodrome_protocol::resp::Value;
+
+use crate::guard::header_text;
+use crate::mistake;
+use crate::problem::Problem;
+
+/// How long a client may take to send a body.
+const SENT_WITHIN: Duration = Duration::from_secs(30);
+
+/// A value as it is stored.
+pub(crate) struct Stored {
+    pub(crate) bytes: Bytes,
+    pub(crate) flags: u32,
+}
+
+impl Stored {
+    pub(crate) fn raw(bytes: Bytes) -> Self {
+        Self { bytes, flags: 0 }
+    }
+
+    pub(crate) fn of_json(json: &AnyJson) -> Self {
+        let (text, flags) = match json.as_text() {
+            Some(text) if is_integer(&text) => (text, IS_TEXT),
+            Some(text) => (text, 0),
+            None if is_integer(json.get()) => (json.get().to_owned(), 0),
+            None => (compact(json.get()), IS_JSON),
+        };
+        Self { bytes: text.into(), flags }
+    }
+}
+
+/// Any JSON as somebody wrote it, so that numbers keep all their digits and objects their order.
+#[derive(Clone, Debug, Serialize)]
+#[serde(transparent)]
+pub(crate) struct AnyJson(Box<RawValue>);
+
+impl<'de> Deserialize<'de> for AnyJson {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let raw = Box::<RawValue>::deserialize(from)?;
+        // What others could not read is refused: half a character, numbers without an end, any depth.
+        serde_json::from_str::<Json>(raw.get()).map_err(D::Error::custom)?;
+        Ok(Self(raw))
+    }
+}
+
+impl PartialSchema for AnyJson {
+    fn schema() -> RefOr<Schema> {
+        ObjectBuilder::new().schema_type(SchemaType::AnyValue).into()
+    }
+}
+
+impl ToSchema for AnyJson {}
+
+impl From<Json> for AnyJson {
+    fn from(json: Json) -> Self {
+        Self(to_raw_value(&json).unwrap_or_default())
+    }
+}
+
+impl AnyJson {
+    pub(crate) fn get(&self) -> &str {
+        self.0.get()
+    }
+
+    /// The text if it is one.
+    fn as_text(&self) -> Option<String> {
+        self.get().starts_with('"').then(|| serde_json::from_str(self.get()).ok())?
+    }
+
+    /// An argument of a command.
+    pub(crate) fn into_word(self) -> String {
+        self.as_text().unwrap_or_else(|| compact(self.get()))
+    }
+
+    /// Whether both mean the same. The order of fields does not matter, but every digit does.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        is_same(&self.0, &other.0)
+    }
+}
+
+fn is_same(one: &RawValue, other: &RawValue) -> bool {
+    fn read<'a, T: Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
+        serde_json::from_str(json.get()).ok()
+    }
+    type Fields<'a> = BTreeMap<String, &'a RawValue>;
+    if one.get() == other.get() {
+        return true;
+    }
+    match (one.get().as_bytes().first(), other.get().as_bytes().first()) {
+        (Some(b'{'), Some(b'{')) => {
+            let (Some(one), Some(other)) = (read::<Fields<'_>>(one), read::<Fields<'_>>(other))
+            else {
+                return false;
+            };
+            let mut pairs = one.iter().zip(&other);
+            one.len() == other.len() && pairs.all(|(a, b)| a.0 == b.0 && is_same(a.1, b.1))
+        }
+        (Some(b'['), Some(b'[')) => {
+            let both = read::<Vec<&RawValue>>(one).zip(read::<Vec<&RawValue>>(other));
+            both.is_some_and(|(one, other)| {
+                one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_same(a, b))
+            })
+        }
+        // More digits than these do not fit into the numbers that are compared.
+        (Some(b'"'), Some(b'"')) => read::<String>(one) == read::<String>(other),
+        _ => one.get().len().max(other.get().len()) <= 15 && read::<Json>(one) == read(other),
+    }
+}
+
+/// JSON without the white space between its parts.
+fn compact(json: &str) -> String {
+    let (mut in_text, mut is_escaped) = (false, false);
+    let keeps = |letter: &char| {
+        let keeps = in_text || !letter.is_ascii_whitespace();
+        match letter {
+            _ if is_escaped => is_escaped = false,
+            '\\' => is_escaped = true,
+            '"' => in_text = !in_text,
+            _ => {}
+        }
+        keeps
+    };
+    json.chars().filter(keeps).collect()
+}
+
+/// A stored value as JSON. Bytes that are no text become an object with `base64`.
+pub(crate) fn json_of(bytes: &[u8], flags: u32) -> AnyJson {
+    let written = std::str::from_utf8(bytes).ok().filter(|_| flags == IS_JSON);
+    let written = written.and_then(|text| RawValue::from_string(text.to_owned()).ok());
+    written.map_or_else(|| plain(bytes, flags).into(), AnyJson)
+}
+
+/// The same for a value that is no JSON.
+fn plain(bytes: &[u8], flags: u32) -> Json {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if flags != IS_TEXT && is_integer(text) => {
+            text.parse().map_or(Json::Null, |number: i64| number.into())
+        }
+        Ok(text) => text.into(),
+        Err(_) => serde_json::json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    }
+}
+
+/// A collection as JSON. `parts` are names and values in turn, or elements.
+pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
+    let json = |value: &Value<'_>| plain(value.as_bytes().unwrap_or_default(), 0);
+    let pairs = parts.chunks_exact(2);
+    match kind_of_flags(flags) {
+        Kind::Hash => {
+            let name = |value: &Value<'_>| {
+                String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+            };
+            Json::Object(pairs.map(|pair| (name(&pair[0]), json(&pair[1]))).collect())
+        }
+        Kind::List | Kind::Set => Json::Array(parts.iter().map(json).collect()),
+        Kind::Sorted => {
+            let member = |pair: &[Value<'_>]| {
+                serde_json::json!({ "member": json(&pair[0]), "score": number(json(&pair[1])) })
+            };
+            Json::Array(pairs.map(member).collect())
+        }
+        Kind::Stream => {
+            let bytes = |value: &'_ Value<'_>| value.as_bytes().unwrap_or_default().to_vec();
+            let entry = |pair: &[Value<'_>]| {
+                let (id, fields) = entry_of(&bytes(&pair[0]), &bytes(&pair[1]))?;
+                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+                let fields = fields.chunks_exact(2).map(|it| (text(&it[0]), plain(&it[1], 0)));
+                Some(serde_json::json!({ "id": id, "fields": Json::Object(fields.collect()) }))
+            };
+            Json::Array(pairs.filter_map(entry).collect())
+        }
+    }
+    .into()
+}
+
+/// A score as a number. Infinite ones stay text.
+fn number(score: Json) -> Json {
+    if let Some(whole) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
+        return whole.into();
+    }
+    let fraction = score.as_str().and_then(|text| text.parse().ok());
+    fraction.and_then(serde_json::Number::from_f64).map_or(score, Json::Number)
+}
+
+/// Whether INCR would take this text for a number.
+fn is_integer(text: &str) -> bool {
+    text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
+}
+
+/// A JSON object in a request, whatever `Content-Type` says: `curl -d` sends none that fits.
+pub(crate) struct Body<T>(pub(crate) T);
+
+/// A JSON array.
+pub(crate) struct List<T>(pub(crate) Vec<T>);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for List<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        read(&bytes(request, state).await?, b'[').map(Self)
+    }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        parse(&bytes(request, state).await?).map(Self)
+    }
+}
+
+/// The body of a request as it came.
+pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Problem> {
+    let read = tokio::time::timeout(SENT_WITHIN, Bytes::from_request(request, state)).await;
+    let read = read.map_err(|_| {
+        Problem::new(StatusCode::REQUEST_TIMEOUT, "The body of the request did not come in time")
+    })?;
+    read.map_err(|rejection: BytesRejection| match rejection.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            Problem::new(rejection.status(), "The body is too long: --http-body-max allows more")
+        }
+        status => Problem::new(status, rejection.body_text()),
+    })
+}
+
+/// Reads a JSON object.
+pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    read(bytes, b'{')
+}
+
+/// Reads JSON that begins like this. serde would also take an array for a structure.
+fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
+    if bytes.trim_ascii_start().first() != Some(&begin) {
+        let what = if begin == b'{' { "object" } else { "array" };
+        return Err(Problem::bad(format!("The body must be a JSON {what}")));
+    }
+    check_names::<T>(bytes)?;
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let body = serde_path_to_error::deserialize(&mut json).map_err(mistake::in_body)?;
+    json.end().map_err(mistake::in_syntax)?;
+    Ok(body)
+}
+
+/// Refuses a field that looks like a misspelling of one that is missing. Other unknown fields are ignored.
+fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
+    let mut known: &[&str] = &[];
+    let _ = T::deserialize(FieldNames(&mut known));
+    if known.is_empty() {
+        return Ok(());
+    }
+    // Broken JSON is refused later, with a better text.
+    let Ok(given) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(bytes) else {
+        return Ok(());
+    };
+    for name in given.keys().filter(|name| !known.contains(&name.as_str())) {
+        let mut missing = known.iter().filter(|known| !given.contains_key(**known));
+        if let Some(right) = missing.find(|right| is_misspelt(name, right)) {
+            return Err(Problem::bad(format!("There is no field '{name}': use '{right}'")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether somebody who wrote `name` may have meant `right`: another case, one wrong letter, or two that
+/// have changed places.
+fn is_misspelt(name: &str, right: &str) -> bool {
+    let fold = |text: &str| text.to_ascii_lowercase().replace(['_', '-', ' '], "");
+    let letters = |text: &str| {
+        let mut letters = text.as_bytes().to_vec();
+        letters.sort_unstable();
+        letters
+    };
+    let (name, right) = (fold(name), fold(right));
+    let distance = if name.len().abs_diff(right.len()) > 1 { 9 } else { distance(&name, &right) };
+    name.len() > 2 && (distance <= 1 || distance == 2 && letters(&name) == letters(&right))
+}
+
+/// Reads nothing, but notes which fields a structure has.
+struct FieldNames<'a>(&'a mut &'static [&'static str]);
+
+impl<'de> Deserializer<'de> for FieldNames<'_> {
+    type Error = serde::de::value::Error;
+
+    fn deserialize_any<V: serde::de::Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+        Err(Self::Error::custom("there is nothing to read"))
+    }
+
+    fn deserialize_struct<V: serde::de::Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        *self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}
+
+/// Whether a request carries a value as it is to be stored, and not JSON.
+pub(crate) fn is_raw(headers: &HeaderMap) -> bool {
+    header_text(headers, header::CONTENT_TYPE).is_some_and(|kind| {
+        ["application/octet-stream", "text/", "image/"].iter().any(|raw| kind.starts_with(raw))
+    })
+}
+
+/// Whether the client wants an answer of this type before all others.
+pub(crate) fn is_wanted(headers: &HeaderMap, kind: &str) -> bool {
+    header_text(headers, header::ACCEPT).is_some_and(|accepted| accepted.starts_with(kind))
+}
+
+// What older caches answer when something is done. No doc comment, as the API would show it.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Done {
+    status: &'static str,
+    message: Json,
+}
+
+impl Done {
+    /// Answers JSON, or only the message to those who want text.
+    pub(crate) fn answer(headers: &HeaderMap, message: Json, text: &str) -> Response {
+        match is_wanted(headers, "text/plain") {
+            true => text.to_owned().into_response(),
+            false => axum::Json(Self { status: "success", message }).into_response(),
+        }
+    }
+}
+
+/// A name in the path, percent-decoded, or several.
+pub(crate) struct Name<T = String>(pub(crate) T);
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let name = Path::<T>::from_request_parts(parts, state).await;
+        name.map(|Path(name)| Self(name)).map_err(|rejection| {
+            if let PathRejection::FailedToDeserializePathParams(failure) = rejection
+                && let ErrorKind::ParseError { value, .. } = failure.kind()
+            {
+                return Problem::bad(format!("'{value}' in the path must be a whole number"));
+            }
+            Problem::bad("The path is no text in UTF-8: use the Redis protocol for such keys")
+        })
+    }
+}
+
+/// The parameters behind the question mark.
+pub(crate) struct Parameters<T>(pub(crate) T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        let query = serde_urlencoded::Deserializer::new(pairs);
+        serde_path_to_error::deserialize(query).map(Self).map_err(mistake::in_query)
+    }
+}
+
+/// `X-Consistency-Level`: how many copies must agree.
+pub(crate) struct Level(pub(crate) Option<Consistency>);
+
+impl<S: Send + Sync> FromRequestParts<S> for Level {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let Some(level) = parts.headers.get("x-consistency-level") else { return Ok(Self(None)) };
+        let level = String::from_utf8_lossy(level.as_bytes());
+        let level = Consistency::parse(&level);
+        level
+            .map(|level| Self(Some(level)))
+            .map_err(|error| Problem::bad(format!("X-Consistency-Level: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn given(json: &str) -> AnyJson {
+        serde_json::from_str(json).unwrap_or_else(|error| panic!("{json}: {error}"))
+    }
+
+    #[test]
+    fn json_comes_back_as_it_went_in() {
+        for (json, text) in [
+            (r#""hello""#, "hello"),
+            (r#""5""#, "5"),
+            ("5", "5"),
+            ("-5", "-5"),
+            ("5.0", "5.0"),
+            ("true", "true"),
+            (r#""true""#, "true"),
+            ("null", "null"),
+            (r#"{"b":[1,"2 \" 3"],"a":{}}"#, r#"{"b":[1,"2 \" 3"],"a":{}}"#),
+            ("18446744073709551615", "18446744073709551615"),
+            ("107691503500061507151", "107691503500061507151"),
+            ("0.12345678901234567890", "0.12345678901234567890"),
+            ("1E5", "1E5"),
+        ] {
+            let stored = Stored::of_json(&given(json));
+            assert_eq!(stored.bytes, text);
+            assert_eq!(json_of(&stored.bytes, stored.flags).get(), json);
+        }
+        assert_eq!(Stored::of_json(&given(" { \"a b\" : [ 1 ,\n2 ] } ")).bytes, r#"{"a b":[1,2]}"#);
+        assert!(serde_json::from_str::<AnyJson>(r#""\ud83d""#).is_err(), "half a character");
+    }
+
+    #[test]
+    fn values_of_other_clients_are_text_numbers_or_base64() {
+        for (bytes, flags, json) in [
+            (&b"7"[..], 0, "7"),
+            (b"007", 0, r#""007""#),
+            (b"{}", 0, r#""{}""#),
+            (b"broken", IS_JSON, r#""broken""#),
+            (b"\xff", 1, r#"{"base64":"/w=="}"#),
+        ] {
+            assert_eq!(json_of(bytes, flags).get(), json);
+        }
+    }
+
+    #[test]
+    fn collections_are_objects_and_arrays() {
+        for (kind, parts, json) in [
+            (Kind::Hash, &["a", "1", "b", "x"][..], r#"{"a":1,"b":"x"}"#),
+            (Kind::List, &["1", "x"], r#"[1,"x"]"#),
+            (Kind::Set, &[], "[]"),
+            (
+                Kind::Sorted,
+                &["a", "1.5", "b", "inf"],
+                r#"[{"member":"a","score":1.5},{"member":"b","score":"inf"}]"#,
+            ),
+        ] {
+            let parts: Vec<_> = parts.iter().map(|part| Value::Bulk(part.as_bytes())).collect();
+            assert_eq!(json_of_collection(&parts, velodrome_data::flags_of(kind)).get(), json);
+        }
+    }
+
+    #[test]
+    fn values_are_compared_by_what_they_mean() {
+        for (one, other, same) in [
+            (r#"{"a":1,"b":[2]}"#, r#"{ "b": [2], "a": 1 }"#, true),
+            (r#"{"a":1}"#, r#"{"a":2}"#, false),
+            (r#""\u0041""#, r#""A""#, true),
+            ("5.0", "5.00", true),
+            ("107691503500061507151", "107691503500061507152", false),
+            ("1", r#""1""#, false),
+        ] {
+            assert_eq!(given(one).is_same(&given(other)), same, "{one} and {other}");
+        }
+    }
+
+    #[test]
+    fn misspelt_fields_are_named_and_others_ignored() {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Setting {
+            value: Option<i32>,
+            ttl_ms: Option<i32>,
+        }
+        let read = |json: &str| parse::<Setting>(json.as_bytes());
+        for (json, right) in [
+            (r#"{"Value": 1}"#, "value"),
+            (r#"{"vlaue": 1}"#, "value"),
+            (r#"{"value": 1, "ttl_ms": 1}"#, "ttlMs"),
+            (r#"{"value": 1, "ttlM": 1}"#, "ttlMs"),
+        ] {
+            let problem = read(json).err().expect(json);
+            assert!(problem.detail.contains(&format!("use '{right}'")), "{}", problem.detail);
+        }
+        let read = read(r#"{"value": 1, "values": 2, "title": 3, "ttlMs": 4}"#).ok();
+        assert_eq!(read.map(|read| (read.value, read.ttl_ms)), Some((Some(1), Some(4))));
+    }
+}

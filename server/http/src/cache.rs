@@ -1,0 +1,674 @@
+//! Single keys: `/cache/{key}` and what is below it; `/get` and `/set`, which older caches have.
+
+use axum::Json;
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use serde_json::Value as JsonValue;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_config::Consistency;
+use velodrome_protocol::resp::Value;
+
+use crate::body::{
+    AnyJson, Body, Done, Level, Name, Parameters, Stored, json_of, json_of_collection,
+};
+use crate::gateway::{Batch, Reply};
+use crate::guard::{header_text, refuse_hidden_site};
+use crate::lifetime::{Span, seconds, wanted_ms};
+use crate::problem::Problem;
+use crate::{Web, body, cluster};
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(get, store, delete))
+        .routes(routes!(exists))
+        .routes(routes!(ttl))
+        .routes(routes!(incr))
+        .routes(routes!(cas))
+        .routes(routes!(expire))
+        .routes(routes!(get_by_query))
+        .routes(routes!(set_by_query, set_by_body))
+}
+
+/// The item that a request is about.
+pub(crate) struct Entry {
+    pub(crate) web: Web,
+    pub(crate) key: String,
+    /// How many copies must agree.
+    pub(crate) level: Option<Consistency>,
+}
+
+impl FromRequestParts<Web> for Entry {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, web: &Web) -> Result<Self, Problem> {
+        let Name(key) = Name::from_request_parts(parts, web).await?;
+        let Level(level) = Level::from_request_parts(parts, web).await?;
+        Ok(Self { web: web.clone(), key, level })
+    }
+}
+
+impl Entry {
+    /// Runs a command on the key. `rest` are the arguments behind it.
+    async fn ask(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
+        let words = [&[command, self.key.as_bytes()], rest].concat();
+        self.web.gateway.ask_at(self.level, &words).await
+    }
+
+    /// Reads the item.
+    async fn find(&self) -> Result<Found, Problem> {
+        Found::of(&self.ask(b"GETITEM", &[]).await?).ok_or_else(|| Problem::no_key(&self.key))
+    }
+
+    async fn exists(&self) -> Result<bool, Problem> {
+        Ok(self.ask(b"EXISTS", &[]).await?.value() == Value::Integer(1))
+    }
+
+    fn bad(&self, text: &str) -> Problem {
+        Problem::bad(text).about(&self.key)
+    }
+}
+
+/// The node that has the key.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Routing {
+    node_url: String,
+}
+
+impl Routing {
+    fn of(entry: &Entry) -> Self {
+        Self { node_url: cluster::url_of_primary(&entry.web, entry.key.as_bytes()) }
+    }
+}
+
+/// An item with its value.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Item {
+    key: String,
+    /// JSON as it was stored. Bytes that are no text come as an object with `base64`.
+    value: AnyJson,
+    /// Seconds left to live, rounded up; -1 if the item does not expire.
+    ttl: i64,
+    ttl_ms: i64,
+    version: String,
+    #[serde(rename = "_routing")]
+    routing: Routing,
+}
+
+/// An item as the node has it.
+pub(crate) struct Found {
+    /// A hash is here as the JSON object that it looks like.
+    pub(crate) stored: Stored,
+    version: String,
+    ttl_ms: i64,
+}
+
+impl Found {
+    /// The reply to GETITEM; `None` if there is no such key.
+    pub(crate) fn of(reply: &Reply) -> Option<Self> {
+        let Value::Array(fields) = reply.value() else { return None };
+        let [version, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
+            return None;
+        };
+        let stored = match value {
+            Value::Array(fields) => Stored::of_json(&json_of_collection(fields, *flags as u32)),
+            value => {
+                let bytes = reply.share(value.as_bytes().unwrap_or_default());
+                Stored { bytes, flags: *flags as u32 }
+            }
+        };
+        let version = String::from_utf8_lossy(version.as_bytes()?).into_owned();
+        Some(Self { stored, version, ttl_ms: *ttl_ms })
+    }
+
+    pub(crate) fn json(&self) -> AnyJson {
+        json_of(&self.stored.bytes, self.stored.flags)
+    }
+}
+
+/// Reads a value.
+#[utoipa::path(get, path = "/cache/{key}", tag = "Keys",
+    params(("key" = String, Path, description = "Percent-encoded"),
+        ("X-Consistency-Level" = Option<String>, Header, description = "ONE, QUORUM or ALL")),
+    responses((status = 200, body = Item, description = "With `Accept: application/octet-stream`, \
+            the value itself"),
+        (status = 304, description = "The version is the one in If-None-Match"),
+        (status = 404, body = Problem)))]
+async fn get(entry: Entry, headers: HeaderMap) -> Result<Response, Problem> {
+    let found = entry.find().await?;
+    let tag = tag_of(&found.version);
+    let is_known = |tags: &str| tags.trim() == "*" || versions(tags).any(|it| it == found.version);
+    if header_text(&headers, header::IF_NONE_MATCH).is_some_and(is_known) {
+        return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
+    }
+    if body::is_wanted(&headers, "application/octet-stream") {
+        return Ok(raw(&found, tag));
+    }
+    let routing = Routing::of(&entry);
+    let (key, value, ttl_ms) = (entry.key, found.json(), found.ttl_ms);
+    let item = Item { key, value, ttl: seconds(ttl_ms), ttl_ms, version: found.version, routing };
+    Ok(([(header::ETAG, tag)], Json(item)).into_response())
+}
+
+/// A value as it is stored. Whatever it is, it must never run as a script of the dashboard.
+fn raw(found: &Found, tag: String) -> Response {
+    let fixed = HeaderValue::from_static;
+    let headers = [
+        (header::CONTENT_TYPE, fixed("application/octet-stream")),
+        (header::CONTENT_SECURITY_POLICY, fixed("sandbox")),
+        (header::X_CONTENT_TYPE_OPTIONS, fixed("nosniff")),
+    ];
+    let (ttl, ttl_ms) = (seconds(found.ttl_ms).to_string(), found.ttl_ms.to_string());
+    let about = [(header::ETAG, tag), (TTL, ttl), (TTL_MS, ttl_ms)];
+    (headers, about, found.stored.bytes.clone()).into_response()
+}
+
+const TTL: header::HeaderName = header::HeaderName::from_static("x-ttl");
+const TTL_MS: header::HeaderName = header::HeaderName::from_static("x-ttl-ms");
+
+fn tag_of(version: &str) -> String {
+    format!("\"{version}\"")
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(example = json!({"value": 41, "ttl": 3600}))]
+pub(crate) struct NewValue {
+    /// The value to store.
+    #[schema(required = true)]
+    #[serde(default, deserialize_with = "present")]
+    value: Option<AnyJson>,
+    /// Seconds to live. 0 or nothing: the node's default. -1: never expire.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+/// Tells `null` from a value that is missing.
+fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<AnyJson>, D::Error> {
+    AnyJson::deserialize(from).map(Some)
+}
+
+/// Where the body is the value itself, and for those who write it there anyway.
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+struct Lifetime {
+    /// Seconds to live, if the body does not say it.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Written {
+    key: String,
+    /// Seconds to live, rounded up; -1 if the item does not expire.
+    ttl: i64,
+    ttl_ms: i64,
+    message: &'static str,
+    version: String,
+    #[serde(rename = "_routing")]
+    routing: Routing,
+}
+
+/// Stores a value.
+#[utoipa::path(method(post, put), path = "/cache/{key}", tag = "Keys", request_body = NewValue,
+    params(("key" = String, Path, description = "Percent-encoded"), Lifetime),
+    responses((status = 201, body = Written),
+        (status = 200, body = Written, description = "PUT has replaced a value"),
+        (status = 400, body = Problem),
+        (status = 412, body = Problem, description = "If-Match or If-None-Match does not hold"),
+        (status = 503, body = Problem)))]
+async fn store(
+    entry: Entry,
+    Parameters(query): Parameters<Lifetime>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (headers, method) = (request.headers().clone(), request.method().clone());
+    let bytes = body::bytes(request, &entry.web).await?;
+    let (stored, ttl_ms) = if body::is_raw(&headers) {
+        (Stored::raw(bytes), None)
+    } else {
+        let wanted: NewValue = body::parse(&bytes)?;
+        let value = wanted.value.ok_or_else(|| entry.bad("Value is required"))?;
+        (Stored::of_json(&value), wanted_ms(wanted.ttl, wanted.ttl_ms)?)
+    };
+    let in_query = wanted_ms(query.ttl, query.ttl_ms)?;
+    let ttl_ms = ttl_ms.or(in_query).unwrap_or(0);
+    let condition = Condition::of(&headers)?.settle(&entry).await?;
+    // POST has always answered 201.
+    let mut existed = false;
+    let asks = (method == Method::PUT).then_some(&mut existed);
+    let version = entry.write(&stored, Some(ttl_ms), condition, asks).await?;
+    let status = if existed { StatusCode::OK } else { StatusCode::CREATED };
+    let tag = tag_of(&version);
+    Ok((status, [(header::ETAG, tag)], Json(Written::of(entry, ttl_ms, version))).into_response())
+}
+
+impl Written {
+    fn of(entry: Entry, ttl_ms: i64, version: String) -> Self {
+        let ttl_ms = match (ttl_ms, entry.web.backend.config().default_ttl_ms) {
+            (0, 0) => -1,
+            (0, default_ms) => default_ms as i64,
+            _ => ttl_ms,
+        };
+        let routing = Routing::of(&entry);
+        let message = "Value set successfully";
+        Self { key: entry.key, ttl: seconds(ttl_ms), ttl_ms, message, version, routing }
+    }
+}
+
+/// When a value is written.
+pub(crate) enum Condition {
+    Always,
+    Absent,
+    Present,
+    Version(String),
+    /// The version must be one of these.
+    Among(Vec<String>),
+    /// It must be none of these.
+    Except(Vec<String>),
+}
+
+/// The versions in a list of ETags. Proxies that compress answers make tags weak, but a version is still
+/// that of the same value.
+fn versions(tags: &str) -> impl Iterator<Item = &str> {
+    tags.split(',').map(|tag| {
+        let tag = tag.trim();
+        let version = tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"');
+        // No item has ever had another tag.
+        if version.parse::<u64>().is_ok() { version } else { "0" }
+    })
+}
+
+impl Condition {
+    fn of(headers: &HeaderMap) -> Result<Self, Problem> {
+        // What cannot be read matches nothing.
+        let text =
+            |name| headers.get(name).map(|it: &HeaderValue| it.to_str().unwrap_or("?").trim());
+        let listed = |tags| versions(tags).map(str::to_owned).collect();
+        match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
+            (None, None) => Ok(Self::Always),
+            (None, Some("*")) => Ok(Self::Absent),
+            (Some("*"), None) => Ok(Self::Present),
+            (Some(tags), None) => Ok(Self::Among(listed(tags))),
+            (None, Some(tags)) => Ok(Self::Except(listed(tags))),
+            _ => Err(Problem::bad("Expected If-Match or If-None-Match, not both")),
+        }
+    }
+
+    /// Turns a list into what a command can check.
+    async fn settle(self, entry: &Entry) -> Result<Self, Problem> {
+        let (listed, wanted) = match self {
+            Self::Among(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
+            Self::Among(listed) => (listed, true),
+            Self::Except(listed) => (listed, false),
+            other => return Ok(other),
+        };
+        let found = match entry.find().await {
+            Err(problem) if problem.status == 404 && !wanted => return Ok(Self::Absent),
+            Err(problem) if problem.status == 404 => return Err(unmet(&entry.key, None)),
+            found => found?,
+        };
+        match listed.contains(&found.version) == wanted {
+            true => Ok(Self::Version(found.version)),
+            false => Err(unmet(&entry.key, Some(found.version))),
+        }
+    }
+}
+
+fn unmet(key: &str, version: Option<String>) -> Problem {
+    let text = "The key has changed, or is not as If-Match or If-None-Match expects";
+    Problem::new(StatusCode::PRECONDITION_FAILED, text).about(key).with_version(version)
+}
+
+impl Entry {
+    /// Writes a value. Returns its new version, or the problem 412 if the condition does not hold.
+    /// Without `ttl_ms` the key lives as long as it would have. `existed` learns whether it had a value
+    /// before.
+    pub(crate) async fn write(
+        &self,
+        stored: &Stored,
+        ttl_ms: Option<i64>,
+        condition: Condition,
+        existed: Option<&mut bool>,
+    ) -> Result<String, Problem> {
+        let key = self.key.as_bytes();
+        let (flags, ttl_text) = (stored.flags.to_string(), ttl_ms.unwrap_or(0).to_string());
+        let mut words: Vec<&[u8]> = vec![b"SET", key, &stored.bytes, b"WITHVERSION"];
+        if stored.flags != 0 {
+            words.extend([b"FLAGS", flags.as_bytes()]);
+        }
+        match ttl_ms {
+            None => words.push(b"KEEPTTL"),
+            Some(0) => {}
+            Some(-1) => words.push(b"NOTTL"),
+            Some(1..) => words.extend([b"PX", ttl_text.as_bytes()]),
+            _ => return Err(self.bad("ttl must not be negative")),
+        }
+        match &condition {
+            Condition::Always => {}
+            Condition::Absent => words.push(b"NX"),
+            Condition::Present => words.push(b"XX"),
+            Condition::Version(version) => words.extend([b"IFVERSION", version.as_bytes()]),
+            Condition::Among(_) | Condition::Except(_) => return Err(unmet(&self.key, None)),
+        }
+        let mut batch = Batch::at(self.level);
+        if existed.is_some() {
+            batch.add(&[b"EXISTS", key]);
+        }
+        batch.add(&words);
+        let replies = self.web.gateway.run(batch).await?;
+        if let (Some(existed), Some(first)) = (existed, replies.first()) {
+            *existed = first.value() == Value::Integer(1);
+        }
+        let written = replies.last().ok_or_else(Problem::unanswered)?.checked()?;
+        let Value::Array(fields) = written else { return Err(Problem::unanswered()) };
+        let version = fields.get(1).and_then(Value::as_bytes);
+        let version = version.map(|version| String::from_utf8_lossy(version).into_owned());
+        match (&fields[..], version) {
+            ([Value::Integer(1), ..], Some(version)) => Ok(version),
+            (_, version) => Err(unmet(&self.key, version)),
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Removed {
+    key: String,
+    message: &'static str,
+}
+
+/// Deletes a key.
+#[utoipa::path(delete, path = "/cache/{key}", tag = "Keys",
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = Removed), (status = 404, body = Problem),
+        (status = 412, body = Problem)))]
+async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Problem> {
+    let condition = Condition::of(&headers)?;
+    if let Condition::Absent = condition {
+        return Err(entry.bad("A key that must not exist cannot be deleted"));
+    }
+    let condition = condition.settle(&entry).await?;
+    let wanted: &[&[u8]] = match &condition {
+        Condition::Version(version) => &[b"IFVERSION", version.as_bytes()],
+        _ => &[],
+    };
+    let reply = entry.ask(b"DELEX", wanted).await?;
+    if reply.value() == Value::Integer(1) {
+        return Ok(Json(Removed { key: entry.key, message: "Key deleted successfully" }));
+    }
+    if let Condition::Version(_) = condition {
+        let found = entry.find().await?;
+        let text = "The key has changed since it was read";
+        let problem = Problem::new(StatusCode::PRECONDITION_FAILED, text);
+        return Err(problem.about(&entry.key).with_version(Some(found.version)));
+    }
+    Err(Problem::no_key(&entry.key))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Increment {
+    /// 1 if it is missing.
+    #[schema(example = 5)]
+    delta: Option<i64>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Incremented {
+    key: String,
+    value: i64,
+    #[serde(rename = "_routing")]
+    routing: Routing,
+}
+
+/// Adds to a number.
+#[utoipa::path(post, path = "/cache/{key}/incr", tag = "Keys", request_body = Option<Increment>,
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = Incremented),
+        (status = 400, body = Problem, description = "The value is no number")))]
+async fn incr(entry: Entry, request: Request) -> Result<Json<Incremented>, Problem> {
+    let body = body::bytes(request, &entry.web).await?;
+    let delta = if body.is_empty() { None } else { body::parse::<Increment>(&body)?.delta };
+    let delta = delta.unwrap_or(1).to_string();
+    let reply = entry.ask(b"INCRBY", &[delta.as_bytes()]).await;
+    let reply = reply.map_err(|problem| problem.about(&entry.key))?;
+    let Value::Integer(value) = reply.value() else { return Err(Problem::unanswered()) };
+    let routing = Routing::of(&entry);
+    Ok(Json(Incremented { key: entry.key, value, routing }))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(example = json!({"expected": 41, "value": 42}))]
+struct CompareAndSet {
+    /// The value that the key must have.
+    #[serde(default, deserialize_with = "present")]
+    expected: Option<AnyJson>,
+    /// The version that the key must have, in place of `expected`.
+    version: Option<JsonValue>,
+    /// The new value.
+    #[schema(required = true)]
+    #[serde(default, deserialize_with = "present")]
+    value: Option<AnyJson>,
+    /// Seconds to live, as for writing. Without it the key lives as long as it would have.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+/// Replaces a value that nobody else has changed.
+#[utoipa::path(post, path = "/cache/{key}/cas", tag = "Keys", request_body = CompareAndSet,
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = Written), (status = 400, body = Problem),
+        (status = 409, body = Problem, description = "With the version that the key has now")))]
+async fn cas(entry: Entry, Body(wanted): Body<CompareAndSet>) -> Result<Json<Written>, Problem> {
+    let value = wanted.value.ok_or_else(|| entry.bad("Value is required"))?;
+    let conflict = |version| {
+        let text = "The key has another value or version";
+        Problem::new(StatusCode::CONFLICT, text).about(&entry.key).with_version(version)
+    };
+    let version = match (&wanted.version, &wanted.expected) {
+        (Some(JsonValue::String(version)), _) => version.clone(),
+        (Some(version), _) => version.to_string(),
+        (None, Some(expected)) => {
+            let found = entry.find().await?;
+            if !found.json().is_same(expected) {
+                return Err(conflict(Some(found.version)));
+            }
+            found.version
+        }
+        (None, None) => return Err(entry.bad("Expected `expected` or `version`")),
+    };
+    if version.parse::<u64>().is_err() {
+        return Err(entry.bad("version must be a number"));
+    }
+    let ttl_ms = wanted_ms(wanted.ttl, wanted.ttl_ms)?;
+    let stored = Stored::of_json(&value);
+    let written = entry.write(&stored, ttl_ms, Condition::Version(version), None).await;
+    let version = written.map_err(|problem| match problem.status {
+        412 => conflict(problem.version()),
+        _ => problem,
+    })?;
+    let ttl_ms = match ttl_ms {
+        Some(ttl_ms) => ttl_ms,
+        None => match entry.ask(b"PTTL", &[]).await?.value() {
+            Value::Integer(left_ms @ 0..) => left_ms.max(1),
+            _ => -1,
+        },
+    };
+    Ok(Json(Written::of(entry, ttl_ms, version)))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Existence {
+    key: String,
+    exists: bool,
+}
+
+/// Tells whether a key exists.
+#[utoipa::path(get, path = "/cache/{key}/exists", tag = "Keys",
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = Existence)))]
+async fn exists(entry: Entry) -> Result<Json<Existence>, Problem> {
+    Ok(Json(Existence { exists: entry.exists().await?, key: entry.key }))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct TimeToLive {
+    key: String,
+    /// Seconds, rounded up; -1 if the item does not expire.
+    ttl: i64,
+    ttl_ms: i64,
+}
+
+impl TimeToLive {
+    fn of(key: String, ttl_ms: i64) -> Self {
+        Self { key, ttl: seconds(ttl_ms), ttl_ms }
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(example = json!({"ttl": "2h"}))]
+struct NewTimeToLive {
+    /// Seconds; -1: never expire.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+/// Tells how long a key will live.
+#[utoipa::path(get, path = "/cache/{key}/ttl", tag = "Keys",
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
+async fn ttl(entry: Entry) -> Result<Json<TimeToLive>, Problem> {
+    match entry.ask(b"PTTL", &[]).await?.value() {
+        Value::Integer(ttl_ms @ -1..) => Ok(Json(TimeToLive::of(entry.key, ttl_ms))),
+        _ => Err(Problem::no_key(&entry.key)),
+    }
+}
+
+/// Changes how long a key will live.
+#[utoipa::path(post, path = "/cache/{key}/expire", tag = "Keys", request_body = NewTimeToLive,
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
+async fn expire(
+    entry: Entry,
+    Body(wanted): Body<NewTimeToLive>,
+) -> Result<Json<TimeToLive>, Problem> {
+    let ttl_ms = wanted_ms(wanted.ttl, wanted.ttl_ms)?
+        .ok_or_else(|| entry.bad("ttl is required: seconds, or -1 for never"))?;
+    let reply = match ttl_ms {
+        -1 => entry.ask(b"PERSIST", &[]).await?,
+        _ => entry.ask(b"PEXPIRE", &[ttl_ms.to_string().as_bytes()]).await?,
+    };
+    // PERSIST answers 0 also for a key that does not expire anyway.
+    if reply.value() == Value::Integer(0) && (ttl_ms != -1 || !entry.exists().await?) {
+        return Err(Problem::no_key(&entry.key));
+    }
+    Ok(Json(TimeToLive::of(entry.key, ttl_ms)))
+}
+
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+struct Pair {
+    key: String,
+    #[param(example = "41")]
+    value: String,
+    /// Seconds to live.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+/// Stores a text.
+#[utoipa::path(get, path = "/set", tag = "Older routes", params(Pair),
+    responses((status = 200, body = Done), (status = 400, body = Problem)))]
+async fn set_by_query(
+    State(web): State<Web>,
+    Parameters(Pair { key, value, ttl, ttl_ms }): Parameters<Pair>,
+    Level(level): Level,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    refuse_hidden_site(&Method::GET, &headers)?;
+    // Numbers come back as numbers, like those of Redis clients.
+    let stored = Stored::raw(value.into());
+    set(&Entry { web, key, level }, &stored, wanted_ms(ttl, ttl_ms)?, &headers).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(example = json!({"key": "visits", "value": 41}))]
+struct JsonPair {
+    key: String,
+    value: AnyJson,
+    /// Seconds to live.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+/// Stores a value.
+#[utoipa::path(post, path = "/set", tag = "Older routes", request_body = JsonPair,
+    responses((status = 200, body = Done), (status = 400, body = Problem)))]
+async fn set_by_body(
+    State(web): State<Web>,
+    Level(level): Level,
+    headers: HeaderMap,
+    Body(JsonPair { key, value, ttl, ttl_ms }): Body<JsonPair>,
+) -> Result<Response, Problem> {
+    let stored = Stored::of_json(&value);
+    set(&Entry { web, key, level }, &stored, wanted_ms(ttl, ttl_ms)?, &headers).await
+}
+
+async fn set(
+    entry: &Entry,
+    stored: &Stored,
+    ttl_ms: Option<i64>,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    entry.write(stored, Some(ttl_ms.unwrap_or(0)), Condition::Always, None).await?;
+    Ok(Done::answer(headers, "OK".into(), "OK"))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct KeyParameter {
+    key: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Got {
+    status: &'static str,
+    /// The same as `value`.
+    message: AnyJson,
+    value: AnyJson,
+}
+
+/// Reads a value.
+#[utoipa::path(get, path = "/get", tag = "Older routes", params(KeyParameter),
+    responses((status = 200, body = Got), (status = 404, body = Problem)))]
+async fn get_by_query(
+    State(web): State<Web>,
+    Parameters(KeyParameter { key }): Parameters<KeyParameter>,
+    Level(level): Level,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let found = Entry { web, key, level }.find().await?;
+    if body::is_wanted(&headers, "text/plain") {
+        return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
+    }
+    let value = found.json();
+    Ok(Json(Got { status: "success", message: value.clone(), value }).into_response())
+}

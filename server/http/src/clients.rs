@@ -1,0 +1,140 @@
+//! The clients of this node: what they do, and how to slow them down or end them.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use hashbrown::HashMap;
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_protocol::resp::Value;
+
+use crate::Web;
+use crate::backend::CLIENT_ADDRESS;
+use crate::body::{Body, Name};
+use crate::gateway::Reply;
+use crate::problem::Problem;
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new().routes(routes!(clients)).routes(routes!(throttle, disconnect))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Clients {
+    clients: Vec<Client>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Client {
+    id: u64,
+    address: String,
+    name: String,
+    core: u64,
+    db: u64,
+    /// The latest one.
+    command: String,
+    age_ms: u64,
+    idle_ms: u64,
+    memory_bytes: u64,
+    library: String,
+    user: String,
+    /// In the last second, like the bytes.
+    commands_per_s: u64,
+    input_bytes_per_s: u64,
+    output_bytes_per_s: u64,
+    /// The commands a second that it was slowed down to; 0 if it was not.
+    commands_per_s_max: u64,
+    /// What it has sent most in the last seconds.
+    top_commands: Vec<Favourite>,
+    /// The keys that it has used most. Long ones are cut.
+    top_keys: Vec<Favourite>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Favourite {
+    name: String,
+    /// 0 to 1.
+    share: f64,
+}
+
+/// Lists the connections of Redis and memcached clients to this node.
+#[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
+async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
+    let lines = web.gateway.ask_text(&[b"CLIENT", b"LIST"]).await?;
+    let clients = lines.lines().map(|line| {
+        let fields: HashMap<&str, &str> =
+            line.split(' ').filter_map(|field| field.split_once('=')).collect();
+        let text = |name| fields.get(name).copied().unwrap_or_default().to_owned();
+        let number = |name| fields.get(name).and_then(|it| it.parse().ok()).unwrap_or(0);
+        Client {
+            id: number("id"),
+            address: text("addr"),
+            name: text("name"),
+            core: number("core"),
+            db: number("db"),
+            command: text("cmd"),
+            age_ms: number("age") * 1000,
+            idle_ms: number("idle") * 1000,
+            memory_bytes: number("tot-mem"),
+            library: [text("lib-name"), text("lib-ver")].join(" ").trim().to_owned(),
+            user: text("user"),
+            commands_per_s: number("cmds-per-s"),
+            input_bytes_per_s: number("net-in-per-s"),
+            output_bytes_per_s: number("net-out-per-s"),
+            commands_per_s_max: number("throttle"),
+            top_commands: favourites(&text("top-cmds")),
+            top_keys: favourites(&text("top-keys")),
+        }
+    });
+    // The connections of this very thread say nothing to anybody.
+    let clients = clients.filter(|client| client.address != CLIENT_ADDRESS);
+    Ok(Json(Clients { clients: clients.collect() }))
+}
+
+/// Reads `get:80,set:20`.
+fn favourites(list: &str) -> Vec<Favourite> {
+    let read = |entry: &str| {
+        let (name, percent) = entry.rsplit_once(':')?;
+        let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
+        Some(Favourite { name, share: percent.parse::<f64>().ok()? / 100.0 })
+    };
+    list.split(',').filter_map(read).collect()
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Throttle {
+    /// Further commands wait. 0 lifts the limit.
+    #[schema(example = 100)]
+    commands_per_s_max: u32,
+}
+
+/// Slows a connection down.
+#[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
+    request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
+async fn throttle(
+    State(web): State<Web>,
+    Name(id): Name<u64>,
+    Body(throttle): Body<Throttle>,
+) -> Result<StatusCode, Problem> {
+    let (id, rate) = (id.to_string(), throttle.commands_per_s_max.to_string());
+    found(&id, &web.gateway.ask(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?)
+}
+
+/// Closes a connection.
+#[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
+    responses((status = 204), (status = 404, body = Problem)))]
+async fn disconnect(State(web): State<Web>, Name(id): Name<u64>) -> Result<StatusCode, Problem> {
+    let id = id.to_string();
+    found(&id, &web.gateway.ask(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
+}
+
+fn found(id: &str, reply: &Reply) -> Result<StatusCode, Problem> {
+    match reply.value() {
+        Value::Integer(1..) => Ok(StatusCode::NO_CONTENT),
+        _ => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),
+    }
+}

@@ -1,0 +1,698 @@
+//! The nodes: what they do, where keys are, and how nodes come and go.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use hashbrown::HashMap;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_access::user::User;
+use velodrome_config::{ClientCertificates, parse_peers};
+use velodrome_control::status::{Location, NodeStatus, Place, Status};
+use velodrome_monitoring::cluster_stats::{ClusterStats, Figures};
+use velodrome_monitoring::sample::Sample;
+use velodrome_process::clock::wall_ms;
+use velodrome_ring::cluster::{self, Cluster, NodeInfo, SLOTS_PER_GROUP};
+use velodrome_ring::{Circle, NodeId, slot_point};
+
+use crate::body::{Body, Name};
+use crate::problem::Problem;
+use crate::{Web, invitation};
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(addresses))
+        .routes(routes!(locate))
+        .routes(routes!(info))
+        .routes(routes!(stats))
+        .routes(routes!(status))
+        .routes(routes!(topology))
+        .routes(routes!(check_health))
+        .routes(routes!(operate))
+}
+
+pub(crate) fn figures() -> OpenApiRouter<Web> {
+    OpenApiRouter::new().routes(routes!(overview)).routes(routes!(add_node, remove_node))
+}
+
+/// Where HTTP clients reach a node.
+pub(crate) fn url_of(web: &Web, node: &NodeInfo) -> String {
+    // Nodes do not tell each other whether they have only HTTPS. All of a cluster are taken to be alike.
+    let scheme = if web.config.has_only_https() { "https" } else { "http" };
+    format!("{scheme}://{}:{}", node.client_host, node.http_port)
+}
+
+fn url_of_name(web: &Web, cluster: &Cluster, name: &str) -> String {
+    let node = cluster.nodes.values().find(|node| node.info.name == name);
+    node.map_or_else(String::new, |node| url_of(web, &node.info))
+}
+
+/// The names of the nodes that are down.
+pub(crate) fn down(web: &Web) -> Vec<String> {
+    let cluster = web.backend.cluster(&web.config);
+    let down = cluster.nodes.values().filter(|node| node.is_down);
+    down.map(|node| node.info.name.clone()).collect()
+}
+
+/// The node that has a key. Empty while another primary is being chosen.
+pub(crate) fn url_of_primary(web: &Web, key: &[u8]) -> String {
+    let cluster = web.backend.cluster(&web.config);
+    let primary = cluster.primary(velodrome_ring::slot(key));
+    let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
+    node.map_or_else(String::new, |node| url_of(web, &node.info))
+}
+
+/// Ports that are turned off are 0.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Addresses {
+    /// From `--announce`. Without it, use the host that you have sent this request to.
+    host: Option<String>,
+    /// For Redis clients.
+    port: u16,
+    /// Whether that port speaks TLS.
+    tls: bool,
+    /// Whether clients over TLS must show a certificate.
+    needs_certificate: bool,
+    unix_socket: Option<String>,
+    memcached_port: u16,
+    /// Your name, if clients have to log in.
+    user: Option<String>,
+}
+
+/// Tells how clients connect to this node.
+#[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
+async fn addresses(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+) -> Json<Addresses> {
+    let config = &web.config;
+    let announced = config.announce.as_ref();
+    Json(Addresses {
+        host: announced.map(|address| address.host.clone()),
+        port: announced.and_then(|address| address.port).unwrap_or(config.client_port()),
+        tls: config.resp_port == 0 && config.tls_port != 0,
+        needs_certificate: config.tls.client_certificates() == ClientCertificates::Yes,
+        unix_socket: config.unix_socket.as_ref().map(|path| path.display().to_string()),
+        memcached_port: config.memcached_port,
+        user: web.backend.users().get().anybody().is_none().then(|| who.name.to_string()),
+    })
+}
+
+#[derive(Serialize, ToSchema)]
+struct Overview {
+    copies: Copies,
+    nodes: Vec<NodeNow>,
+}
+
+/// How many copies of the keys are on nodes that are up, the primary's included.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Copies {
+    /// `--replicas`.
+    wanted: usize,
+    /// Every key has at least this many.
+    fewest: usize,
+    /// The share of slots (0 to 1) that have no more than that.
+    share_with_fewest: f64,
+}
+
+impl Copies {
+    fn of(cluster: &Cluster) -> Self {
+        let counts = cluster.groups.iter().map(|group| {
+            // A node that has come back without its memory is another member.
+            let up = cluster.nodes.values().filter(|node| !node.is_down);
+            up.filter(|node| group.configuration.copies.contains(&node.info.member)).count()
+        });
+        let fewest = counts.clone().min().unwrap_or(0);
+        let groups = counts.filter(|count| *count == fewest).count();
+        let share_with_fewest = groups as f64 / cluster.groups.len().max(1) as f64;
+        Self { wanted: cluster.layout.copies, fewest, share_with_fewest }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct NodeNow {
+    name: String,
+    /// `null` if it serves no HTTP.
+    url: Option<String>,
+    is_down: bool,
+    /// Its part of the totals in the last second; `null` if it is silent or of an older release.
+    latest: Option<Sample>,
+}
+
+/// Tells how many copies the keys have, and what each node did in the last second. Waits for no other node.
+#[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
+    responses((status = 200, body = Overview)))]
+async fn overview(State(web): State<Web>) -> Json<Overview> {
+    let cluster = web.backend.cluster(&web.config);
+    let nodes = cluster.nodes.iter().map(|(id, node)| NodeNow {
+        name: node.info.name.clone(),
+        url: (node.info.http_port != 0).then(|| url_of(&web, &node.info)),
+        is_down: node.is_down,
+        latest: web.observer.latest_of(*id),
+    });
+    Json(Overview { copies: Copies::of(&cluster), nodes: nodes.collect() })
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Located {
+    key: String,
+    slot: u16,
+    /// Slots that move together.
+    group: u16,
+    /// Where the slot is on the ring, 0 to 1.
+    point: f64,
+    node_url: String,
+    /// All nodes with a copy.
+    all_nodes: Vec<String>,
+    primary: Option<Copy>,
+    copies: Vec<Copy>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Copy {
+    node: String,
+    core: Option<u16>,
+    address: String,
+    state: String,
+}
+
+impl From<Place> for Copy {
+    fn from(place: Place) -> Self {
+        let Place { node, client_address: address, core, state } = place;
+        Self { node, core, address, state }
+    }
+}
+
+/// Tells which node and core have a key.
+#[utoipa::path(get, path = "/cluster/locate/{key}", tag = "Cluster",
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = Located)))]
+async fn locate(State(web): State<Web>, Name(key): Name) -> Result<Json<Located>, Problem> {
+    let text = web.gateway.ask_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
+    let location: Location = read(&text)?;
+    let cluster = web.backend.cluster(&web.config);
+    let urls = location.copies.iter().map(|copy| url_of_name(&web, &cluster, &copy.node));
+    Ok(Json(Located {
+        node_url: url_of_primary(&web, key.as_bytes()),
+        all_nodes: urls.collect(),
+        slot: location.slot,
+        group: location.group,
+        point: on_ring(slot_point(location.slot)),
+        primary: location.primary.map(Copy::from),
+        copies: location.copies.into_iter().map(Copy::from).collect(),
+        key,
+    }))
+}
+
+fn on_ring(point: u64) -> f64 {
+    point as f64 / u64::MAX as f64
+}
+
+/// Reads what a command has answered as JSON.
+pub(crate) fn read<T: DeserializeOwned>(json: &str) -> Result<T, Problem> {
+    serde_json::from_str(json).map_err(|_| Problem::unanswered())
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClusterInfo {
+    coordinator: Coordinator,
+    ring: Ring,
+    nodes: Vec<Member>,
+}
+
+/// The node that was asked.
+#[derive(Serialize, ToSchema)]
+struct Coordinator {
+    port: u16,
+    /// Seconds.
+    uptime: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Ring {
+    /// Points on the ring for each node.
+    virtual_nodes: u32,
+    /// The addresses of those that answer.
+    active_nodes: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Member {
+    url: String,
+    healthy: bool,
+    node_id: String,
+    /// Seconds; `null` if the node does not answer.
+    uptime: Option<u64>,
+    /// When this node last heard of the others, in milliseconds since 1970.
+    last_check: u64,
+    consecutive_failures: u32,
+    error: Option<&'static str>,
+}
+
+/// Lists the nodes and their health.
+#[utoipa::path(get, path = "/cluster/info", tag = "Cluster",
+    responses((status = 200, body = ClusterInfo)))]
+async fn info(State(web): State<Web>) -> Result<Json<ClusterInfo>, Problem> {
+    let stats = stats_of_all(&web).await?;
+    let uptimes: HashMap<String, u64> = (stats.nodes.into_iter())
+        .filter_map(|node| Some((node.name, node.figures?.uptime_ms / 1000)))
+        .collect();
+    let (cluster, now_ms) = (web.backend.cluster(&web.config), web.clock.now_ms());
+    let nodes = cluster.nodes.values().map(|node| {
+        let uptime = uptimes.get(&node.info.name).copied();
+        let healthy = !node.is_down;
+        Member {
+            url: url_of(&web, &node.info),
+            healthy,
+            node_id: node.info.name.clone(),
+            uptime,
+            last_check: wall_ms(),
+            consecutive_failures: u32::from(!healthy) * FAILURES_UNTIL_DOWN,
+            error: (!healthy).then_some("The node does not answer"),
+        }
+    });
+    let active = cluster.nodes.values().filter(|node| !node.is_down);
+    Ok(Json(ClusterInfo {
+        coordinator: Coordinator {
+            port: web.config.announced_http_port(),
+            uptime: now_ms.saturating_sub(web.backend.identity().started_ms) / 1000,
+        },
+        ring: Ring {
+            virtual_nodes: cluster.layout.virtual_nodes,
+            active_nodes: active.map(|node| url_of(&web, &node.info)).collect(),
+        },
+        nodes: nodes.collect(),
+    }))
+}
+
+/// Gossip tries a node directly, through others, and once more before it is down.
+const FAILURES_UNTIL_DOWN: u32 = 3;
+
+pub(crate) async fn stats_of_all(web: &Web) -> Result<ClusterStats, Problem> {
+    read(&web.gateway.ask_text(&[b"CLUSTER", b"STATS"]).await?)
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct ClusterTotals {
+    total_nodes: usize,
+    total_hits: u64,
+    total_misses: u64,
+    /// Items.
+    total_size: u64,
+    #[serde(rename = "totalMemoryMB")]
+    total_memory_mb: String,
+    /// Percent, such as `95.65`.
+    overall_hit_rate: String,
+    total_sets: u64,
+    total_deletes: u64,
+    total_evictions: u64,
+    per_node: Vec<NodeFigures>,
+    /// Milliseconds since 1970.
+    timestamp: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct NodeFigures {
+    node_id: String,
+    node_url: String,
+    /// If not, its figures are 0.
+    answers: bool,
+    /// 0 to 1; `null` without reads.
+    hit_rate: Option<f64>,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+/// The share of reads that found their key; `None` without reads.
+pub(crate) fn hit_rate(hits: u64, misses: u64) -> Option<f64> {
+    let reads = hits + misses;
+    (reads > 0).then(|| hits as f64 / reads as f64)
+}
+
+/// Sums up the figures of all nodes.
+#[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
+    responses((status = 200, body = ClusterTotals)))]
+async fn stats(State(web): State<Web>) -> Result<Json<ClusterTotals>, Problem> {
+    let cluster = web.backend.cluster(&web.config);
+    let nodes = stats_of_all(&web).await?.nodes.into_iter().map(|node| {
+        let figures = node.figures.unwrap_or_default();
+        NodeFigures {
+            node_url: url_of_name(&web, &cluster, &node.name),
+            node_id: node.name,
+            answers: node.answers,
+            hit_rate: hit_rate(figures.hits, figures.misses),
+            figures,
+        }
+    });
+    let nodes: Vec<NodeFigures> = nodes.collect();
+    let sum = |figure: fn(&Figures) -> u64| nodes.iter().map(|node| figure(&node.figures)).sum();
+    let (hits, misses, bytes): (u64, u64, u64) =
+        (sum(|it| it.hits), sum(|it| it.misses), sum(|it| it.memory_bytes));
+    Ok(Json(ClusterTotals {
+        total_nodes: nodes.len(),
+        total_hits: hits,
+        total_misses: misses,
+        total_size: sum(|it| it.items),
+        total_memory_mb: format!("{:.2}", bytes as f64 / f64::from(1 << 20)),
+        overall_hit_rate: format!("{:.2}", hit_rate(hits, misses).unwrap_or(0.0) * 100.0),
+        total_sets: sum(|it| it.sets),
+        total_deletes: sum(|it| it.deletes),
+        total_evictions: sum(|it| it.evictions),
+        per_node: nodes,
+        timestamp: wall_ms(),
+    }))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct NodeState {
+    name: String,
+    id: String,
+    /// `up`, `down`, `leaving` or `handing over`.
+    state: String,
+    /// For Redis clients.
+    address: String,
+    url: String,
+    peer_address: String,
+    zone: Option<String>,
+    cores: u16,
+    /// It plans moves.
+    is_leader: bool,
+    is_voter: bool,
+    /// Groups that it is primary of.
+    primaries: usize,
+    /// Groups that it has a copy of, those above included.
+    copies: usize,
+    /// Groups that it is copying.
+    learning: usize,
+}
+
+impl NodeState {
+    fn of(web: &Web, node: NodeStatus, cluster: &Cluster) -> Self {
+        Self {
+            url: url_of_name(web, cluster, &node.name),
+            name: node.name,
+            id: node.id,
+            state: node.state,
+            address: node.client_address,
+            peer_address: node.peer_address,
+            zone: node.zone,
+            cores: node.cores,
+            is_leader: node.is_leader,
+            is_voter: node.is_voter,
+            primaries: node.primaries,
+            copies: node.copies,
+            learning: node.learning,
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClusterStatus {
+    /// The name of the node that plans moves; `null` while it is being chosen.
+    leader: Option<String>,
+    term: u64,
+    nodes: Vec<NodeState>,
+    timestamp: u64,
+}
+
+/// Tells who leads, and what the nodes are doing.
+#[utoipa::path(get, path = "/cluster/status", tag = "Cluster",
+    responses((status = 200, body = ClusterStatus)))]
+async fn status(State(web): State<Web>) -> Result<Json<ClusterStatus>, Problem> {
+    let Status { leader, term, nodes, this_node, .. } = status_of(&web).await?;
+    // A node alone needs nobody's vote.
+    let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
+    let cluster = web.backend.cluster(&web.config);
+    let nodes = nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect();
+    Ok(Json(ClusterStatus { leader, term, nodes, timestamp: wall_ms() }))
+}
+
+pub(crate) async fn status_of(web: &Web) -> Result<Status, Problem> {
+    read(&web.gateway.ask_text(&[b"CLUSTER", b"STATUS"]).await?)
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Topology {
+    clustered: bool,
+    leader: Option<String>,
+    term: u64,
+    this_node: String,
+    revision: u64,
+    groups: usize,
+    slots_per_group: usize,
+    moving: usize,
+    copying: usize,
+    unserved: usize,
+    misplaced: usize,
+    copies: Copies,
+    nodes: Vec<NodeState>,
+    /// Points on the ring, 0 to 1, each with the index of its node.
+    ring: Vec<(f64, usize)>,
+    /// The node that is primary of each group; -1 if there is none.
+    owners: Vec<i32>,
+    /// The nodes with a copy of each group.
+    replicas: Vec<Vec<usize>>,
+    /// The core of each group's primary.
+    cores_of: Vec<u16>,
+}
+
+/// Describes the ring and who has which slots.
+#[utoipa::path(get, path = "/cluster/topology", tag = "Cluster",
+    responses((status = 200, body = Topology)))]
+async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
+    let status = status_of(&web).await?;
+    let cluster = web.backend.cluster(&web.config);
+    let index: HashMap<NodeId, usize> = (cluster.nodes.values())
+        .filter_map(|node| {
+            let at = status.nodes.iter().position(|known| known.name == node.info.name)?;
+            Some((node.info.member.node, at))
+        })
+        .collect();
+    let owners = cluster.groups.iter().map(|group| {
+        let primary = group.configuration.primary.and_then(|primary| index.get(&primary.node));
+        primary.map_or(-1, |at| *at as i32)
+    });
+    let replicas = cluster.groups.iter().map(|group| {
+        let copies = group.configuration.copies.iter();
+        copies.filter_map(|copy| index.get(&copy.node).copied()).collect()
+    });
+    let cores = cluster.groups.iter().map(|group| {
+        let primary = group.configuration.primary;
+        primary.and_then(|primary| group.core(primary.node)).unwrap_or(0)
+    });
+    Ok(Json(Topology {
+        clustered: web.config.is_clustered(),
+        leader: status.leader,
+        term: status.term,
+        this_node: status.this_node,
+        revision: status.revision,
+        groups: status.groups,
+        slots_per_group: SLOTS_PER_GROUP,
+        moving: status.groups_moving,
+        copying: status.groups_copying,
+        unserved: status.groups_unserved,
+        misplaced: status.groups_misplaced,
+        copies: Copies::of(&cluster),
+        nodes: status.nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect(),
+        ring: ring(&cluster, &index),
+        owners: owners.collect(),
+        replicas: replicas.collect(),
+        cores_of: cores.collect(),
+    }))
+}
+
+fn ring(cluster: &Cluster, index: &HashMap<NodeId, usize>) -> Vec<(f64, usize)> {
+    let members = cluster.nodes.keys().map(|node| (*node, None));
+    let circle = Circle::of(cluster.layout.virtual_nodes, members).unwrap_or_default();
+    let points = circle.points().iter();
+    points.filter_map(|(point, node)| Some((on_ring(*point), *index.get(node)?))).collect()
+}
+
+#[derive(Deserialize, ToSchema)]
+struct NodeUrl {
+    /// The node's HTTP address, its address for Redis clients, or its name.
+    #[schema(required = true, example = "NAME")]
+    url: Option<String>,
+}
+
+impl NodeUrl {
+    /// The member that is meant. `me` is this node, whose machine is `localhost`.
+    fn find<'a>(
+        &self,
+        cluster: &'a Cluster,
+        me: NodeId,
+    ) -> Result<(&str, Option<&'a cluster::NodeState>), Problem> {
+        let url = self.url.as_deref().filter(|url| !url.trim().is_empty());
+        let url = url.ok_or_else(|| Problem::bad("url is required"))?;
+        let bare = url.trim();
+        let bare = bare.split_once("://").map_or(bare, |(_, rest)| rest);
+        let bare = bare.split('/').next().unwrap_or_default();
+        let own_host = cluster.nodes.get(&me).map(|node| &*node.info.client_host);
+        let is_at = |address: &str, host: &str, port: u16| {
+            address.rsplit_once(':').is_some_and(|(named, named_port)| {
+                let is_here = is_loopback(named) && (is_loopback(host) || own_host == Some(host));
+                named_port.parse() == Ok(port) && (named == host || is_here)
+            })
+        };
+        let node = cluster.nodes.values().find(|node| {
+            let info = &node.info;
+            let (peer_host, peer_port) = info.peer_address.rsplit_once(':').unwrap_or_default();
+            info.name == bare
+                || is_at(bare, &info.client_host, info.http_port)
+                || is_at(bare, &info.client_host, info.resp_port)
+                || peer_port.parse().is_ok_and(|port| is_at(bare, peer_host, port))
+        });
+        Ok((bare, node))
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeAdded {
+    message: &'static str,
+    status: &'static str,
+}
+
+/// Adds a node. Nodes join by themselves: this confirms it, or says how to start one.
+#[utoipa::path(post, path = "/admin/node", tag = "Cluster", request_body = NodeUrl,
+    responses((status = 200, body = NodeAdded), (status = 400, body = Problem),
+        (status = 501, body = Problem, description = "How to start a node that joins")))]
+async fn add_node(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+    Body(wanted): Body<NodeUrl>,
+) -> Result<Json<NodeAdded>, Problem> {
+    let cluster = web.backend.cluster(&web.config);
+    let (url, node) = wanted.find(&cluster, web.backend.id())?;
+    if let Some(node) = node {
+        let status = if node.is_down { "unhealthy" } else { "healthy" };
+        return Ok(Json(NodeAdded { message: "Node added successfully", status }));
+    }
+    let own = cluster.nodes.get(&web.backend.id()).map(|node| node.info.peer_address.clone());
+    let own = own.filter(|address| !address.is_empty());
+    let neighbour = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
+    let neighbour = neighbour.filter(|node| node.http_port.is_some());
+    // One that has left the cluster, and waits until somebody wants it back.
+    if web.gateway.ask_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
+        return Ok(Json(NodeAdded { message: "Node added successfully", status: "joining" }));
+    }
+    let mut reason = "Nodes join by themselves".to_owned();
+    if let (Some(_), Some(node)) = (&own, neighbour) {
+        // One that runs alone on this machine is invited, with this node's password, whoever asks.
+        if !who.may_run("cluster|join") {
+            let text = format!("'{}' has no right to CLUSTER JOIN", who.name);
+            return Err(Problem::new(StatusCode::FORBIDDEN, text));
+        }
+        match invitation::invite(&web.config, &node).await {
+            Ok(()) => {
+                let (message, status) = ("Node added successfully", "joining");
+                return Ok(Json(NodeAdded { message, status }));
+            }
+            Err(refusal) => reason = format!("{url} does not join: {refusal}"),
+        }
+    }
+    Err(Problem::not_yet(match own {
+        Some(own) => format!("{reason}: start velodrome on {url} with --join {own}"),
+        None => "This node is alone: start all nodes with --peers, naming each other".to_owned(),
+    }))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct NodeRemoved {
+    message: String,
+    remaining_nodes: usize,
+}
+
+/// Takes a node out of the cluster. Its data moves to the others first.
+#[utoipa::path(delete, path = "/admin/node", tag = "Cluster", request_body = NodeUrl,
+    responses((status = 200, body = NodeRemoved), (status = 400, body = Problem),
+        (status = 404, body = Problem)))]
+async fn remove_node(
+    State(web): State<Web>,
+    Body(wanted): Body<NodeUrl>,
+) -> Result<Json<NodeRemoved>, Problem> {
+    let cluster = web.backend.cluster(&web.config);
+    let (url, node) = wanted.find(&cluster, web.backend.id())?;
+    let Some(node) = node else {
+        let text = format!("There is no node {url}");
+        return Err(Problem::new(StatusCode::NOT_FOUND, text));
+    };
+    let operation: &[u8] = if node.is_down { b"FORGET" } else { b"LEAVE" };
+    let words = [b"CLUSTER", operation, node.info.name.as_bytes()];
+    let message = web.gateway.ask_text(&words).await?;
+    Ok(Json(NodeRemoved { message, remaining_nodes: cluster.nodes.len() - 1 }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Checked {
+    message: &'static str,
+    results: Vec<HealthResult>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct HealthResult {
+    node_url: String,
+    healthy: bool,
+}
+
+/// Asks every node whether it answers.
+#[utoipa::path(post, path = "/admin/health-check", tag = "Cluster",
+    responses((status = 200, body = Checked)))]
+async fn check_health(State(web): State<Web>) -> Result<Json<Checked>, Problem> {
+    let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&web)).await;
+    let answering = stats.map_err(|_| Problem::late())??.nodes;
+    let cluster = web.backend.cluster(&web.config);
+    let results = cluster.nodes.values().map(|node| HealthResult {
+        node_url: url_of(&web, &node.info),
+        healthy: answering.iter().any(|known| known.name == node.info.name && known.answers),
+    });
+    Ok(Json(Checked { message: "Health check completed", results: results.collect() }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Operated {
+    message: String,
+}
+
+/// Hands a node's keys over, moves its data away for good, stops that, or forgets a dead node.
+#[utoipa::path(post, path = "/cluster/nodes/{name}/{operation}", tag = "Cluster",
+    params(("name" = String, Path),
+        ("operation" = String, Path, description = "failover, leave, stay or forget", example = "failover")),
+    responses((status = 200, body = Operated), (status = 400, body = Problem),
+        (status = 404, body = Problem)))]
+async fn operate(
+    State(web): State<Web>,
+    Name((name, operation)): Name<(String, String)>,
+) -> Result<Json<Operated>, Problem> {
+    if !["failover", "leave", "stay", "forget"].contains(&&*operation) {
+        let text =
+            format!("There is no operation {operation}: expected failover, leave, stay or forget");
+        return Err(Problem::new(StatusCode::NOT_FOUND, text));
+    }
+    let words = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
+    Ok(Json(Operated { message: web.gateway.ask_text(&words).await? }))
+}

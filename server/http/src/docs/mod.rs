@@ -1,0 +1,37 @@
+//! The API's documentation: `/openapi.json` for tools, and `/docs` for people.
+//!
+//! Both come from the `utoipa` attributes of the handlers, so a new route appears by itself. Its curl line
+//! has the fields that are required, and those with an `example`. `tests/api_docs.py` runs every
+//! line.
+
+mod curl;
+mod openapi;
+mod page;
+mod route;
+mod schema;
+
+use std::future::ready;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::header;
+use axum::response::Html;
+use axum::routing::get;
+use utoipa::openapi::OpenApi;
+
+use crate::Web;
+use crate::docs::curl::Curl;
+
+pub(super) fn routes(mut description: OpenApi) -> Router<Web> {
+    openapi::complete(&mut description);
+    let json = description.to_json().unwrap_or_default();
+    let describe = move || ready(([(header::CONTENT_TYPE, "application/json")], json));
+    let description = Arc::new(serde_json::to_value(description).unwrap_or_default());
+    let document = move |State(web): State<Web>, request: Request| {
+        let needs_password = web.backend.users().get().anybody().is_none();
+        let page = page::html(&description, &Curl::new(&request, needs_password));
+        ready(([(header::CONTENT_SECURITY_POLICY, page::policy())], Html(page)))
+    };
+    Router::new().route("/openapi.json", get(describe)).route("/docs", get(document))
+}

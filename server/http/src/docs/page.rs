@@ -1,0 +1,99 @@
+//! The page at `/docs`. It has no scripts.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::docs::curl::Curl;
+use crate::docs::route::Route;
+use crate::docs::schema::Field;
+
+const STYLE: &str = include_str!("page.css");
+/// The order of the groups. Any others follow.
+const GROUPS: [&str; 5] = ["Keys", "Commands", "Metrics", "Node", "Cluster"];
+
+/// Allows the page's style and nothing else.
+pub(super) fn policy() -> String {
+    let style = BASE64_STANDARD.encode(Sha256::digest(STYLE));
+    format!("default-src 'none'; style-src 'sha256-{style}'; frame-ancestors 'none'")
+}
+
+pub(super) fn html(api: &Value, curl: &Curl) -> String {
+    let mut routes: Vec<_> = Route::all(api).collect();
+    let rank = |group| GROUPS.iter().position(|known| *known == group).unwrap_or(GROUPS.len());
+    routes.sort_by_key(|route| (rank(route.group()), route.group()));
+    let (mut links, mut sections) = (String::new(), String::new());
+    for group in routes.chunk_by(|one, other| one.group() == other.group()) {
+        let name = group[0].group();
+        let id = name.to_ascii_lowercase().replace(' ', "-");
+        links += &format!("<a href=#{id}>{name}</a>");
+        sections += &format!("<h2 id={id}>{name}</h2>");
+        sections.extend(group.iter().map(|route| section(route, curl)));
+    }
+    let about = prose(text(&api["info"]["description"]));
+    format!(
+        "<!doctype html><html lang=en><meta charset=utf-8>\
+         <meta name=viewport content=\"width=device-width\"><title>Velodrome: HTTP API</title>\
+         <style>{STYLE}</style><main><h1>HTTP API</h1><p>{about}</p>\
+         <p>Click a curl line to select it. Put your own values in place of words such as NAME and ID. \
+         <a href=/openapi.json>openapi.json</a> also describes the answers, and the \
+         <a href=/ui/>dashboard</a> shows the node at work.</p>\
+         <nav>{links}</nav>{sections}</main></html>"
+    )
+}
+
+fn section(route: &Route<'_>, curl: &Curl) -> String {
+    let Route { method, path, operation, .. } = route;
+    let id = text(&operation["operationId"]);
+    let [summary, details] = ["summary", "description"].map(|part| prose(text(&operation[part])));
+    let line = escaped(&curl.line(route));
+    let [in_path, in_query, in_header] =
+        ["path", "query", "header"].map(|place| list(place, &route.parameters(place)));
+    let in_body = body(route);
+    format!(
+        "<section id={id}><div><h3><a href=#{id}><b>{method}</b> {path}</a></h3>\
+         <p>{summary} {details}</p></div>\
+         <div><pre>{line}</pre>{in_path}{in_body}{in_query}{in_header}</div></section>\n"
+    )
+}
+
+/// The fields of the body, or its type if it has none.
+fn body(route: &Route<'_>) -> String {
+    let Some(body) = route.body() else { return String::new() };
+    let mut fields = body.fields();
+    fields.sort_by_key(|field| !field.is_required);
+    if !fields.is_empty() {
+        return list("body", &fields);
+    }
+    let about = prose(text(&route.operation["requestBody"]["description"]));
+    format!("<h4>body</h4><p><i>{}</i> {about}</p>", escaped(&body.in_words()))
+}
+
+fn list(place: &str, fields: &[Field<'_>]) -> String {
+    if fields.is_empty() {
+        return String::new();
+    }
+    let row = |Field { name, is_required, schema }: &Field<'_>| {
+        let required = if *is_required { ", required" } else { "" };
+        let (kind, about) = (escaped(&schema.in_words()), prose(schema.description()));
+        format!("<dt>{name}</dt><dd><i>{kind}{required}</i> {about}</dd>")
+    };
+    format!("<h4>{place}</h4><dl>{}</dl>", fields.iter().map(row).collect::<String>())
+}
+
+fn text(json: &Value) -> &str {
+    json.as_str().unwrap_or_default()
+}
+
+/// Text in which backticks mark code.
+fn prose(text: &str) -> String {
+    let part = |(at, part)| match at % 2 {
+        0 => escaped(part),
+        _ => format!("<code>{}</code>", escaped(part)),
+    };
+    text.split('`').enumerate().map(part).collect()
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}

@@ -1,0 +1,342 @@
+//! Runs commands on the shards, which serve this thread like any other client: over sockets.
+//!
+//! So every command works over HTTP as it does over the Redis protocol, on one node and on several.
+//! A connection carries one batch of commands at a time and is then reused. Their number is limited,
+//! and with it the work that all HTTP clients together can give the shards.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream as Pair;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use velodrome_access::audit;
+use velodrome_access::user::User;
+use velodrome_config::Consistency;
+use velodrome_protocol::command::{Spec, find};
+use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
+
+use crate::backend::Backend;
+use crate::problem::Problem;
+
+/// Most connections to the shards, and so most batches under way.
+const LINES_MAX: usize = 32;
+/// Connections that were not used for this long are closed.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// How long a batch may take, with the wait for a free connection.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// How long the shards may take until the node counts as stuck.
+const ALIVE_WITHIN: Duration = Duration::from_secs(3);
+/// Most bytes of replies to one batch.
+const REPLIES_BYTES_MAX: usize = 64 << 20;
+/// Most KiB of replies that HTTP clients have not taken yet.
+const HELD_KIB_MAX: usize = 256 << 10;
+
+/// The way to the shards.
+pub(crate) struct Gateway {
+    backend: Arc<dyn Backend>,
+    shards: u16,
+    /// The shard that gets the next connection.
+    next: AtomicU16,
+    idle: Mutex<Vec<Line>>,
+    lines: Semaphore,
+    held_kib: Arc<Semaphore>,
+}
+
+/// Commands that are sent together.
+#[derive(Default)]
+pub(crate) struct Batch {
+    bytes: Vec<u8>,
+    count: usize,
+    /// Replies before and after those that were asked for.
+    skipped: (usize, usize),
+    /// Some command may leave the connection in another state.
+    marks: bool,
+    /// Where the commands begin that were asked for.
+    begin: usize,
+    /// Those that operators want to know about later.
+    audited: Vec<&'static Spec>,
+}
+
+tokio::task_local! {
+    /// The database that the request names.
+    pub(crate) static DATABASE: u32;
+    /// Who has sent the request that is served, and from where. Its commands have only this user's rights.
+    /// Without a request they may do everything.
+    pub(crate) static SENDER: (Arc<User>, IpAddr);
+}
+
+/// The row of a command, if there is such a command.
+pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
+    let spec = find(words.first()?)?;
+    let sub = words.get(1).and_then(|word| spec.subcommand(word));
+    Some(sub.unwrap_or(spec))
+}
+
+/// The reply to one command.
+#[derive(Clone, Debug)]
+pub(crate) struct Reply(Bytes);
+
+/// One connection. Its other end belongs to a shard.
+struct Line {
+    socket: UnixStream,
+    received: BytesMut,
+    used: Instant,
+}
+
+/// A reply that counts towards `HELD_KIB_MAX` until all of its batch are dropped.
+struct Counted {
+    bytes: Bytes,
+    _room: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Batch {
+    /// A batch whose commands need the agreement of this many copies.
+    pub(crate) fn at(level: Option<Consistency>) -> Self {
+        let mut batch = Self::default();
+        if let Some(level) = level {
+            batch.first(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
+        }
+        batch
+    }
+
+    /// Runs before the commands of the batch. Its reply is not returned.
+    pub(crate) fn first(&mut self, words: &[&[u8]]) {
+        assert_eq!(self.count, self.skipped.0, "preparations come first");
+        self.add_unknown(words);
+        self.skipped.0 += 1;
+        self.begin = self.bytes.len();
+    }
+
+    /// Gives what was asked for, but not its preparations, the rights of a user.
+    fn act_as(&mut self, user: &str) {
+        self.prepare(&[b"ACL", b"ACT", user.as_bytes()]);
+    }
+
+    /// Inserts a command before those that were asked for, which changes the connection for them.
+    fn prepare(&mut self, words: &[&[u8]]) {
+        let asked = self.bytes.split_off(self.begin);
+        encode_command(&mut self.bytes, words);
+        self.bytes.extend(asked);
+        (self.count, self.skipped.0, self.marks) = (self.count + 1, self.skipped.0 + 1, true);
+    }
+
+    /// Adds a command that may change the connection, such as SELECT.
+    pub(crate) fn add_unknown(&mut self, words: &[&[u8]]) {
+        self.marks = true;
+        self.add(words);
+    }
+
+    /// Adds a command that leaves the connection as it is.
+    pub(crate) fn add(&mut self, words: &[&[u8]]) {
+        encode_command(&mut self.bytes, words);
+        self.count += 1;
+        self.audited.extend(spec_of(words).filter(|spec| audit::is_audited(spec)));
+    }
+
+    /// Leaves the connection as if it were new.
+    fn reset(&mut self) {
+        if self.marks {
+            self.add(&[b"RESET"]);
+            self.skipped.1 = 1;
+        }
+    }
+}
+
+impl Reply {
+    pub(crate) fn value(&self) -> Value<'_> {
+        let parsed = ReplyParser::new().next(&self.0);
+        parsed.ok().flatten().map_or(Value::Null, |(_, value)| value)
+    }
+
+    /// The value, or the problem that the command has answered.
+    pub(crate) fn checked(&self) -> Result<Value<'_>, Problem> {
+        match self.value() {
+            Value::Error(error) => Err(Problem::refused(error)),
+            value => Ok(value),
+        }
+    }
+
+    /// The same bytes as `part`, which must lie in this reply, without a copy.
+    pub(crate) fn share(&self, part: &[u8]) -> Bytes {
+        self.0.slice_ref(part)
+    }
+}
+
+/// A number that is not negative; 0 for anything else.
+pub(crate) fn integer(value: Option<&Value<'_>>) -> u64 {
+    value.and_then(Value::as_count).unwrap_or(0)
+}
+
+/// A text; empty for anything else.
+pub(crate) fn text(value: Option<&Value<'_>>) -> String {
+    let bytes = value.and_then(Value::as_bytes).unwrap_or_default();
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl Gateway {
+    pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
+        Self {
+            shards: backend.shard_count() as u16,
+            backend,
+            next: AtomicU16::new(0),
+            idle: Mutex::default(),
+            lines: Semaphore::new(LINES_MAX),
+            held_kib: Arc::new(Semaphore::new(HELD_KIB_MAX)),
+        }
+    }
+
+    /// Runs a command. An error that it answers becomes a problem.
+    pub(crate) async fn ask(&self, words: &[&[u8]]) -> Result<Reply, Problem> {
+        self.ask_at(None, words).await
+    }
+
+    /// Runs a command that needs the agreement of this many copies.
+    pub(crate) async fn ask_at(
+        &self,
+        level: Option<Consistency>,
+        words: &[&[u8]],
+    ) -> Result<Reply, Problem> {
+        let mut batch = Batch::at(level);
+        batch.add(words);
+        let reply = self.run(batch).await?.pop().ok_or_else(Problem::unanswered)?;
+        reply.checked()?;
+        Ok(reply)
+    }
+
+    /// Runs a command that answers text.
+    pub(crate) async fn ask_text(&self, words: &[&[u8]]) -> Result<String, Problem> {
+        let reply = self.ask(words).await?;
+        let text = reply.value().as_bytes().map(String::from_utf8_lossy).map(|it| it.into_owned());
+        text.ok_or_else(Problem::unanswered)
+    }
+
+    /// Runs commands one after the other on one connection. Errors are among the replies.
+    pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
+        let _ = SENDER.try_with(|(user, address)| {
+            let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
+            audited.for_each(|spec| audit::report(spec, &user.name, address));
+            if !user.may_everything() || user.rate.is_some() {
+                batch.act_as(&user.name);
+            }
+        });
+        // This comes before preparations, which may select another one, and before the user's rights begin.
+        if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
+            batch.begin = 0;
+            batch.prepare(&[b"SELECT", db.to_string().as_bytes()]);
+        }
+        batch.reset();
+        let answered = async {
+            // The semaphore is never closed.
+            let _place = self.lines.acquire().await;
+            let mut line = self.line()?;
+            let replies = line.exchange(&batch).await?;
+            line.used = Instant::now();
+            self.idle().push(line);
+            // Other batches have to wait meanwhile, so that slow readers cannot fill memory.
+            let kib = replies.iter().map(Bytes::len).sum::<usize>() >> 10;
+            let room = self.held_kib.clone().acquire_many_owned(kib as u32).await;
+            Ok((replies, room.map(Arc::new).ok()))
+        };
+        let answered: io::Result<_> =
+            timeout(ANSWER_WITHIN, answered).await.map_err(|_| Problem::late())?;
+        let (replies, room) = answered.map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => Problem::too_long(),
+            _ => Problem::unanswered(),
+        })?;
+        let wanted = batch.skipped.0..batch.count - batch.skipped.1;
+        let replies = replies.into_iter().skip(wanted.start).take(wanted.len());
+        let held = |bytes| Reply(Bytes::from_owner(Counted { bytes, _room: room.clone() }));
+        Ok(replies.map(held).collect())
+    }
+
+    /// Whether every shard of this node answers soon.
+    pub(crate) async fn every_shard_answers(&self) -> bool {
+        let mut ping = Batch::default();
+        ping.add(&[b"PING"]);
+        let asked = async {
+            for shard in 0..self.shards {
+                self.open(shard)?.exchange(&ping).await?;
+            }
+            io::Result::Ok(())
+        };
+        matches!(timeout(ALIVE_WITHIN, asked).await, Ok(Ok(())))
+    }
+
+    /// Closes connections that nobody has used for a while.
+    pub(crate) fn close_idle(&self) {
+        self.idle().retain(|line| line.used.elapsed() < IDLE_MAX);
+    }
+
+    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Line>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// An idle connection, or a new one to the next shard.
+    fn line(&self) -> io::Result<Line> {
+        if let Some(line) = self.idle().pop() {
+            return Ok(line);
+        }
+        self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
+    }
+
+    fn open(&self, shard: u16) -> io::Result<Line> {
+        let (ours, theirs) = Pair::pair()?;
+        ours.set_nonblocking(true)?;
+        self.backend.connect(shard, OwnedFd::from(theirs))?;
+        let socket = UnixStream::from_std(ours)?;
+        Ok(Line { socket, received: BytesMut::new(), used: Instant::now() })
+    }
+}
+
+impl Line {
+    async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
+        let Self { socket, received, .. } = self;
+        let (mut reader, mut writer) = socket.split();
+        // The shard may answer before it has read everything, and must not have to wait.
+        let write = writer.write_all(&batch.bytes);
+        let read = read_replies(&mut reader, received, batch.count);
+        let ((), replies) = tokio::try_join!(write, read)?;
+        // A long value must not keep its memory in an idle connection.
+        *received = BytesMut::new();
+        Ok(replies)
+    }
+}
+
+async fn read_replies(
+    reader: &mut (impl AsyncReadExt + Unpin),
+    received: &mut BytesMut,
+    count: usize,
+) -> io::Result<Vec<Bytes>> {
+    let mut replies = Vec::with_capacity(count);
+    let mut parser = ReplyParser::new();
+    let mut total = 0;
+    while replies.len() < count {
+        let skipped = parser.skip(received).map_err(|_| io::ErrorKind::InvalidData)?;
+        if let Some(skipped) = skipped {
+            total += skipped.consumed;
+            replies.push(received.split_to(skipped.consumed).freeze());
+            continue;
+        }
+        if total + received.len() > REPLIES_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        if reader.read_buf(received).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(replies)
+}

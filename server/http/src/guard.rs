@@ -1,0 +1,399 @@
+//! What every request passes: its id, its client's rate, who asks, and whether that may be.
+//!
+//! A browser sends what any website tells it to. So requests that another site has caused are refused,
+//! even reading ones, since `GET /set` writes. Without keys, names that a foreign DNS server could
+//! point at this machine are refused as well.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use axum::Extension;
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::header::AsHeaderName;
+use axum::http::request::Parts;
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use governor::clock::{Clock as _, DefaultClock};
+use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
+use hashbrown::HashMap;
+use velodrome_access as access;
+use velodrome_access::user::User;
+use velodrome_config::ANY_ORIGIN;
+
+use crate::Web;
+use crate::gateway::{DATABASE, SENDER};
+use crate::port::Peer;
+use crate::problem::Problem;
+
+const COOKIE: &str = "velodrome-session";
+/// Browsers take a cookie of such a name only over TLS, and only from this very host.
+const COOKIE_TLS: &str = "__Host-velodrome-session";
+const REQUEST_ID: &str = "x-request-id";
+const REQUEST_ID_LEN_MAX: usize = 64;
+/// Wrong keys that one address may try in a minute.
+const WRONG_KEYS_PER_MINUTE: u32 = 20;
+
+/// How often each address has asked.
+pub(crate) struct Rates {
+    requests: Option<DefaultKeyedRateLimiter<IpAddr>>,
+    clock: DefaultClock,
+    /// Wrong keys in the current minute.
+    wrong_keys: Mutex<HashMap<IpAddr, u32>>,
+}
+
+impl Rates {
+    /// `requests_per_s` is 0 if there is no limit.
+    pub(crate) fn new(requests_per_s: u32) -> Self {
+        let quota = NonZeroU32::new(requests_per_s).map(Quota::per_second);
+        Self {
+            requests: quota.map(RateLimiter::keyed),
+            clock: DefaultClock::default(),
+            wrong_keys: Mutex::default(),
+        }
+    }
+
+    /// Begins a new minute, and forgets addresses that have been quiet.
+    pub(crate) fn forget(&self) {
+        self.requests.iter().for_each(RateLimiter::retain_recent);
+        self.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    fn check(&self, peer: IpAddr) -> Result<(), Problem> {
+        let Some(limiter) = &self.requests else { return Ok(()) };
+        limiter.check_key(&peer).map_err(|until| {
+            let wait = until.wait_time_from(self.clock.now());
+            let text = "Too many requests: slow down, or raise --http-rate-max";
+            Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(wait.as_secs() as u16 + 1)
+        })
+    }
+}
+
+/// The id of a request, which its answer and the log repeat.
+#[derive(Clone)]
+pub(crate) struct RequestId(pub(crate) String);
+
+impl RequestId {
+    fn of(headers: &HeaderMap) -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let is_sound = |id: &&str| {
+            (1..=REQUEST_ID_LEN_MAX).contains(&id.len())
+                && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
+        };
+        match header_text(headers, REQUEST_ID).filter(is_sound) {
+            Some(id) => Self(id.to_owned()),
+            None => Self(format!("r{}", NEXT.fetch_add(1, Ordering::Relaxed))),
+        }
+    }
+}
+
+/// Frames every request: counts it, names it, logs it, and completes errors.
+pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Next) -> Response {
+    let began = Instant::now();
+    let id = RequestId::of(request.headers());
+    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let peer = address(request.extensions());
+    request.extensions_mut().insert(id.clone());
+    let mut response = match web.rates.check(peer) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    };
+    let mut detail = String::new();
+    if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
+        problem.request_id = id.0.as_str().into();
+        detail = problem.detail.to_string();
+        let headers = std::mem::take(response.headers_mut());
+        response = problem.respond();
+        // Others have added headers about the request, such as ALLOW, or that a website may read this.
+        for (name, value) in &headers {
+            if ![header::CONTENT_TYPE, header::CONTENT_LENGTH].contains(name) {
+                response.headers_mut().insert(name, value.clone());
+            }
+        }
+    }
+    let headers = response.headers_mut();
+    let fixed = HeaderValue::from_static;
+    headers.entry(header::CACHE_CONTROL).or_insert(fixed("no-store"));
+    headers.entry(header::X_CONTENT_TYPE_OPTIONS).or_insert(fixed("nosniff"));
+    if let Ok(id) = HeaderValue::from_str(&id.0) {
+        headers.insert(REQUEST_ID, id);
+    }
+    let (status, took_us) = (response.status().as_u16(), began.elapsed().as_micros() as u64);
+    web.answered.count(response.status().is_server_error(), took_us);
+    // A node that starts answers 503 to the probes that ask whether it is ready.
+    if response.status().is_server_error() && path != "/ready" {
+        tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
+    } else if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
+        tracing::warn!(id = id.0, %peer, %method, path, status, detail, "HTTP request denied");
+    } else {
+        tracing::debug!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request");
+    }
+    response
+}
+
+/// The address that a request comes from.
+pub(crate) struct Sender(pub(crate) IpAddr);
+
+impl<S: Send + Sync> FromRequestParts<S> for Sender {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Self(address(&parts.extensions)))
+    }
+}
+
+fn address(extensions: &Extensions) -> IpAddr {
+    extensions.get::<Peer>().map_or(IpAddr::from([0, 0, 0, 0]), |peer| peer.address)
+}
+
+/// Lets a request through if its sender is a user. Handlers find the user in the extensions; the shards
+/// check commands.
+pub(crate) async fn for_users(
+    State(web): State<Web>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let peer = address(request.extensions());
+    let who = identify(&web, request.headers(), peer)?;
+    let db = database(request.uri().query().unwrap_or_default(), web.config.databases)?;
+    request.extensions_mut().insert(who.clone());
+    Ok(DATABASE.scope(db, SENDER.scope((who, peer), next.run(request))).await)
+}
+
+/// The database that `db` in a query names; 0 if it names none.
+fn database(query: &str, databases: u8) -> Result<u32, Problem> {
+    let Some(text) = query.split('&').find_map(|pair| pair.strip_prefix("db=")) else {
+        return Ok(0);
+    };
+    let db = text.parse().ok().filter(|db| *db < u32::from(databases));
+    db.ok_or_else(|| Problem::bad(format!("db: expected a number from 0 to {}", databases - 1)))
+}
+
+/// Lets only those see figures whom INFO would tell them.
+pub(crate) async fn for_observers(
+    Extension(who): Extension<Arc<User>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    if may_observe(&who) {
+        return Ok(next.run(request).await);
+    }
+    let text = format!("'{}' may not see figures: this needs the right to INFO", who.name);
+    Err(Problem::new(StatusCode::FORBIDDEN, text))
+}
+
+pub(crate) fn may_observe(user: &Arc<User>) -> bool {
+    user.may_run("info")
+}
+
+/// Who sends a request.
+fn identify(web: &Web, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
+    let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
+    if is_foreign(headers, &web.config.cors_origins) {
+        return forbidden("Another website has sent this request: allow it with --cors-origins");
+    }
+    let users = web.backend.users().get();
+    // Where every website may ask, none may do it with the rights of whoever sits at the browser.
+    let is_own = !allows_all(&web.config.cors_origins) || !is_foreign(headers, &[]);
+    let session = session_token(headers).filter(|_| is_own);
+    let session = session.and_then(|token| web.sessions.recognise(token, &users, Instant::now()));
+    // A proxy may ask browsers for a password of its own, which they send here as well.
+    let known = match (session, key(headers)) {
+        (Some(who), _) => Ok(who),
+        (None, Some(key)) => recognise(web, &key, peer),
+        (None, None) => {
+            let text = "A key is needed: send it as `Authorization: Bearer KEY`";
+            Err(Problem::new(StatusCode::UNAUTHORIZED, text))
+        }
+    };
+    let Some(anybody) = users.anybody().filter(|_| known.is_err()) else { return known };
+    let host = header_text(headers, header::HOST).unwrap_or_default();
+    if !is_local_name(host, &web.config.cors_origins) {
+        return forbidden(
+            "Without a password this name is refused, as any website could use it: ask for \
+             localhost or the IP address, or set --requirepass",
+        );
+    }
+    Ok(anybody.clone())
+}
+
+/// Whose key this is. API keys cannot be guessed, but passwords could be: after some wrong ones from an
+/// address no other is even compared for a while.
+pub(crate) fn recognise(web: &Web, sent: &str, peer: IpAddr) -> Result<Arc<User>, Problem> {
+    let is_guess = !access::is_key(sent);
+    let mut wrong_keys = web.rates.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner);
+    let tried = wrong_keys.entry(peer).or_default();
+    if is_guess && *tried >= WRONG_KEYS_PER_MINUTE {
+        let text = "Too many wrong keys: try again in a minute";
+        return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(60));
+    }
+    web.backend.users().get().recognise(sent).cloned().ok_or_else(|| {
+        *tried += u32::from(is_guess);
+        Problem::new(StatusCode::UNAUTHORIZED, "This key is not valid")
+    })
+}
+
+/// A header, if it is there and a text.
+pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// The key in `Authorization: Bearer` or `X-API-Key`, or the user and password in `Authorization: Basic`.
+fn key(headers: &HeaderMap) -> Option<String> {
+    if let Some(key) = header_text(headers, "x-api-key") {
+        return Some(key.to_owned());
+    }
+    let (scheme, key) = header_text(headers, header::AUTHORIZATION)?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(key.trim().to_owned());
+    }
+    let pair = BASE64_STANDARD.decode(key.trim()).ok()?;
+    String::from_utf8(pair).ok()
+}
+
+/// A cookie for a browser with this token; with an empty one, it forgets the cookie.
+pub(crate) fn cookie(extensions: &Extensions, token: &str) -> String {
+    let is_encrypted = extensions.get::<Peer>().is_some_and(|peer| peer.is_encrypted);
+    let (name, secure) = if is_encrypted { (COOKIE_TLS, "; Secure") } else { (COOKIE, "") };
+    let end = if token.is_empty() { "; Max-Age=0" } else { "" };
+    format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
+}
+
+/// The token in the cookie of a browser.
+pub(crate) fn session_token(headers: &HeaderMap) -> Option<&str> {
+    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|it| it.to_str().ok());
+    let mut cookies = cookies.flat_map(|text| text.split(';'));
+    cookies.find_map(|cookie| {
+        let (name, token) = cookie.trim().split_once('=')?;
+        [COOKIE, COOKIE_TLS].contains(&name).then_some(token)
+    })
+}
+
+pub(crate) fn allows_all(origins: &[String]) -> bool {
+    origins.iter().any(|origin| origin == ANY_ORIGIN)
+}
+
+/// Whether a website other than this node's own pages, and none that is allowed, has caused a request.
+pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
+    let origin = header_text(headers, header::ORIGIN);
+    if allows_all(allowed) || origin.is_some_and(|origin| allowed.iter().any(|it| it == origin)) {
+        return false;
+    }
+    match (header_text(headers, "sec-fetch-site"), origin) {
+        (Some(site), _) => !matches!(site, "same-origin" | "none"),
+        // Old browsers say only where a writing request comes from.
+        (None, Some(origin)) => {
+            let host = header_text(headers, header::HOST).unwrap_or_default();
+            origin.split_once("://").is_none_or(|(_, from)| from != host)
+        }
+        (None, None) => false,
+    }
+}
+
+/// Refuses a GET that changes something if any website may have caused it. Browsers keep to themselves
+/// which one it was where there is no encryption, except on loopback.
+pub(crate) fn refuse_hidden_site(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+    let agent = header_text(headers, header::USER_AGENT);
+    let is_browser = agent.is_some_and(|agent| agent.starts_with("Mozilla/"));
+    if *method != Method::GET || !is_browser || headers.contains_key("sec-fetch-site") {
+        return Ok(());
+    }
+    let text = "A browser on an unencrypted connection must use POST to change something";
+    Err(Problem::new(StatusCode::FORBIDDEN, text))
+}
+
+/// Whether no foreign DNS server can make this name mean this machine.
+fn is_local_name(host: &str, allowed: &[String]) -> bool {
+    let name = match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next().unwrap_or_default(),
+        None => host.split(':').next().unwrap_or_default(),
+    };
+    let is_allowed = |origin: &String| {
+        origin.split_once("://").is_some_and(|(_, from)| from.split(':').next() == Some(name))
+    };
+    // Clients that are no browsers may leave the name out. Names without a dot are those of containers
+    // and of the local network.
+    allows_all(allowed)
+        || !name.contains('.')
+        || name.parse::<IpAddr>().is_ok()
+        || [".localhost", ".local", ".internal"].iter().any(|end| name.ends_with(end))
+        || allowed.iter().any(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let pairs = pairs.iter().map(|(name, value)| {
+            (header::HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+        });
+        pairs.collect()
+    }
+
+    #[test]
+    fn only_own_pages_and_allowed_ones_may_send_requests() {
+        let allowed = ["https://app.example".to_owned()];
+        for (pairs, foreign) in [
+            (vec![], false),
+            (vec![("sec-fetch-site", "none")], false),
+            (vec![("sec-fetch-site", "same-origin"), ("origin", "http://localhost:8080")], false),
+            (vec![("sec-fetch-site", "cross-site")], true),
+            (vec![("sec-fetch-site", "same-site")], true),
+            (vec![("sec-fetch-site", "cross-site"), ("origin", "https://app.example")], false),
+            (vec![("origin", "https://evil.example"), ("host", "localhost:8080")], true),
+            (vec![("origin", "null"), ("host", "localhost:8080")], true),
+            (vec![("origin", "http://localhost:8080"), ("host", "localhost:8080")], false),
+        ] {
+            assert_eq!(is_foreign(&headers(&pairs), &allowed), foreign, "{pairs:?}");
+            assert!(!is_foreign(&headers(&pairs), &["*".to_owned()]), "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn names_that_dns_could_turn_are_not_local() {
+        let allowed = ["https://cache.example:8443".to_owned()];
+        for (host, local) in [
+            ("localhost:8080", true),
+            ("127.0.0.1:8080", true),
+            ("[::1]:8080", true),
+            ("velodrome-1:8080", true),
+            ("", true),
+            ("cache.example", true),
+            ("evil.example:8080", false),
+            ("127.0.0.1.evil.example", false),
+        ] {
+            assert_eq!(is_local_name(host, &allowed), local, "{host}");
+        }
+    }
+
+    #[test]
+    fn keys_come_in_three_ways() {
+        let basic = format!("Basic {}", BASE64_STANDARD.encode("k"));
+        for pairs in [
+            [("authorization", "Bearer k")],
+            [("authorization", "bearer  k ")],
+            [("authorization", &basic)],
+            [("x-api-key", "k")],
+        ] {
+            assert_eq!(key(&headers(&pairs)).as_deref(), Some("k"), "{pairs:?}");
+        }
+        assert_eq!(key(&headers(&[("authorization", "Basic ???")])), None);
+        let cookies = headers(&[("cookie", "a=b; velodrome-session=t")]);
+        assert_eq!(session_token(&cookies), Some("t"));
+    }
+
+    #[test]
+    fn ids_of_requests_never_carry_anything_into_the_log() {
+        assert_eq!(RequestId::of(&headers(&[(REQUEST_ID, "a-1")])).0, "a-1");
+        for bad in ["", "a b", "a\"b", &"a".repeat(65)] {
+            let id = RequestId::of(&headers(&[(REQUEST_ID, bad)])).0;
+            assert!(id.starts_with('r') && id.len() < 22, "{id}");
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Snapshots that older caches have written as JSON.
+//!
+//! Their shapes differ: a map from keys to values, a map from keys to items with a value and perhaps an
+//! expiry, or a list of items that name their keys. Any of them may stand in a field such as `items`.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use serde_json::value::RawValue;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::body::AnyJson;
+
+/// Longest file that is read.
+pub(crate) const LEN_MAX: u64 = 1 << 30;
+
+/// Fields that have all items.
+const WRAPPERS: [&str; 4] = ["items", "entries", "data", "cache"];
+/// What may stand beside them.
+const ABOUT: [&str; 14] = [
+    "version",
+    "timestamp",
+    "time",
+    "savedat",
+    "createdat",
+    "count",
+    "size",
+    "stats",
+    "metadata",
+    "nodeid",
+    "capacity",
+    "maxsize",
+    "format",
+    "checksum",
+];
+const EXPIRIES: [&str; 8] = [
+    "expiresat",
+    "expireat",
+    "expires",
+    "expiry",
+    "expiration",
+    "expirytime",
+    "expirationtime",
+    "deadline",
+];
+
+/// An item of such a snapshot.
+#[derive(Debug)]
+pub(crate) struct JsonItem {
+    pub(crate) key: String,
+    pub(crate) value: AnyJson,
+    /// In milliseconds since 1970.
+    pub(crate) deadline_ms: Option<u64>,
+}
+
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Reads all items.
+///
+/// # Errors
+/// If this is no JSON, or of another shape.
+pub(crate) fn read(bytes: &[u8], now_ms: u64) -> io::Result<Vec<JsonItem>> {
+    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+    let all: &RawValue = serde_json::from_slice(bytes)?;
+    let all = unwrap(all).unwrap_or(all);
+    if let Some(list) = parse::<Vec<&RawValue>>(all) {
+        let items = list.into_iter().map(|item| {
+            let fields = parse::<Fields<'_>>(item)?;
+            let key = parse::<String>(field(&fields, &["key"])?)?;
+            item_of(key, &fields, now_ms)
+        });
+        return items.collect::<Option<_>>().ok_or(io::ErrorKind::InvalidData.into());
+    }
+    let map = parse::<Fields<'_>>(all).ok_or(io::ErrorKind::InvalidData)?;
+    // Values may be objects with a field `value`, too, but hardly all of them.
+    let items = map.iter().map(|(key, item)| item_of(key.clone(), &parse(item)?, now_ms));
+    if let Some(items) = items.collect::<Option<Vec<_>>>() {
+        return Ok(items);
+    }
+    let plain = map.into_iter().map(|(key, value)| {
+        let value = parse(value).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(JsonItem { key, value, deadline_ms: None })
+    });
+    plain.collect()
+}
+
+fn parse<'a, T: serde::Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
+    serde_json::from_str(json.get()).ok()
+}
+
+/// What stands in the field that has all items, if there is one.
+fn unwrap(all: &RawValue) -> Option<&RawValue> {
+    let fields = parse::<Fields<'_>>(all)?;
+    let inner = field(&fields, &WRAPPERS)?;
+    let is_alone = fields
+        .keys()
+        .map(|name| fold(name))
+        .all(|name| WRAPPERS.contains(&&*name) || ABOUT.contains(&&*name));
+    (is_alone && inner.get().starts_with(['{', '['])).then_some(inner)
+}
+
+fn fold(name: &str) -> String {
+    name.to_ascii_lowercase().replace(['_', '-'], "")
+}
+
+fn field<'a>(fields: &Fields<'a>, names: &[&str]) -> Option<&'a RawValue> {
+    fields.iter().find(|(name, _)| names.contains(&&*fold(name))).map(|(_, value)| *value)
+}
+
+fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
+    let value = parse(field(fields, &["value"])?)?;
+    let absolute = field(fields, &EXPIRIES).map(|expiry| deadline_ms(expiry, now_ms));
+    let from_now = |names: &[&str], unit_ms: f64| {
+        let span = parse::<f64>(field(fields, names)?).filter(|span| *span > 0.0)?;
+        Some(now_ms.saturating_add((span * unit_ms) as u64))
+    };
+    let deadline_ms = match absolute {
+        Some(deadline_ms) => deadline_ms?,
+        None => from_now(&["ttlms"], 1.0).or_else(|| from_now(&["ttl"], 1000.0)),
+    };
+    Some(JsonItem { key, value, deadline_ms })
+}
+
+/// When an item expires, if it does: seconds, milliseconds, microseconds or nanoseconds since 1970, seconds
+/// from now, or a date. Nothing if this is no time.
+fn deadline_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
+    if let Some(text) = parse::<String>(expiry) {
+        if text.trim().is_empty() {
+            return Some(None);
+        }
+        if let Ok(date) = OffsetDateTime::parse(text.trim(), &Rfc3339) {
+            // Go writes the year 1 for no time.
+            return Some(
+                (date.year() > 1).then(|| (date.unix_timestamp_nanos() / 1_000_000).max(1) as u64),
+            );
+        }
+        return in_ms(text.trim().parse().ok()?, now_ms);
+    }
+    match parse::<Option<f64>>(expiry)? {
+        Some(number) => in_ms(number, now_ms),
+        None => Some(None),
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the caller has the same type")]
+fn in_ms(number: f64, now_ms: u64) -> Option<Option<u64>> {
+    Some(match number {
+        ..=0.0 => None,
+        ..1e9 => Some(now_ms + (number * 1000.0) as u64),
+        ..1e11 => Some((number * 1000.0) as u64),
+        ..1e14 => Some(number as u64),
+        ..1e17 => Some((number / 1e3) as u64),
+        _ => Some((number / 1e6) as u64),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_700_000_000_000;
+
+    fn shown(json: &str) -> Vec<String> {
+        let items = read(json.as_bytes(), NOW_MS).unwrap_or_else(|error| panic!("{json}: {error}"));
+        let items = items.iter().map(|JsonItem { key, value, deadline_ms }| {
+            format!("{key}={} {}", value.get(), deadline_ms.unwrap_or(0))
+        });
+        items.collect()
+    }
+
+    #[test]
+    fn all_shapes_are_read() {
+        for (json, items) in [
+            (r#"{"a": 1, "b": {"value": 2}}"#, vec!["a=1 0", r#"b={"value": 2} 0"#]),
+            (r#"{"a": {"value": 1, "expiresAt": 1700000060}}"#, vec!["a=1 1700000060000"]),
+            (
+                r#"{"a": {"Value": "x", "Expiration": 1700000060000000000}}"#,
+                vec![r#"a="x" 1700000060000"#],
+            ),
+            (r#"{"a": {"value": 1, "expiry": "2023-11-14T22:14:20Z"}}"#, vec!["a=1 1700000060000"]),
+            (r#"{"a": {"value": 1, "expires_at": "0001-01-01T00:00:00Z"}}"#, vec!["a=1 0"]),
+            (r#"{"a": {"value": 1, "expiry": null}}"#, vec!["a=1 0"]),
+            (r#"[{"key": "a", "value": 1, "ttl": 60}]"#, vec!["a=1 1700000060000"]),
+            (r#"{"version": 1, "items": [{"key": "a", "value": [1]}]}"#, vec!["a=[1] 0"]),
+            (r#"{"cache": {"a": {"value": 1, "ttlMs": 5}}}"#, vec!["a=1 1700000000005"]),
+            (
+                r#"[{"key": "a", "value": 1, "ttl": 9223372036854775807}]"#,
+                vec!["a=1 18446744073709551615"],
+            ),
+            (r#"{"data": {"x": 1}, "user": "bob"}"#, vec![r#"data={"x": 1} 0"#, r#"user="bob" 0"#]),
+            ("{}", vec![]),
+        ] {
+            assert_eq!(shown(json), items, "{json}");
+        }
+    }
+
+    #[test]
+    fn others_are_refused() {
+        for json in ["", "5", "[1]", r#"[{"value": 1}]"#, "{", "REDIS0011"] {
+            assert!(read(json.as_bytes(), NOW_MS).is_err(), "{json}");
+        }
+    }
+}

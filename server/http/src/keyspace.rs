@@ -1,0 +1,592 @@
+//! Many keys at once: lists, the tree of prefixes, and deleting by pattern.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde::{Deserialize, Serialize};
+use serde_json::Value as JsonValue;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_monitoring::prometheus::HotKey;
+use velodrome_protocol::resp::Value;
+
+use crate::body::{AnyJson, Body, Level, Name, Parameters, Stored};
+use crate::cache::{Condition, Entry, Found};
+use crate::gateway::{Batch, Reply, integer, text};
+use crate::lifetime::{Span, seconds, wanted_ms};
+use crate::problem::Problem;
+use crate::{Web, cluster};
+
+/// Most keys in one answer, and in one request.
+const KEYS_MAX: usize = 1000;
+/// Items that one step of a scan looks at.
+const STEP: usize = 1000;
+/// Most steps for one answer, so that a rare pattern does not keep a request waiting.
+const STEPS_MAX: usize = 100;
+/// In which the engine counts the uses of keys.
+const HOT_KEYS_WINDOW_MS: u64 = 60_000;
+/// Keys that one request deletes at most.
+const DELETED_MAX: usize = 10_000;
+/// No key is this long, so none contains a separator of this length.
+const LONGER_THAN_KEYS: usize = 1 << 16;
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(keys))
+        .routes(routes!(tree))
+        .routes(routes!(about))
+        .routes(routes!(about_any))
+        .routes(routes!(mget))
+        .routes(routes!(hot_keys))
+        .routes(routes!(big_keys))
+        .routes(routes!(mset))
+        .routes(routes!(delete))
+        .routes(routes!(flush))
+}
+
+/// How a request and its answer spell the names of keys, which may be any bytes.
+#[derive(Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Spelling {
+    /// Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8.
+    #[serde(default)]
+    base64: bool,
+}
+
+impl Spelling {
+    fn read(self, field: &str, text: &str) -> Result<Vec<u8>, Problem> {
+        if !self.base64 {
+            return Ok(text.into());
+        }
+        BASE64_STANDARD.decode(text).map_err(|_| {
+            Problem::bad(format!("{field} is not Base64: encode it, or leave out base64=true"))
+        })
+    }
+
+    fn write(self, name: &[u8]) -> String {
+        match self.base64 {
+            true => BASE64_STANDARD.encode(name),
+            false => String::from_utf8_lossy(name).into_owned(),
+        }
+    }
+
+    fn write_value(self, name: Option<&Value<'_>>) -> String {
+        self.write(name.and_then(Value::as_bytes).unwrap_or_default())
+    }
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Wanted {
+    /// As in Redis: `user:*`.
+    #[param(example = "user:*")]
+    pattern: Option<String>,
+    /// Where the answer before ended. Empty: from the beginning.
+    cursor: Option<String>,
+    /// Keys to answer; 1000 if it is missing.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Listing {
+    pattern: String,
+    /// All keys if no pattern is given, else those in `keys`. There may be more if `cursor` is set.
+    total_count: u64,
+    /// By the node that has them.
+    per_node: BTreeMap<String, usize>,
+    keys: Vec<String>,
+    /// Continue from here; `null` at the end.
+    cursor: Option<String>,
+}
+
+/// Lists keys.
+#[utoipa::path(get, path = "/keys", tag = "Keys", params(Wanted, Spelling),
+    responses((status = 200, body = Listing)))]
+async fn keys(
+    State(web): State<Web>,
+    Parameters(wanted): Parameters<Wanted>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<Listing>, Problem> {
+    let pattern = wanted.pattern.unwrap_or_else(|| names.write(b"*"));
+    let glob = names.read("pattern", &pattern)?;
+    let limit = at_most_all(wanted.limit.unwrap_or(KEYS_MAX))?;
+    let mut keys = Vec::new();
+    let continues = wanted.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
+    let cursor = scan(&web, &glob, wanted.cursor, limit, &mut keys).await?;
+    let cluster = web.backend.cluster(&web.config);
+    let mut per_node = BTreeMap::new();
+    for key in &keys {
+        let primary = cluster.primary(velodrome_ring::slot(key));
+        let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
+        let name = node.map_or_else(|| "none".to_owned(), |node| node.info.name.clone());
+        *per_node.entry(name).or_default() += 1;
+    }
+    let keys: Vec<String> = keys.iter().map(|key| names.write(key)).collect();
+    let mut total_count = keys.len() as u64;
+    if glob == b"*" && (cursor.is_some() || continues) {
+        // Not every user may ask for it.
+        let all = web.gateway.ask(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
+        total_count = all.unwrap_or(0).max(total_count);
+    }
+    Ok(Json(Listing { pattern, total_count, per_node, keys, cursor }))
+}
+
+/// Looks for keys until there are `limit`, or for long enough. Returns where to continue.
+async fn scan(
+    web: &Web,
+    pattern: &[u8],
+    cursor: Option<String>,
+    limit: usize,
+    found: &mut Vec<Vec<u8>>,
+) -> Result<Option<String>, Problem> {
+    let mut cursor = cursor.filter(|it| !it.is_empty()).unwrap_or_else(|| "0".to_owned());
+    if cursor.parse::<u64>().is_err() {
+        return Err(Problem::bad("cursor must be the one of the answer before"));
+    }
+    let mut step = if pattern == b"*" { limit.min(STEP) } else { STEP };
+    for _ in 0..STEPS_MAX {
+        let count = step.to_string();
+        let words: [&[u8]; 6] =
+            [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];
+        let reply = web.gateway.ask(&words).await?;
+        let value = reply.value();
+        let Value::Array(parts) = &value else { return Err(Problem::unanswered()) };
+        let [next, Value::Array(keys)] = &parts[..] else { return Err(Problem::unanswered()) };
+        // No cursor points between the keys of a step, so a shorter one has to find fewer.
+        if keys.len() > limit - found.len() && step > 1 {
+            step /= 2;
+            continue;
+        }
+        found.extend(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
+        cursor = String::from_utf8_lossy(next.as_bytes().unwrap_or(b"0")).into_owned();
+        if cursor == "0" {
+            return Ok(None);
+        }
+        if found.len() >= limit {
+            break;
+        }
+    }
+    Ok(Some(cursor))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TreeWanted {
+    prefix: Option<String>,
+    /// What ends the name of a folder; `:` if it is missing.
+    separator: Option<String>,
+    /// No folders: the largest keys below the prefix, however deep they lie.
+    #[serde(default)]
+    flat: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Tree {
+    prefix: String,
+    separator: String,
+    folders: Vec<Folder>,
+    /// Keys right below the prefix.
+    keys: Vec<Leaf>,
+    /// Folders and keys that are left out, as there are too many.
+    omitted: u64,
+}
+
+/// All keys that begin alike.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Folder {
+    name: String,
+    keys: u64,
+    bytes: u64,
+    /// Keys that will expire.
+    expiring: u64,
+    /// When the first of them does, in milliseconds from now.
+    next_expiry_ms: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Leaf {
+    name: String,
+    bytes: u64,
+    ttl_ms: Option<u64>,
+}
+
+/// Sums up the keys below a prefix, folder by folder.
+#[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeWanted, Spelling),
+    responses((status = 200, body = Tree)))]
+async fn tree(
+    State(web): State<Web>,
+    Parameters(wanted): Parameters<TreeWanted>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<Tree>, Problem> {
+    let prefix = wanted.prefix.unwrap_or_default();
+    let separator = wanted.separator.filter(|it| !it.is_empty());
+    let separator = separator.unwrap_or_else(|| names.write(b":"));
+    let start = names.read("prefix", &prefix)?;
+    let end = match wanted.flat {
+        true => vec![0; LONGER_THAN_KEYS],
+        false => names.read("separator", &separator)?,
+    };
+    let reply = web.gateway.ask(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
+    let value = reply.value();
+    let [folders, keys, folders_left_out, keys_left_out] = value.items() else {
+        return Err(Problem::unanswered());
+    };
+    let folders = folders.items().iter().map(|folder| Folder::of(folder, names)).collect();
+    let keys = keys.items().iter().map(|key| {
+        let Folder { name, bytes, next_expiry_ms: ttl_ms, .. } = Folder::of(key, names);
+        Leaf { name, bytes, ttl_ms }
+    });
+    let omitted = [folders_left_out, keys_left_out].map(|sum| integer(sum.items().first()));
+    let (keys, omitted) = (keys.collect(), omitted.iter().sum());
+    Ok(Json(Tree { prefix, separator, folders, keys, omitted }))
+}
+
+impl Folder {
+    /// An entry of KEYTREE, which tells the same of a single key.
+    fn of(entry: &Value<'_>, names: Spelling) -> Self {
+        let fields = entry.items();
+        Self {
+            name: names.write_value(fields.first()),
+            keys: integer(fields.get(1)),
+            bytes: integer(fields.get(2)),
+            expiring: integer(fields.get(3)),
+            next_expiry_ms: fields.get(4).and_then(Value::as_count),
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct About {
+    key: String,
+    r#type: String,
+    /// Memory that the item takes.
+    bytes: i64,
+    value_bytes: u64,
+    /// Seconds left to live, rounded up; -1 if the item does not expire.
+    ttl: i64,
+    ttl_ms: i64,
+    idle_ms: Option<u64>,
+    encoding: String,
+    slot: u16,
+    version: String,
+}
+
+/// Describes an item without its value.
+#[utoipa::path(get, path = "/cache/{key}/about", tag = "Keys",
+    params(("key" = String, Path, description = "Percent-encoded")),
+    responses((status = 200, body = About), (status = 404, body = Problem)))]
+async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<About>, Problem> {
+    describe(&web, key, Spelling::default()).await
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct AnyKey {
+    /// The name of the key.
+    key: String,
+}
+
+/// Describes an item whose name may not fit into a path: an empty one, `..`, or any bytes.
+#[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, Spelling),
+    responses((status = 200, body = About), (status = 404, body = Problem)))]
+async fn about_any(
+    State(web): State<Web>,
+    Parameters(AnyKey { key }): Parameters<AnyKey>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<About>, Problem> {
+    describe(&web, key, names).await
+}
+
+async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<About>, Problem> {
+    let name = &names.read("key", &key)?;
+    let mut batch = Batch::default();
+    // Looking at an item must not make it look used.
+    batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
+    batch.add(&[b"TYPE", name]);
+    batch.add(&[b"MEMORY", b"USAGE", name]);
+    batch.add(&[b"STRLEN", name]);
+    batch.add(&[b"PTTL", name]);
+    batch.add(&[b"OBJECT", b"IDLETIME", name]);
+    batch.add(&[b"OBJECT", b"ENCODING", name]);
+    batch.add(&[b"OBJECT", b"VERSION", name]);
+    let replies = web.gateway.run(batch).await?;
+    // The others refuse hashes, or know nothing of some policies.
+    for reply in replies.iter().take(2) {
+        reply.checked().map_err(|problem| problem.about(&key))?;
+    }
+    let values: Vec<Value<'_>> = replies.iter().map(Reply::value).collect();
+    let [kind, Value::Integer(bytes), length, Value::Integer(ttl_ms), idle, encoding, version] =
+        &values[..]
+    else {
+        return Err(Problem::no_key(&key));
+    };
+    Ok(Json(About {
+        r#type: text(Some(kind)),
+        bytes: *bytes,
+        // STRLEN refuses a hash.
+        value_bytes: length.as_count().unwrap_or(*bytes as u64),
+        ttl: seconds(*ttl_ms),
+        ttl_ms: *ttl_ms,
+        // Policies that count uses know no idle time.
+        idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
+        encoding: text(Some(encoding)),
+        slot: velodrome_ring::slot(name),
+        version: text(Some(version)),
+        key,
+    }))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Names {
+    keys: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Values {
+    /// `null` for keys that do not exist.
+    values: BTreeMap<String, AnyJson>,
+}
+
+/// Reads several values.
+#[utoipa::path(post, path = "/mget", tag = "Keys", request_body = Names,
+    responses((status = 200, body = Values), (status = 400, body = Problem)))]
+async fn mget(
+    State(web): State<Web>,
+    Level(level): Level,
+    Body(Names { keys }): Body<Names>,
+) -> Result<Json<Values>, Problem> {
+    at_most(keys.len())?;
+    let mut batch = Batch::at(level);
+    keys.iter().for_each(|key| batch.add(&[b"GETITEM", key.as_bytes()]));
+    let replies = web.gateway.run(batch).await?;
+    let mut values = BTreeMap::new();
+    for (key, reply) in keys.into_iter().zip(&replies) {
+        reply.checked().map_err(|problem| problem.about(&key))?;
+        let found = Found::of(reply);
+        values.insert(key, found.map_or_else(|| JsonValue::Null.into(), |found| found.json()));
+    }
+    Ok(Json(Values { values }))
+}
+
+/// Checks how many keys an answer shall have.
+fn at_most_all(count: usize) -> Result<usize, Problem> {
+    match count {
+        1..=KEYS_MAX => Ok(count),
+        _ => Err(Problem::bad(format!("{count} keys: expected 1 to {KEYS_MAX}"))),
+    }
+}
+
+fn at_most(keys: usize) -> Result<(), Problem> {
+    match keys {
+        0..=KEYS_MAX => Ok(()),
+        _ => Err(Problem::bad(format!("{keys} keys: expected at most {KEYS_MAX}"))),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Entries {
+    /// Values by key.
+    #[schema(example = json!({"user:1": {"name": "Ann"}, "visits": 41}))]
+    entries: BTreeMap<String, AnyJson>,
+    /// Seconds to live, for all of them.
+    ttl: Option<Span>,
+    /// The same in milliseconds; it wins.
+    ttl_ms: Option<Span>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Message {
+    message: String,
+}
+
+/// Stores several values, one after the other.
+#[utoipa::path(post, path = "/mset", tag = "Keys", request_body = Entries,
+    responses((status = 200, body = Message), (status = 400, body = Problem)))]
+async fn mset(
+    State(web): State<Web>,
+    Level(level): Level,
+    Body(Entries { entries, ttl, ttl_ms }): Body<Entries>,
+) -> Result<Json<Message>, Problem> {
+    at_most(entries.len())?;
+    let ttl_ms = Some(wanted_ms(ttl, ttl_ms)?.unwrap_or(0));
+    let message = format!("{} values set successfully", entries.len());
+    for (key, value) in entries {
+        let entry = Entry { web: web.clone(), key, level };
+        entry.write(&Stored::of_json(&value), ttl_ms, Condition::Always, None).await?;
+    }
+    Ok(Json(Message { message }))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(example = json!({"pattern": "user:*", "dryRun": true}))]
+struct Deletion {
+    /// As in Redis: `user:*`.
+    pattern: String,
+    /// Only counts.
+    #[serde(default)]
+    dry_run: bool,
+    /// Where the answer before ended.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Deleted {
+    matched: usize,
+    deleted: u64,
+    /// Memory that the matching items take, or took.
+    bytes: u64,
+    /// There are more keys to look at: ask again with this.
+    cursor: Option<String>,
+}
+
+/// Deletes the keys that match a pattern, some thousand with each request.
+#[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(Spelling), request_body = Deletion,
+    responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
+async fn delete(
+    State(web): State<Web>,
+    Parameters(names): Parameters<Spelling>,
+    Body(wanted): Body<Deletion>,
+) -> Result<Json<Deleted>, Problem> {
+    if wanted.pattern.is_empty() {
+        return Err(Problem::bad("pattern is empty: expected one such as user:*"));
+    }
+    let mut keys = Vec::new();
+    let glob = names.read("pattern", &wanted.pattern)?;
+    let cursor = scan(&web, &glob, wanted.cursor, DELETED_MAX, &mut keys).await?;
+    let (mut bytes, mut deleted) = (0, 0);
+    for some in keys.chunks(KEYS_MAX) {
+        let mut batch = Batch::default();
+        some.iter().for_each(|key| batch.add(&[b"MEMORY", b"USAGE", key]));
+        if !wanted.dry_run {
+            some.iter().for_each(|key| batch.add(&[b"UNLINK", key]));
+        }
+        for (at, reply) in web.gateway.run(batch).await?.iter().enumerate() {
+            let number = integer(Some(&reply.checked()?));
+            match at < some.len() {
+                true => bytes += number,
+                false => deleted += number,
+            }
+        }
+    }
+    Ok(Json(Deleted { matched: keys.len(), deleted, bytes, cursor }))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct HotKeys {
+    /// The time in which uses were counted.
+    window_ms: u64,
+    /// Uses of all keys together, about.
+    accesses: u64,
+    keys: Vec<HotKey>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BigKeys {
+    keys: Vec<BigKey>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BigKey {
+    key: String,
+    db: u64,
+    /// Memory that the item takes.
+    bytes: u64,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Count {
+    /// 10 if it is missing.
+    #[param(minimum = 1, maximum = 1000)]
+    count: Option<usize>,
+}
+
+/// Lists the keys that were used most in the last minute.
+#[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, Spelling),
+    responses((status = 200, body = HotKeys)))]
+async fn hot_keys(
+    State(web): State<Web>,
+    Parameters(Count { count }): Parameters<Count>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<HotKeys>, Problem> {
+    let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, names);
+    let first = keys.first().filter(|first| first.share > 0.0);
+    let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
+    Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
+}
+
+/// The keys with more than 1 % of all uses, the first `count` or 10.
+pub(crate) async fn hottest(web: &Web, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
+    Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, Spelling::default()))
+}
+
+fn hot_keys_of(reply: &Reply, names: Spelling) -> Vec<HotKey> {
+    let value = reply.value();
+    let keys = value.items().iter().map(|row| HotKey {
+        key: names.write_value(row.field("key")),
+        db: integer(row.field("db")),
+        accesses: integer(row.field("accesses")),
+        share: text(row.field("percent")).parse().unwrap_or(0.0) / 100.0,
+    });
+    keys.collect()
+}
+
+/// Lists the keys that take most memory.
+#[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, Spelling),
+    responses((status = 200, body = BigKeys)))]
+async fn big_keys(
+    State(web): State<Web>,
+    Parameters(Count { count }): Parameters<Count>,
+    Parameters(names): Parameters<Spelling>,
+) -> Result<Json<BigKeys>, Problem> {
+    let reply = ranking(&web, b"BIGKEYS", count).await?;
+    let value = reply.value();
+    let keys = value.items().iter().map(|row| BigKey {
+        key: names.write_value(row.field("key")),
+        db: integer(row.field("db")),
+        bytes: integer(row.field("bytes")),
+    });
+    Ok(Json(BigKeys { keys: keys.collect() }))
+}
+
+async fn ranking(web: &Web, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
+    let count = at_most_all(count.unwrap_or(10))?.to_string();
+    web.gateway.ask(&[command, b"COUNT", count.as_bytes()]).await
+}
+
+/// Deletes everything, on all nodes.
+#[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
+async fn flush(State(web): State<Web>) -> Result<Json<Flushed>, Problem> {
+    web.gateway.ask(&[b"FLUSHALL"]).await?;
+    let cluster = web.backend.cluster(&web.config);
+    let results = cluster.nodes.values().map(|node| FlushedNode {
+        node_url: cluster::url_of(&web, &node.info),
+        success: !node.is_down,
+    });
+    Ok(Json(Flushed { message: "Cache flushed successfully", results: results.collect() }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Flushed {
+    message: &'static str,
+    results: Vec<FlushedNode>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct FlushedNode {
+    node_url: String,
+    success: bool,
+}

@@ -1,0 +1,247 @@
+//! HTTP: the REST API, metrics and the dashboard.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `backend` | what it needs from the node |
+//! | `port` | accepts connections |
+//! | `guard` | who may ask, and how often |
+//! | `gateway` | runs commands on the shards |
+//! | `observer` | measures the node once a second |
+//! | `problem`, `mistake`, `body`, `lifetime` | errors; what requests and answers carry |
+//! | `cache`, `keyspace` | single keys; many |
+//! | `cluster`, `node` | this node and the others; what operators see and change |
+//! | `clients` | who is connected, and what they do |
+//! | `invitation` | brings nodes that know of no other into the cluster |
+//! | `console`, `upstash` | any command, for people and for programs |
+//! | `snapshots`, `json_snapshot` | saving and loading; files of older caches |
+//! | `pages` | the dashboard, and what stands at `/` |
+//! | `docs` | the documentation of the API, for people and for tools |
+//!
+//! All of it runs on a thread of its own, at low priority. A flood of requests can slow down neither the
+//! shards nor the control thread, whose heartbeats keep the cluster together.
+//!
+//! The release aborts on panic, and with it the cache would be gone. So no handler may panic, whatever it
+//! is sent.
+
+mod backend;
+mod body;
+mod cache;
+mod clients;
+mod cluster;
+mod console;
+mod docs;
+mod gateway;
+mod guard;
+mod invitation;
+mod json_snapshot;
+mod keyspace;
+mod lifetime;
+mod mistake;
+mod node;
+mod observer;
+mod pages;
+mod port;
+mod problem;
+mod snapshots;
+mod upstash;
+
+use std::io;
+use std::ops::Deref;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use axum::Router;
+use axum::extract::DefaultBodyLimit;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{HeaderName, HeaderValue};
+use axum::middleware::{from_fn, from_fn_with_state};
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tower::util::option_layer;
+use tower_http::compression::{CompressionLayer, CompressionLevel};
+use tower_http::cors::{AllowOrigin, Any, CorsLayer};
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use velodrome_access::Sessions;
+use velodrome_config::Config;
+use velodrome_monitoring::prometheus::Answered;
+use velodrome_process::clock::Clock;
+
+use crate::gateway::Gateway;
+use crate::guard::{Rates, allows_all};
+use crate::observer::Observer;
+
+pub use crate::backend::{Backend, CLIENT_ADDRESS};
+
+/// Longest body of a request that needs no key, bytes.
+const STRANGERS_BODY_MAX: usize = 4096;
+
+/// What all handlers share.
+#[derive(Clone)]
+pub(crate) struct Web(Arc<Shared>);
+
+pub(crate) struct Shared {
+    gateway: Gateway,
+    backend: Arc<dyn Backend>,
+    clock: Clock,
+    /// As the node was started. `Backend::config` has what clients have changed since.
+    config: Config,
+    sessions: Sessions,
+    rates: Rates,
+    answered: Answered,
+    observer: Observer,
+    /// True once the node stops.
+    stop: watch::Receiver<bool>,
+}
+
+impl Deref for Web {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+/// The running thread.
+pub struct Http {
+    stop: watch::Sender<bool>,
+    thread: JoinHandle<()>,
+}
+
+/// Starts the thread, which serves these listening sockets, some of them with TLS. It first calls
+/// `settle`.
+///
+/// # Errors
+/// Returns one line for the operator.
+pub fn start(
+    config: &Config,
+    backend: Arc<dyn Backend>,
+    clock: Clock,
+    sockets: Vec<(OwnedFd, bool)>,
+    settle: impl FnOnce() + Send + 'static,
+) -> Result<Http, String> {
+    let failed = |error| format!("the HTTP thread could not start: {error}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(failed)?;
+    let (stop, stopping) = watch::channel(false);
+    let web = Web(Arc::new(Shared {
+        gateway: Gateway::new(backend.clone()),
+        backend,
+        clock,
+        config: config.clone(),
+        sessions: Sessions::default(),
+        rates: Rates::new(config.http_rate_max),
+        answered: Answered::default(),
+        observer: Observer::default(),
+        stop: stopping,
+    }));
+    let body = move || {
+        settle();
+        run(&runtime, &web, sockets);
+    };
+    let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
+    Ok(Http { stop, thread })
+}
+
+impl Http {
+    /// Ends open requests, for a few seconds at most.
+    pub fn stop(self) {
+        // Nobody listens if the thread has failed, which it reports itself.
+        let _ = self.stop.send(true);
+        if self.thread.join().is_err() {
+            tracing::error!("the HTTP thread has failed");
+        }
+    }
+}
+
+fn run(runtime: &Runtime, web: &Web, sockets: Vec<(OwnedFd, bool)>) {
+    runtime.block_on(async {
+        let listener = |(socket, is_encrypted): (OwnedFd, bool)| {
+            let socket = std::net::TcpListener::from(socket);
+            socket.set_nonblocking(true)?;
+            let certificates = is_encrypted.then(|| web.backend.certificates().clone());
+            Ok(port::Listener { socket: TcpListener::from_std(socket)?, certificates })
+        };
+        let listeners: io::Result<Vec<_>> = sockets.into_iter().map(listener).collect();
+        let listeners = match listeners {
+            Ok(listeners) => listeners,
+            Err(error) => return tracing::error!(%error, "the HTTP port cannot be served"),
+        };
+        let observing = tokio::spawn(observer::observe(web.clone()));
+        let inviting = tokio::spawn(invitation::invite_neighbours(web.clone()));
+        port::serve(listeners, router(web), web.stop.clone()).await;
+        observing.abort();
+        inviting.abort();
+    });
+}
+
+/// Waits until the node stops.
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    // The sender lives as long as the node.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// All routes, and their description.
+fn router(web: &Web) -> Router {
+    let (api, description) = api(web);
+    api.merge(pages::routes())
+        .merge(docs::routes(description))
+        .fallback(pages::nothing_here)
+        .method_not_allowed_fallback(pages::other_method)
+        .layer(option_layer(cors(&web.config.cors_origins)))
+        .layer(from_fn_with_state(web.clone(), guard::frame))
+        .with_state(web.clone())
+}
+
+/// Lets browsers show answers to these websites.
+fn cors(origins: &[String]) -> Option<CorsLayer> {
+    if origins.is_empty() {
+        return None;
+    }
+    let listed = origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
+    let allowed = match allows_all(origins) {
+        true => AllowOrigin::any(),
+        false => AllowOrigin::list(listed),
+    };
+    let layer = CorsLayer::new()
+        .allow_origin(allowed)
+        .allow_methods(Any)
+        .allow_headers([
+            AUTHORIZATION,
+            CONTENT_TYPE,
+            IF_MATCH,
+            IF_NONE_MATCH,
+            HeaderName::from_static("x-api-key"),
+            HeaderName::from_static("x-consistency-level"),
+        ])
+        .expose_headers([ETAG]);
+    Some(layer)
+}
+
+fn api(web: &Web) -> (Router<Web>, OpenApi) {
+    // Metrics and history are long and repetitive. The layer leaves event streams alone.
+    let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
+    // What these answer does not all come from commands, which the shards would check.
+    let figures = OpenApiRouter::new()
+        .merge(cluster::figures())
+        .merge(node::figures())
+        .merge(snapshots::figures())
+        .merge(observer::figures().layer(gzip))
+        .route_layer(from_fn(guard::for_observers));
+    let users = figures
+        .merge(cache::routes())
+        .merge(keyspace::routes())
+        .merge(cluster::routes())
+        .merge(node::routes())
+        .merge(clients::routes())
+        .merge(snapshots::routes())
+        .merge(console::routes())
+        .merge(upstash::routes())
+        .route_layer(from_fn_with_state(web.clone(), guard::for_users));
+    // Strangers have little to say.
+    let everybody = node::everybody().layer(DefaultBodyLimit::max(STRANGERS_BODY_MAX));
+    let limit = DefaultBodyLimit::max(web.config.http_body_max as usize);
+    users.merge(everybody).layer(limit).split_for_parts()
+}

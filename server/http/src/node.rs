@@ -1,0 +1,465 @@
+//! This node: its health, its memory, its slow commands and its settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{Request, State};
+use axum::http::{Extensions, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use hashbrown::HashMap;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_access::user::User;
+use velodrome_access::{Role, SECRET_DIGITS, new_secret};
+use velodrome_config::{redis_names, settings};
+use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::by_command::{CommandLatency, by_command};
+use velodrome_monitoring::cluster_stats::Figures;
+use velodrome_monitoring::prometheus::Identity;
+use velodrome_monitoring::sizes::Sizes;
+use velodrome_process::clock::wall_ms;
+use velodrome_protocol::resp::Value;
+use velodrome_ring::replication::Member;
+
+use crate::body::Body;
+use crate::gateway::{integer, text};
+use crate::guard::Sender;
+use crate::problem::Problem;
+use crate::{Web, cluster, guard};
+
+pub(crate) fn everybody() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(health))
+        .routes(routes!(ready))
+        .routes(routes!(begin_session, end_session))
+}
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(node))
+        .routes(routes!(stats))
+        .routes(routes!(slow_log))
+        .routes(routes!(memory_map))
+        .routes(routes!(memory_sizes))
+        .routes(routes!(show_settings, change_settings))
+}
+
+pub(crate) fn figures() -> OpenApiRouter<Web> {
+    OpenApiRouter::new().routes(routes!(info)).routes(routes!(latency))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Health {
+    status: &'static str,
+    node_id: String,
+    /// Seconds.
+    uptime: u64,
+    /// Milliseconds since 1970.
+    timestamp: u64,
+    total_nodes: usize,
+    /// Those that answer.
+    healthy_nodes: usize,
+}
+
+/// Tells whether every core of the node answers, whatever other nodes do: without some of them it is
+/// `degraded` instead of `healthy`. Needs no key.
+#[utoipa::path(get, path = "/health", tag = "Node",
+    responses((status = 200, body = Health), (status = 503, body = Problem)))]
+async fn health(State(web): State<Web>) -> Result<Json<Health>, Problem> {
+    if !web.gateway.every_shard_answers().await {
+        return Err(unavailable("A core does not answer: see the log, and restart the node"));
+    }
+    let health = Health::now(&web, "healthy");
+    let is_degraded = health.healthy_nodes < health.total_nodes;
+    Ok(Json(Health { status: if is_degraded { "degraded" } else { "healthy" }, ..health }))
+}
+
+/// Tells whether the node has joined its cluster and got its copies, and all keys can be served. Needs no
+/// key.
+#[utoipa::path(get, path = "/ready", tag = "Node",
+    responses((status = 200, body = Health), (status = 503, body = Problem)))]
+async fn ready(State(web): State<Web>) -> Result<Json<Health>, Problem> {
+    if web.backend.is_loading() {
+        return Err(unavailable("The node is loading its data"));
+    }
+    if !web.backend.is_ready(&web.config) {
+        return Err(unavailable(
+            "The node is joining its cluster, or copying keys from other nodes",
+        ));
+    }
+    let cluster = web.backend.cluster(&web.config);
+    let is_served = |primary: Option<Member>| {
+        let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
+        node.is_some_and(|node| !node.is_down)
+    };
+    if !cluster.groups.iter().all(|group| is_served(group.configuration.primary)) {
+        return Err(unavailable("Some keys cannot be served: nodes that have them do not answer"));
+    }
+    Ok(Json(Health::now(&web, "ready")))
+}
+
+fn unavailable(text: &str) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(1)
+}
+
+impl Health {
+    fn now(web: &Web, status: &'static str) -> Self {
+        let now_ms = web.clock.now_ms();
+        let cluster = web.backend.cluster(&web.config);
+        Self {
+            total_nodes: cluster.nodes.len(),
+            healthy_nodes: cluster.nodes.values().filter(|node| !node.is_down).count(),
+            status,
+            node_id: web.backend.identity().name.to_owned(),
+            uptime: now_ms.saturating_sub(web.backend.identity().started_ms) / 1000,
+            timestamp: wall_ms(),
+        }
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Login {
+    /// An API key, the password of the default user, or `USER:PASSWORD`.
+    #[schema(example = "PASSWORD")]
+    key: String,
+}
+
+/// Exchanges a key for a cookie, for browsers.
+#[utoipa::path(post, path = "/session", tag = "Node", request_body = Login,
+    responses((status = 204), (status = 401, body = Problem)))]
+async fn begin_session(
+    State(web): State<Web>,
+    Sender(peer): Sender,
+    extensions: Extensions,
+    Body(Login { key }): Body<Login>,
+) -> Result<Response, Problem> {
+    let user = guard::recognise(&web, &key, peer)?;
+    let token = new_secret(SECRET_DIGITS)
+        .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let cookie = guard::cookie(&extensions, &token);
+    web.sessions.begin(token, user, Instant::now());
+    cookie_response(&cookie)
+}
+
+/// Ends the session of a browser.
+#[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
+async fn end_session(State(web): State<Web>, request: Request) -> Result<Response, Problem> {
+    guard::session_token(request.headers()).iter().for_each(|token| web.sessions.end(token));
+    cookie_response(&guard::cookie(request.extensions(), ""))
+}
+
+fn cookie_response(cookie: &str) -> Result<Response, Problem> {
+    let cookie = HeaderValue::from_str(cookie).map_err(|_| Problem::unanswered())?;
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Node {
+    name: String,
+    version: &'static str,
+    uptime_ms: u64,
+    /// The kernel interface: `io_uring` or `epoll`.
+    driver: String,
+    /// Why it is not the better one.
+    driver_note: Option<String>,
+    cores: usize,
+    clustered: bool,
+    resp_port: u16,
+    eviction_policy: &'static str,
+    /// What you may do, about.
+    role: Role,
+    /// Whether clients without a key are refused.
+    needs_key: bool,
+    /// How many items this node has in each database, by its number.
+    database_items: Vec<u64>,
+    /// The nodes of the cluster that are down.
+    nodes_down: Vec<String>,
+}
+
+/// Describes the node, and what you may do.
+#[utoipa::path(get, path = "/node", tag = "Node",
+    responses((status = 200, body = Node), (status = 401, body = Problem)))]
+async fn node(State(web): State<Web>, Extension(who): Extension<Arc<User>>) -> Json<Node> {
+    let Identity { driver, driver_fallback_reason: note, .. } = web.backend.identity();
+    let mut sum = Snapshot::default();
+    web.backend.gauges().iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    let databases = usize::from(web.config.databases);
+    Json(Node {
+        name: web.backend.identity().name.to_owned(),
+        version: env!("CARGO_PKG_VERSION"),
+        uptime_ms: web.clock.now_ms().saturating_sub(web.backend.identity().started_ms),
+        driver: driver.to_owned(),
+        driver_note: (!note.is_empty()).then(|| note.to_owned()),
+        cores: web.backend.shard_count(),
+        clustered: web.config.is_clustered(),
+        resp_port: web.config.resp_port,
+        eviction_policy: web.backend.config().eviction.name(),
+        role: Role::of(&who),
+        needs_key: web.backend.users().get().anybody().is_none(),
+        database_items: sum.keys.iter().take(databases).copied().collect(),
+        nodes_down: cluster::down(&web),
+    })
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Info {
+    node_id: String,
+    version: &'static str,
+    port: u16,
+    /// Seconds.
+    uptime: u64,
+    cores: usize,
+    /// Most items; `null` if only memory is limited.
+    max_size: Option<u64>,
+    max_memory_bytes: u64,
+    /// Seconds, rounded up; 0 means forever.
+    default_ttl: u64,
+    default_ttl_ms: u64,
+    eviction_policy: &'static str,
+    compression: &'static str,
+    consistency_level: &'static str,
+    replication_factor: usize,
+}
+
+/// Describes the node's configuration.
+#[utoipa::path(get, path = "/info", tag = "Node", responses((status = 200, body = Info)))]
+async fn info(State(web): State<Web>) -> Json<Info> {
+    let config = web.backend.config();
+    let limit = web.backend.memory_bytes_max();
+    Json(Info {
+        node_id: web.backend.identity().name.to_owned(),
+        version: env!("CARGO_PKG_VERSION"),
+        port: config.announced_http_port(),
+        uptime: web.clock.now_ms().saturating_sub(web.backend.identity().started_ms) / 1000,
+        cores: web.backend.shard_count(),
+        max_size: config.max_items,
+        max_memory_bytes: limit,
+        default_ttl: config.default_ttl_ms.div_ceil(1000),
+        default_ttl_ms: config.default_ttl_ms,
+        eviction_policy: config.eviction.name(),
+        compression: config.compression.name(),
+        consistency_level: config.consistency.name(),
+        replication_factor: if config.is_clustered() { config.replicas } else { 1 },
+    })
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Stats {
+    node_id: String,
+    /// Items.
+    size: u64,
+    max_size: Option<u64>,
+    /// Percent.
+    hit_rate: String,
+    #[serde(rename = "memoryMB")]
+    memory_mb: String,
+    #[serde(flatten)]
+    figures: Figures,
+    /// Seconds.
+    uptime: u64,
+    /// Milliseconds since 1970.
+    timestamp: u64,
+}
+
+/// Sums up what the node has done since it started.
+#[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
+async fn stats(State(web): State<Web>) -> Result<Json<Stats>, Problem> {
+    let all = cluster::stats_of_all(&web).await?.nodes;
+    let own = all.into_iter().find(|node| node.name == web.backend.identity().name);
+    let figures = own.and_then(|node| node.figures).unwrap_or_default();
+    let hit_rate = cluster::hit_rate(figures.hits, figures.misses).unwrap_or(0.0);
+    Ok(Json(Stats {
+        node_id: web.backend.identity().name.to_owned(),
+        size: figures.items,
+        max_size: web.backend.config().max_items,
+        hit_rate: format!("{:.2}%", hit_rate * 100.0),
+        memory_mb: format!("{:.2}", figures.memory_bytes as f64 / f64::from(1 << 20)),
+        uptime: figures.uptime_ms / 1000,
+        timestamp: wall_ms(),
+        figures,
+    }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct SlowLog {
+    /// The latest first.
+    entries: Vec<SlowCommand>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct SlowCommand {
+    id: u64,
+    at_ms: u64,
+    took_us: u64,
+    /// Long ones are cut.
+    args: Vec<String>,
+    client: String,
+}
+
+/// Lists commands that took long.
+#[utoipa::path(get, path = "/slow-log", tag = "Node", responses((status = 200, body = SlowLog)))]
+async fn slow_log(State(web): State<Web>) -> Result<Json<SlowLog>, Problem> {
+    let reply = web.gateway.ask(&[b"SLOWLOG", b"GET", b"-1"]).await?;
+    let value = reply.value();
+    let entries = value.items().iter().map(|entry| {
+        let fields = entry.items();
+        SlowCommand {
+            id: integer(fields.first()),
+            at_ms: integer(fields.get(1)) * 1000,
+            took_us: integer(fields.get(2)),
+            args: fields
+                .get(3)
+                .map_or(&[][..], Value::items)
+                .iter()
+                .map(|arg| text(Some(arg)))
+                .collect(),
+            client: text(fields.get(4)),
+        }
+    });
+    Ok(Json(SlowLog { entries: entries.collect() }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct Latencies {
+    commands: Vec<CommandLatency>,
+}
+
+/// Tells how long each command takes, with and without the time that requests wait.
+#[utoipa::path(get, path = "/latency", tag = "Node", responses((status = 200, body = Latencies)))]
+async fn latency(State(web): State<Web>) -> Json<Latencies> {
+    Json(Latencies {
+        commands: by_command(web.backend.gauges()).map(CommandLatency::from).collect(),
+    })
+}
+
+#[derive(Serialize, ToSchema)]
+struct MemoryMap {
+    cores: Vec<CoreMemory>,
+}
+
+/// The memory in which a core keeps its items.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct CoreMemory {
+    segments: Vec<Segment>,
+    /// Values too long for a segment.
+    large_bytes: u64,
+    index_bytes: u64,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Segment {
+    /// What it is used for.
+    kind: String,
+    bytes: u64,
+    live_bytes: u64,
+    dead_bytes: u64,
+    /// Since it was opened.
+    age_ms: u64,
+}
+
+/// Shows how items lie in memory: each segment of each core.
+#[utoipa::path(get, path = "/memory/map", tag = "Node", responses((status = 200, body = MemoryMap)))]
+async fn memory_map(State(web): State<Web>) -> Result<Json<MemoryMap>, Problem> {
+    let reply = web.gateway.ask(&[b"MEMORY", b"MAP"]).await?;
+    let value = reply.value();
+    let cores = value.items().iter().map(|core| cluster::read(&text(Some(core))));
+    Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
+}
+
+/// Estimates the hit ratio with more or less memory, and which keys are worth theirs.
+#[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = Sizes)))]
+async fn memory_sizes(State(web): State<Web>) -> Result<Json<Sizes>, Problem> {
+    sizes(&web).await.map(Json)
+}
+
+pub(crate) async fn sizes(web: &Web) -> Result<Sizes, Problem> {
+    let reply = web.gateway.ask(&[b"MEMORY", b"FORECAST"]).await?;
+    Sizes::of_reply(&reply.value()).ok_or_else(Problem::unanswered)
+}
+
+#[derive(Serialize, ToSchema)]
+struct Settings {
+    settings: Vec<Setting>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Setting {
+    /// The flag without its dashes.
+    name: &'static str,
+    value: String,
+    default: String,
+    help: &'static str,
+    group: &'static str,
+    /// Whether it can change while the node runs.
+    changeable: bool,
+}
+
+/// Lists all settings.
+#[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
+async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem> {
+    let reply = web.gateway.ask(&[b"CONFIG", b"GET", b"*"]).await?;
+    let value = reply.value();
+    let live: HashMap<String, String> = (value.items().chunks_exact(2))
+        .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
+        .collect();
+    let at_start: HashMap<_, _> =
+        redis_names::get(&web.config, &mut |_| true).into_iter().collect();
+    let unset = velodrome_config::Config::default();
+    let settings = settings::all().map(|(group, setting)| {
+        let redis_name = redis_names::live_name(setting.name);
+        let hidden = setting.kind.is_secret();
+        // Redis has its own form for some values. What nobody changed is shown as it was set.
+        let changed = redis_name.and_then(|name| {
+            live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
+        });
+        let value = changed.unwrap_or_else(|| (setting.show)(&web.config));
+        Setting {
+            name: setting.name,
+            value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
+            default: (setting.show)(&unset),
+            help: setting.help,
+            group,
+            changeable: redis_name.is_some(),
+        }
+    });
+    Ok(Json(Settings { settings: settings.collect() }))
+}
+
+/// Changes settings until the next start: all of them or none.
+#[utoipa::path(patch, path = "/settings", tag = "Node",
+    request_body(content = BTreeMap<String, String>, description = "Values by the names of settings",
+        example = json!({"alert-p99-ms": "10"})),
+    responses((status = 200, body = Settings), (status = 400, body = Problem)))]
+async fn change_settings(
+    web: State<Web>,
+    Body(changes): Body<BTreeMap<String, serde_json::Value>>,
+) -> Result<Json<Settings>, Problem> {
+    let mut words: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
+    for (name, value) in changes {
+        let Some(name) = redis_names::live_name(&name) else {
+            let text = format!("{name} cannot change while the node runs");
+            return Err(Problem::bad(text));
+        };
+        words.push(name.into());
+        words.push(match value {
+            serde_json::Value::String(text) => text.into(),
+            other => other.to_string().into(),
+        });
+    }
+    if words.len() > 2 {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        web.gateway.ask(&words).await?;
+    }
+    show_settings(web).await
+}

@@ -1,0 +1,302 @@
+//! Measures the node and its cluster once a second, keeps a day of it, and tells open pages.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast;
+use tokio::time::MissedTickBehavior;
+use tokio_stream::wrappers::BroadcastStream;
+use tokio_stream::{Stream, StreamExt};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_access::user::User;
+use velodrome_monitoring::alerts::{Alert, Alerts, ClusterFacts, PastAlert, Transition};
+use velodrome_monitoring::history::History;
+use velodrome_monitoring::minute::Minute;
+use velodrome_monitoring::prometheus;
+use velodrome_monitoring::prometheus::{Saved, Scrape};
+use velodrome_monitoring::sample::{Reading, Sample};
+use velodrome_monitoring::totals::Totals;
+use velodrome_process::usage::Process;
+use velodrome_ring::NodeId;
+use velodrome_ring::planner::Progress;
+use velodrome_storage::saved;
+
+use crate::body::Parameters;
+use crate::problem::Problem;
+use crate::{Web, cluster, guard, keyspace, node, stopped};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Most pages that follow at the same time.
+const FOLLOWERS_MAX: usize = 64;
+/// Events that a slow page may be behind.
+const EVENTS_KEPT: usize = 16;
+
+pub(crate) fn figures() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(live))
+        .routes(routes!(history))
+        .routes(routes!(day))
+        .routes(routes!(alerts))
+        .routes(routes!(metrics))
+        .routes(routes!(metrics_as_json))
+}
+
+/// What is known of the last day.
+pub(crate) struct Observer {
+    history: Mutex<History>,
+    /// Empty if the node is alone.
+    cluster_history: Mutex<History>,
+    totals: Mutex<Totals>,
+    alerts: Mutex<Alerts>,
+    events: broadcast::Sender<Event>,
+}
+
+impl Default for Observer {
+    fn default() -> Self {
+        let events = broadcast::Sender::new(EVENTS_KEPT);
+        Self {
+            history: Mutex::default(),
+            cluster_history: Mutex::default(),
+            totals: Mutex::default(),
+            alerts: Mutex::default(),
+            events,
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Looks at the node once a second, as long as it runs.
+pub(crate) async fn observe(web: Web) {
+    let mut clock = tokio::time::interval(INTERVAL);
+    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut minute = 0;
+    let mut before = web.backend.reading(web.clock.now_ms());
+    loop {
+        clock.tick().await;
+        let now = web.backend.reading(web.clock.now_ms());
+        let sample = Sample::between(&before, &now);
+        look(&web, &sample);
+        web.observer.tell("sample", &sample);
+        locked(&web.observer.history).push(&sample);
+        add_up(&web, &now);
+        before = now;
+        web.gateway.close_idle();
+        if web.clock.now_ms() / 60_000 != minute {
+            minute = web.clock.now_ms() / 60_000;
+            web.rates.forget();
+        }
+    }
+}
+
+/// Adds what the other nodes have reported to this node's reading.
+fn add_up(web: &Web, own: &Reading) {
+    let others = web.backend.take_reports().into_iter();
+    let others =
+        others.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
+    let mut totals = locked(&web.observer.totals);
+    totals.update(own.at_ms, others.chain([(web.backend.id(), own.summed())]));
+    if web.config.is_clustered() {
+        let cluster = web.backend.cluster(&web.config);
+        cluster
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.is_down)
+            .for_each(|(id, _)| totals.forget(*id));
+        let sample = totals.of_cluster(own.at_ms);
+        web.observer.tell("cluster", &sample);
+        locked(&web.observer.cluster_history).push(&sample);
+    }
+}
+
+/// Checks the thresholds of alerts.
+fn look(web: &Web, sample: &Sample) {
+    let mut alerts = locked(&web.observer.alerts);
+    let changes = alerts.look(
+        sample.at_ms,
+        sample,
+        &state_of_cluster(web),
+        &web.backend.config().alert_thresholds(),
+    );
+    for change in &changes {
+        match change {
+            Transition::Began(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
+            Transition::Ended(past) => {
+                tracing::info!(alert = past.alert.name, "over: {}", past.alert.text);
+            }
+        }
+    }
+    if !changes.is_empty() {
+        web.observer.tell("alerts", &alerts.active().collect::<Vec<_>>());
+    }
+}
+
+fn state_of_cluster(web: &Web) -> ClusterFacts {
+    if !web.config.is_clustered() {
+        return ClusterFacts { nodes: 1, ..ClusterFacts::default() };
+    }
+    let cluster = web.backend.cluster(&web.config);
+    ClusterFacts {
+        nodes: cluster.nodes.len(),
+        down: cluster::down(web),
+        misplaced: Progress::of(&cluster).misplaced,
+    }
+}
+
+impl Observer {
+    /// The latest second of a node of the cluster; `None` if it does not report.
+    pub(crate) fn latest_of(&self, node: NodeId) -> Option<Sample> {
+        locked(&self.totals).of_node(node)
+    }
+
+    fn tell(&self, name: &str, data: &impl Serialize) {
+        if self.events.receiver_count() > 0
+            && let Ok(event) = Event::default().event(name).json_data(data)
+        {
+            // The last page may just have left.
+            let _ = self.events.send(event);
+        }
+    }
+}
+
+/// Follows the node: an event `sample` each second, and `alerts` when they change.
+///
+/// In a cluster, an event `cluster` follows each `sample`, with the totals of all nodes.
+#[utoipa::path(get, path = "/live", tag = "Metrics",
+    responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
+        (status = 503, body = Problem)))]
+async fn live(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+    let observer = &web.observer;
+    if observer.events.receiver_count() >= FOLLOWERS_MAX {
+        let text = format!("{FOLLOWERS_MAX} pages follow this node already: close one");
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(10));
+    }
+    // A page that was too slow goes on with the latest event.
+    let events = BroadcastStream::new(observer.events.subscribe()).filter_map(Result::ok);
+    let active: Vec<Alert> = locked(&observer.alerts).active().cloned().collect();
+    let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
+    let stop = Box::pin(stopped(web.stop.clone()));
+    // Its user may lose the right meanwhile.
+    let may_stay =
+        move |_: &_| web.backend.users().get().renewed(&who).is_some_and(guard::may_observe);
+    let events = first.chain(events).take_while(may_stay).map(Ok);
+    Ok(Sse::new(futures_util::StreamExt::take_until(events, stop)).keep_alive(KeepAlive::default()))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Scope {
+    /// `true` asks for the totals of all nodes, which have no figures of single cores.
+    cluster: Option<bool>,
+}
+
+impl Scope {
+    fn history<'a>(&self, web: &'a Web) -> MutexGuard<'a, History> {
+        match self.cluster == Some(true) && web.config.is_clustered() {
+            true => locked(&web.observer.cluster_history),
+            false => locked(&web.observer.history),
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct Past {
+    /// One a second, the oldest first.
+    samples: Vec<Sample>,
+}
+
+/// Tells what the node or its cluster did in each second of the last 15 minutes.
+#[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
+    responses((status = 200, body = Past), (status = 400, body = Problem)))]
+async fn history(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Past> {
+    Json(Past { samples: scope.history(&web).samples() })
+}
+
+#[derive(Serialize, ToSchema)]
+struct Day {
+    /// The oldest first. The last one is not over yet.
+    minutes: Vec<Minute>,
+}
+
+/// Tells what the node or its cluster did in each minute of the last day.
+#[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
+    responses((status = 200, body = Day), (status = 400, body = Problem)))]
+async fn day(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Day> {
+    Json(Day { minutes: scope.history(&web).minutes() })
+}
+
+#[derive(Serialize, ToSchema)]
+struct AllAlerts {
+    active: Vec<Alert>,
+    /// Those that are over, the latest first.
+    recent: Vec<PastAlert>,
+}
+
+/// Tells what needs attention.
+#[utoipa::path(get, path = "/alerts", tag = "Metrics", responses((status = 200, body = AllAlerts)))]
+async fn alerts(State(web): State<Web>) -> Json<AllAlerts> {
+    let alerts = locked(&web.observer.alerts);
+    let (active, recent) = (alerts.active().cloned(), alerts.recent().cloned());
+    Json(AllAlerts { active: active.collect(), recent: recent.collect() })
+}
+
+/// Tells all figures in the format of Prometheus.
+#[utoipa::path(get, path = "/metrics", tag = "Metrics",
+    responses((status = 200, body = String, content_type = "text/plain")))]
+async fn metrics(State(web): State<Web>) -> Response {
+    let text = scrape(&web, prometheus::text).await;
+    ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
+}
+
+/// Tells the same figures as JSON.
+#[utoipa::path(get, path = "/metrics/json", tag = "Metrics",
+    responses((status = 200, body = serde_json::Value)))]
+async fn metrics_as_json(State(web): State<Web>) -> Json<serde_json::Value> {
+    Json(scrape(&web, prometheus::json).await)
+}
+
+async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
+    // The other figures are worth having without them.
+    let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(web, None)).await;
+    let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
+    let sizes = tokio::time::timeout(INTERVAL, node::sizes(web)).await;
+    let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
+    let directory = web.config.data_dir.clone().filter(|_| web.backend.has_snapshots());
+    let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
+    let (saved_at, log_bytes) = match state.await {
+        Ok(Some(Ok((saved_at, log_bytes)))) => (saved_at, Some(log_bytes)),
+        _ => (None, None),
+    };
+    let has_log = web.backend.is_aof_enabled();
+    let saved = Saved {
+        at_s: saved_at.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
+        log_bytes: log_bytes.filter(|_| has_log),
+    };
+    tell(&Scrape {
+        identity: web.backend.identity(),
+        gauges: web.backend.gauges(),
+        certificate_expires_s: web.backend.certificates().expires_s(),
+        config: &web.backend.config(),
+        reading: &web.backend.reading(web.clock.now_ms()),
+        cluster: &state_of_cluster(web),
+        process: &Process::read(),
+        hot_keys: &hot_keys,
+        sizes: &sizes,
+        answered: &web.answered,
+        saved,
+    })
+}

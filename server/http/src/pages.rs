@@ -1,0 +1,68 @@
+//! What people see in a browser: the dashboard at `/ui/`, and what stands at `/`.
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::get;
+use static_serve::embed_assets;
+
+use crate::Web;
+use crate::guard::header_text;
+use crate::problem::Problem;
+
+embed_assets!("dashboard/dist", compress = true, cache_busted_paths = ["assets"]);
+
+/// Scripts and styles come from the node itself, and nothing may frame the page.
+const DASHBOARD_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
+
+pub(crate) fn routes() -> Router<Web> {
+    let dashboard = static_router::<Web>().fallback(index).layer(from_fn(protect));
+    Router::new()
+        .route("/", get(root))
+        .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
+        .nest("/ui/", dashboard)
+}
+
+/// Sends browsers to the dashboard, and tells others that the node is well.
+async fn root(headers: HeaderMap) -> Response {
+    if header_text(&headers, header::ACCEPT).is_some_and(|accepted| accepted.contains("text/html"))
+    {
+        return Redirect::temporary("/ui/").into_response();
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    format!("Velodrome {version} is healthy. Dashboard: /ui/  API: /docs  Metrics: /metrics\n")
+        .into_response()
+}
+
+/// The dashboard finds its pages by itself, so that links to them work.
+async fn index() -> Html<&'static [u8]> {
+    Html(include_bytes!("../../../dashboard/dist/index.html"))
+}
+
+async fn protect(request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    let headers = response.headers_mut();
+    let policy = HeaderValue::from_static(DASHBOARD_POLICY);
+    headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    response
+}
+
+pub(crate) async fn nothing_here(request: Request) -> Problem {
+    let path = request.uri().path();
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        format!("There is nothing at {path}: /docs lists all routes"),
+    )
+}
+
+pub(crate) async fn other_method(request: Request) -> Problem {
+    let (method, path) = (request.method(), request.uri().path());
+    let text = format!("{path} does not take {method}: /docs lists all routes");
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)
+}

@@ -1,0 +1,138 @@
+//! The HTTP port: accepts connections and drops those that only cost.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
+use tower::ServiceExt;
+use velodrome_tls::Certificates;
+
+use crate::stopped;
+
+/// Most connections at the same time. Further ones wait to be accepted.
+const CONNECTIONS_MAX: usize = 1024;
+/// How long a client may take for the head of a request, and may stay without a request.
+const HEAD_WITHIN: Duration = Duration::from_secs(10);
+/// How long a client may leave an answer unread.
+const READ_WITHIN: Duration = Duration::from_secs(30);
+const HEADERS_MAX: usize = 100;
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// After a failed accept, usually for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long open requests may take when the node stops.
+const DRAIN_WITHIN: Duration = Duration::from_secs(3);
+
+/// A request's client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: IpAddr,
+    pub(crate) is_encrypted: bool,
+}
+
+/// A listening socket. With certificates, it speaks TLS.
+pub(crate) struct Listener {
+    pub(crate) socket: TcpListener,
+    pub(crate) certificates: Option<Arc<Certificates>>,
+}
+
+/// Serves these addresses until `stop` turns true, then ends the open requests.
+pub(crate) async fn serve(listeners: Vec<Listener>, router: Router, stop: watch::Receiver<bool>) {
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut accepting = JoinSet::new();
+    for listener in listeners {
+        accepting.spawn(accept(listener, router.clone(), places.clone(), stop.clone()));
+    }
+    stopped(stop).await;
+    accepting.shutdown().await;
+    let drained = places.acquire_many(CONNECTIONS_MAX as u32);
+    if timeout(DRAIN_WITHIN, drained).await.is_err() {
+        tracing::info!("HTTP requests were still open when the node stopped");
+    }
+}
+
+async fn accept(
+    listener: Listener,
+    router: Router,
+    places: Arc<Semaphore>,
+    stop: watch::Receiver<bool>,
+) {
+    loop {
+        // The semaphore is never closed.
+        let Ok(place) = places.clone().acquire_owned().await else { return };
+        match listener.socket.accept().await {
+            Ok((stream, address)) => {
+                let (router, stop) = (router.clone(), stop.clone());
+                let certificates = listener.certificates.clone();
+                tokio::spawn(async move {
+                    match encrypt(stream, certificates.as_deref()).await {
+                        Ok(stream) => converse(stream, address, router, stop).await,
+                        Err(error) => tracing::debug!(%error, %address, "no HTTPS connection"),
+                    }
+                    drop(place);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "an HTTP connection could not be accepted; trying again");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// A connection that may be encrypted.
+type Stream = Either<TcpStream, TlsStream<TcpStream>>;
+
+async fn encrypt(stream: TcpStream, certificates: Option<&Certificates>) -> io::Result<Stream> {
+    // The connection works without these, too.
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(READ_WITHIN));
+    let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
+    let config = certificates.identity().map_err(io::Error::other)?.http;
+    let accepted = timeout(HEAD_WITHIN, TlsAcceptor::from(config).accept(stream)).await?;
+    accepted.map(Either::Right)
+}
+
+/// Answers the requests of one connection.
+async fn converse(
+    stream: Stream,
+    address: SocketAddr,
+    router: Router,
+    stop: watch::Receiver<bool>,
+) {
+    let is_encrypted = matches!(stream, Either::Right(_));
+    let peer = Peer { address: address.ip().to_canonical(), is_encrypted };
+    let answer = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        router.clone().oneshot(request)
+    });
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new())
+        .header_read_timeout(HEAD_WITHIN)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(HEAD_BYTES_MAX);
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), answer));
+    let ended = tokio::select! {
+        ended = &mut connection => ended,
+        () = stopped(stop) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, %address, "an HTTP connection failed");
+    }
+}

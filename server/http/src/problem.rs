@@ -1,0 +1,143 @@
+//! Errors as clients see them: `application/problem+json` (RFC 9457).
+//!
+//! `error` repeats the detail, because clients of older caches look for it there.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Why a request was refused, and what to do about it. Small, as every result has room for it.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Problem {
+    #[serde(rename = "type")]
+    kind: &'static str,
+    title: &'static str,
+    pub(crate) status: u16,
+    pub(crate) detail: Box<str>,
+    error: Box<str>,
+    /// Also in the header `X-Request-Id`, and in the node's log if that tells of the request.
+    pub(crate) request_id: Box<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Box<str>>,
+    /// The version that the key has now, if another one was expected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Box<str>>,
+    /// 0 if another attempt makes no sense.
+    #[serde(skip)]
+    retry_after_s: u16,
+}
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+        let detail: Box<str> = detail.into().into();
+        Self {
+            kind: "about:blank",
+            title: status.canonical_reason().unwrap_or("Error"),
+            status: status.as_u16(),
+            error: detail.clone(),
+            detail,
+            request_id: Box::default(),
+            key: None,
+            version: None,
+            retry_after_s: 0,
+        }
+    }
+
+    pub(crate) fn bad(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, detail)
+    }
+
+    pub(crate) fn no_key(key: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Key not found").about(key)
+    }
+
+    /// This version cannot do it yet.
+    pub(crate) fn not_yet(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, detail)
+    }
+
+    pub(crate) fn about(self, key: &str) -> Self {
+        Self { key: Some(key.into()), ..self }
+    }
+
+    pub(crate) fn with_version(self, version: Option<String>) -> Self {
+        Self { version: version.map(Into::into), ..self }
+    }
+
+    /// The version that the key has now, if another one was expected.
+    pub(crate) fn version(&self) -> Option<String> {
+        self.version.as_deref().map(str::to_owned)
+    }
+
+    pub(crate) fn retry_after(self, seconds: u16) -> Self {
+        Self { retry_after_s: seconds, ..self }
+    }
+
+    /// An error that a command has answered, its code first.
+    pub(crate) fn refused(error: &[u8]) -> Self {
+        let error = String::from_utf8_lossy(error);
+        let (code, text) = error.split_once(' ').unwrap_or(("ERR", &error));
+        match code {
+            "ERR" => Self::bad(text),
+            "NOPERM" | "NOAUTH" => Self::new(StatusCode::FORBIDDEN, text),
+            "LIMITED" => Self::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(1),
+            "WRONGTYPE" => Self::new(StatusCode::CONFLICT, text),
+            "OOM" | "MISCONF" => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
+            "NOQUORUM" | "ISOLATED" | "UNCERTAIN" => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("Failed to achieve write quorum: {text}"),
+            ),
+            "CLUSTERDOWN" => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("No healthy nodes available: {text}"),
+            ),
+            "TRYAGAIN" | "BUSY" | "LOADING" => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(1)
+            }
+            _ => Self::bad(&*error),
+        }
+    }
+
+    pub(crate) fn unanswered() -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, "The command was not answered: see the node's log")
+    }
+
+    pub(crate) fn late() -> Self {
+        let text = "The command took too long; it may still run";
+        Self::new(StatusCode::GATEWAY_TIMEOUT, text)
+    }
+
+    pub(crate) fn too_long() -> Self {
+        let text = "The reply is too long for HTTP: read it over the Redis protocol";
+        Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
+    }
+
+    /// The response, once the request's id is known.
+    pub(crate) fn respond(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
+        let body = serde_json::to_vec(&self).unwrap_or_default();
+        let mut response = (status, body).into_response();
+        let kind = HeaderValue::from_static("application/problem+json");
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        if self.retry_after_s > 0 {
+            response.headers_mut().insert(header::RETRY_AFTER, self.retry_after_s.into());
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            let scheme = HeaderValue::from_static("Bearer realm=\"velodrome\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
+        }
+        response
+    }
+}
+
+impl IntoResponse for Problem {
+    /// An empty response that carries the problem to `guard::finish`, which adds the request's id.
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
+        let mut response = status.into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}

@@ -1,0 +1,554 @@
+//! Snapshots over HTTP: `/save`, `/load`, `/snapshot` and `/snapshots`.
+//!
+//! A node with a data directory has them there. On any other, `/save` reads all items like a client and
+//! writes them, in the same format, to a folder of its own.
+
+use std::collections::HashMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::num::NonZeroU64;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_access::user::User;
+use velodrome_collections::{Kind, Row, flat};
+use velodrome_data::{FIELDS_EXPIRE, dumps_of, is_void, kind_of_flags};
+use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead};
+use velodrome_engine::{Change, Effect, ValueRef, Version};
+use velodrome_process::clock::wall_ms;
+use velodrome_protocol::resp::{Value, parse_f64};
+use velodrome_storage::saved;
+use velodrome_storage::saved::Items;
+
+use crate::body::{Done, Parameters, Stored, is_wanted};
+use crate::gateway::{Batch, DATABASE, Reply, text};
+use crate::guard::refuse_hidden_site;
+use crate::json_snapshot::JsonItem;
+use crate::problem::Problem;
+use crate::{Web, json_snapshot};
+
+const FILE_NAME_LEN_MAX: usize = 200;
+/// What a snapshot without a name is called where the node does not write any by itself.
+const UNNAMED: &str = "cache.snapshot";
+/// Keys that are read together.
+const KEYS_AT_ONCE: usize = 64;
+/// Length from which a frame is written.
+const FRAME_BYTES_WANTED: usize = 1 << 20;
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new().routes(routes!(save)).routes(routes!(load)).routes(routes!(snapshot))
+}
+
+pub(crate) fn figures() -> OpenApiRouter<Web> {
+    OpenApiRouter::new().routes(routes!(snapshots))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Snapshot {
+    /// The name of a snapshot. Without one, the latest is meant.
+    #[param(example = "monday")]
+    file: Option<String>,
+}
+
+impl Snapshot {
+    /// Checks the name, which must not lead out of the folder of snapshots. Hidden files are unfinished.
+    fn check(&self) -> Result<(), Problem> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let is_sound = (1..=FILE_NAME_LEN_MAX).contains(&file.len())
+            && !file.starts_with('.')
+            && !file.contains(['/', '\\', '\0']);
+        if is_sound {
+            Ok(())
+        } else {
+            Err(Problem::bad("file must be a plain name, such as monday"))
+        }
+    }
+}
+
+/// Where the node writes snapshots by itself; `None` if nothing survives a restart.
+fn data_directory(web: &Web) -> Option<PathBuf> {
+    web.config.data_dir.clone().filter(|_| web.backend.has_snapshots())
+}
+
+async fn directory(web: &Web) -> Result<PathBuf, Problem> {
+    match data_directory(web) {
+        Some(directory) => Ok(directory),
+        None => {
+            let port = web.config.http_port.to_string();
+            on_disk(move || own_folder(&port)).await
+        }
+    }
+}
+
+/// A folder that every user may write to: in the home directory or, without one, among temporary files.
+/// Nodes on one machine differ in their port.
+fn own_folder(port: &str) -> io::Result<PathBuf> {
+    let create = |folder: &Path| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    let variable =
+        |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state = variable("XDG_STATE_HOME")
+        .or_else(|| variable("HOME").map(|home| home.join(".local/state")))
+        .map(|state| state.join("velodrome").join(port));
+    if let Some(folder) = state.filter(|folder| create(folder).is_ok()) {
+        return Ok(folder);
+    }
+    let own = rustix::process::geteuid().as_raw();
+    let shared = std::env::temp_dir().join(format!("velodrome-{own}"));
+    create(&shared)?;
+    // Somebody else may have made it first.
+    let found = fs::symlink_metadata(&shared)?;
+    if !found.is_dir() || found.uid() != own || found.permissions().mode() & 0o077 != 0 {
+        let text = format!("{} belongs to somebody else: use --data-dir", shared.display());
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    let folder = shared.join(port);
+    create(&folder)?;
+    Ok(folder)
+}
+
+/// Does something that may have to wait for the disk.
+async fn on_disk<T: Send + 'static>(
+    task: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Problem> {
+    let done = tokio::task::spawn_blocking(task).await.map_err(|_| Problem::unanswered())?;
+    done.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Problem::new(StatusCode::NOT_FOUND, "There is no such snapshot: /snapshots lists them")
+        }
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "This is no snapshot, or it is damaged. What could be read before the damage has been \
+             loaded. JSON must be a map from keys to values, or a list of items with `key` and `value`",
+        ),
+        _ => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("The snapshot: {error}")),
+    })
+}
+
+fn check_right(who: &User) -> Result<(), Problem> {
+    if who.may_run("save") {
+        return Ok(());
+    }
+    let text = format!("'{}' may not save or load: this needs the right to SAVE", who.name);
+    Err(Problem::new(StatusCode::FORBIDDEN, text))
+}
+
+#[derive(Serialize, ToSchema)]
+struct SavedTo {
+    status: &'static str,
+    message: &'static str,
+    /// Where the snapshot is; `null` for the latest one, which the next replaces.
+    file: Option<String>,
+}
+
+/// Writes a snapshot, and answers when it is on the disk. One with a name stays until you delete it.
+#[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
+    responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
+async fn save(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+    Parameters(snapshot): Parameters<Snapshot>,
+    method: Method,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    refuse_hidden_site(&method, &headers)?;
+    snapshot.check()?;
+    check_right(&who)?;
+    let path = match (data_directory(&web), snapshot.file) {
+        (Some(directory), file) => {
+            web.gateway.ask(&[b"SAVE"]).await?;
+            match file {
+                Some(file) => Some(on_disk(move || saved::keep(&directory, &file)).await?),
+                None => None,
+            }
+        }
+        (None, file) => {
+            let directory = directory(&web).await?;
+            Some(write_all(&web, &directory, file.as_deref().unwrap_or(UNNAMED)).await?)
+        }
+    };
+    if is_wanted(&headers, "text/plain") {
+        return Ok("OK".into_response());
+    }
+    let file = path.map(|path| path.display().to_string());
+    Ok(Json(SavedTo { status: "success", message: "OK", file }).into_response())
+}
+
+/// Reads all items like a client, and writes them as a snapshot. Returns its path.
+async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
+    let mut random = [0; 8];
+    getrandom::fill(&mut random).map_err(|_| Problem::unanswered())?;
+    let run = u64::from_le_bytes(random);
+    let (folder, name) = (saved::folder(directory), name.to_owned());
+    let new = folder.join(format!(".{run:x}"));
+    let (made, path) = (folder.clone(), new.clone());
+    let mut file = on_disk(move || {
+        DirBuilder::new().recursive(true).mode(0o700).create(made)?;
+        let mut file = File::create_new(path)?;
+        file.write_all(&FileHead { run, first: 1 }.encode())?;
+        Ok(file)
+    })
+    .await?;
+    let written = async {
+        let mut writer = Frames { run, next: 1, records: Vec::new() };
+        for db in 0..web.config.databases {
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                let (next, mut waiting) = keys_from(web, db, &from).await?;
+                cursor = next;
+                while let Some(keys) = waiting.pop() {
+                    match read_items(web, db, &keys, &mut writer.records).await {
+                        // Together they may be too long for one answer.
+                        Err(problem) if problem.status == 507 && keys.len() > 1 => {
+                            waiting.extend(keys.chunks(keys.len().div_ceil(2)).map(<[_]>::to_vec));
+                        }
+                        read => read?,
+                    }
+                    if writer.records.len() > FRAME_BYTES_WANTED {
+                        let frame = writer.take();
+                        file = on_disk(move || file.write_all(&frame).map(|()| file)).await?;
+                    }
+                }
+            }
+        }
+        let (last, end) = (writer.take(), writer.end());
+        let (new, path) = (new.clone(), folder.join(name));
+        on_disk(move || {
+            file.write_all(&last)?;
+            file.write_all(&end)?;
+            file.sync_all()?;
+            fs::rename(new, &path)?;
+            File::open(&folder)?.sync_all()?;
+            Ok(path)
+        })
+        .await
+    };
+    let written = written.await;
+    if written.is_err() {
+        let _ = on_disk(move || fs::remove_file(new)).await;
+    }
+    written
+}
+
+/// Frames of a snapshot that is being written.
+struct Frames {
+    run: u64,
+    next: u64,
+    records: Vec<u8>,
+}
+
+impl Frames {
+    /// The next frame, with all records so far; nothing without any, as an empty frame is the end.
+    fn take(&mut self) -> Vec<u8> {
+        if self.records.is_empty() { Vec::new() } else { self.end() }
+    }
+
+    fn end(&mut self) -> Vec<u8> {
+        let mut frame = vec![0; FRAME_HEAD_LEN];
+        frame.append(&mut self.records);
+        log::seal(&mut frame, self.run, self.next, 0);
+        self.next += 1;
+        frame
+    }
+}
+
+type Keys = Vec<Vec<u8>>;
+
+/// The next keys of a database in small groups, and where to continue.
+async fn keys_from(
+    web: &Web,
+    db: u8,
+    cursor: &str,
+) -> Result<(Option<String>, Vec<Keys>), Problem> {
+    let mut batch = Batch::default();
+    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    batch.add(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"1000"]);
+    let replies = web.gateway.run(batch).await?;
+    let page = replies.first().ok_or_else(Problem::unanswered)?.checked()?;
+    let [next, keys] = page.items() else { return Err(Problem::unanswered()) };
+    let next = text(Some(next));
+    let keys: Keys = keys.items().iter().map(|key| bytes_of(key).to_vec()).collect();
+    let groups = keys.chunks(KEYS_AT_ONCE).map(<[_]>::to_vec).collect();
+    Ok(((next != "0").then_some(next), groups))
+}
+
+fn bytes_of<'a>(value: &'a Value<'_>) -> &'a [u8] {
+    value.as_bytes().unwrap_or_default()
+}
+
+/// Appends the items of these keys to `records`.
+async fn read_items(
+    web: &Web,
+    db: u8,
+    keys: &[Vec<u8>],
+    records: &mut Vec<u8>,
+) -> Result<(), Problem> {
+    let mut batch = Batch::default();
+    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    // What is saved has not been used.
+    batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
+    keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
+    let (now_ms, replies) = (wall_ms(), web.gateway.run(batch).await?);
+    let mut deadlines = field_deadlines(web, db, keys, &replies).await?;
+    for (key, reply) in keys.iter().zip(replies) {
+        // Otherwise it has expired or was deleted.
+        let Value::Array(fields) = reply.checked()? else { continue };
+        let [_, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
+            return Err(Problem::unanswered());
+        };
+        let kind = matches!(value, Value::Array(_)).then(|| kind_of_flags(*flags as u32));
+        let rows = match (value, kind) {
+            (Value::Array(parts), Some(kind)) => {
+                let mut deadlines = deadlines.remove(key).unwrap_or_default().into_iter();
+                let rows = rows_of(parts, kind).map(|row| match deadlines.next() {
+                    Some(deadline_ms) => Row::dated(row.name, row.value, deadline_ms),
+                    None => row,
+                });
+                Some(flat(kind, rows))
+            }
+            _ => None,
+        };
+        let change = Change::Written {
+            key,
+            value: ValueRef::Inline(rows.as_deref().unwrap_or_else(|| bytes_of(value))),
+            deadline_ms: u64::try_from(*ttl_ms).ok().and_then(|it| NonZeroU64::new(now_ms + it)),
+            client_flags: if kind.is_some() { 0 } else { *flags as u32 },
+            tag: kind.map_or(0, Kind::tag),
+        };
+        let slot = velodrome_ring::slot(key);
+        log::push_effect(&Effect { slot, db, version: Version(0), change }, records);
+    }
+    Ok(())
+}
+
+/// When the fields of those hashes expire of which GETITEM says that some do; 0 for never.
+async fn field_deadlines(
+    web: &Web,
+    db: u8,
+    keys: &[Vec<u8>],
+    items: &[Reply],
+) -> Result<HashMap<Vec<u8>, Vec<u64>>, Problem> {
+    let (mut batch, mut asked) = (Batch::default(), Vec::new());
+    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    for (key, item) in keys.iter().zip(items) {
+        let Value::Array(about) = item.checked()? else { continue };
+        if let [_, _, Value::Integer(flags), Value::Array(parts)] = &about[..]
+            && *flags == i64::from(FIELDS_EXPIRE)
+        {
+            let count = (parts.len() / 2).to_string();
+            let names = parts.chunks_exact(2).map(|field| bytes_of(&field[0]));
+            let words = [b"HPEXPIRETIME", &key[..], b"FIELDS", count.as_bytes()].into_iter();
+            batch.add(&words.chain(names).collect::<Vec<_>>());
+            asked.push(key.clone());
+        }
+    }
+    if asked.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let deadline_of = |reply: &Value<'_>| match reply {
+        // A field that has gone in the meantime expires at once.
+        Value::Integer(-2) => 1,
+        Value::Integer(deadline_ms) => u64::try_from(*deadline_ms).unwrap_or(0),
+        _ => 0,
+    };
+    let replies = web.gateway.run(batch).await?.into_iter();
+    let told = replies.map(|reply| Ok(reply.checked()?.items().iter().map(deadline_of).collect()));
+    asked.into_iter().zip(told).map(|(key, told)| Ok((key, told?))).collect()
+}
+
+/// The rows of a collection in the reply to GETITEM.
+fn rows_of<'a>(parts: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'a>> {
+    let has_pairs = matches!(kind, Kind::Hash | Kind::Sorted | Kind::Stream);
+    parts.chunks_exact(if has_pairs { 2 } else { 1 }).map(move |part| {
+        let (name, second) = (bytes_of(&part[0]), part.get(1).map_or(&b""[..], bytes_of));
+        match kind {
+            Kind::Sorted => Row::scored(name, parse_f64(second).unwrap_or(0.0)),
+            _ => Row { name, value: second, score: 0.0 },
+        }
+    })
+}
+
+/// A snapshot that is to be loaded.
+enum Opened {
+    Own(Items),
+    Json(Vec<JsonItem>),
+}
+
+/// Opens the snapshot of this name, or the latest. Older caches had theirs right in their data directory.
+fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened> {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    match (Items::open(directory, name), name) {
+        (Err(error), Some(name))
+            if [InvalidData, NotFound, UnexpectedEof].contains(&error.kind()) =>
+        {
+            let file = File::open(saved::folder(directory).join(name));
+            let file = file.or_else(|_| File::open(directory.join(name)))?;
+            let mut json = Vec::new();
+            file.take(json_snapshot::LEN_MAX + 1).read_to_end(&mut json)?;
+            if json.len() as u64 > json_snapshot::LEN_MAX {
+                return Err(io::Error::other("JSON of more than 1 GiB cannot be loaded"));
+            }
+            json_snapshot::read(&json, now_ms).map(Opened::Json)
+        }
+        (opened, _) => opened.map(Opened::Own),
+    }
+}
+
+/// Stores all items of a snapshot, also of one that an older cache has written as JSON. They replace what
+/// their keys have now; other keys stay.
+#[utoipa::path(method(get, post), path = "/load", tag = "Older routes", params(Snapshot),
+    responses((status = 200, body = Done), (status = 400, body = Problem),
+        (status = 404, body = Problem), (status = 422, body = Problem)))]
+async fn load(
+    State(web): State<Web>,
+    Extension(who): Extension<Arc<User>>,
+    Parameters(snapshot): Parameters<Snapshot>,
+    method: Method,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    refuse_hidden_site(&method, &headers)?;
+    snapshot.check()?;
+    check_right(&who)?;
+    let (directory, now_ms) = (directory(&web).await?, wall_ms());
+    let folder = saved::folder(&directory);
+    let file = match data_directory(&web) {
+        Some(_) => snapshot.file,
+        None => snapshot.file.or_else(|| Some(UNNAMED.to_owned())),
+    };
+    let opened = on_disk(move || open(&directory, file.as_deref(), now_ms)).await;
+    let opened = opened.map_err(|problem| match problem.status {
+        404 => {
+            let text = format!("There is no such snapshot in {}", folder.display());
+            Problem::new(StatusCode::NOT_FOUND, text)
+        }
+        _ => problem,
+    })?;
+    let count = match opened {
+        Opened::Own(items) => load_own(&web, items).await?,
+        Opened::Json(items) => load_json(&web, &items).await?,
+    };
+    Ok(Done::answer(&headers, format!("{count} keys loaded").into(), "OK"))
+}
+
+async fn load_own(web: &Web, mut items: Items) -> Result<usize, Problem> {
+    let mut count = 0;
+    while let Some((records, rest)) = on_disk(move || items.read()).await? {
+        items = rest;
+        let mut batch = Batch::default();
+        let mut db = DATABASE.try_with(|db| *db as u8).unwrap_or(0);
+        for effect in log::effects(&records, |_| {}) {
+            let unknown = "The snapshot is of another version of Velodrome";
+            let effect = effect.ok_or_else(|| Problem::bad(unknown))?;
+            if effect.db != db {
+                db = effect.db;
+                batch.add_unknown(&[b"SELECT", db.to_string().as_bytes()]);
+            }
+            count += usize::from(restore(&effect.change, wall_ms(), &mut batch));
+        }
+        run(web, batch).await?;
+    }
+    Ok(count)
+}
+
+async fn load_json(web: &Web, items: &[JsonItem]) -> Result<usize, Problem> {
+    let mut count = 0;
+    for some in items.chunks(KEYS_AT_ONCE) {
+        let mut batch = Batch::default();
+        for JsonItem { key, value, deadline_ms } in some {
+            let Stored { bytes, flags } = Stored::of_json(value);
+            let change = Change::Written {
+                key: key.as_bytes(),
+                value: ValueRef::Inline(&bytes),
+                deadline_ms: deadline_ms.and_then(NonZeroU64::new),
+                client_flags: flags,
+                tag: 0,
+            };
+            count += usize::from(restore(&change, wall_ms(), &mut batch));
+        }
+        run(web, batch).await?;
+    }
+    Ok(count)
+}
+
+/// Runs commands of which none may fail.
+async fn run(web: &Web, batch: Batch) -> Result<(), Problem> {
+    let replies = web.gateway.run(batch).await?;
+    replies.iter().try_for_each(|reply| reply.checked().map(drop))
+}
+
+/// Adds the commands that store an item of a snapshot. Returns false if it no longer counts.
+fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
+    let Change::Written { key, value, deadline_ms, client_flags, tag } = change else {
+        return false;
+    };
+    let value = &value.as_bytes();
+    let deadline_ms = deadline_ms.map_or(u64::MAX, NonZeroU64::get);
+    if deadline_ms <= now_ms || is_void(*tag, value) {
+        return false;
+    }
+    let (deadline, flags) = (deadline_ms.to_string(), client_flags.to_string());
+    let expires = deadline_ms < u64::MAX;
+    if let Some(kind) = Kind::of(*tag) {
+        let ttl = if expires { deadline.as_bytes() } else { b"0" };
+        for (payload, at) in dumps_of(kind, value).zip(0..) {
+            let how: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
+            batch.add(&[b"RESTORE", key, ttl, &payload, how, b"ABSTTL"]);
+        }
+        return true;
+    }
+    let mut words: Vec<&[u8]> = vec![b"SET", key, value, b"FLAGS", flags.as_bytes()];
+    match expires {
+        true => words.extend([&b"PXAT"[..], deadline.as_bytes()]),
+        false => words.push(b"NOTTL"),
+    }
+    batch.add(&words);
+    true
+}
+
+/// Begins a snapshot.
+#[utoipa::path(post, path = "/snapshot", tag = "Older routes",
+    responses((status = 200, body = Done), (status = 400, body = Problem),
+        (status = 501, body = Problem, description = "There is no data directory")))]
+async fn snapshot(State(web): State<Web>, headers: HeaderMap) -> Result<Response, Problem> {
+    if data_directory(&web).is_none() {
+        return Err(Problem::not_yet(
+            "This node keeps no data on disk: use /save, or start it with --data-dir, in a cluster \
+             also with --appendonly",
+        ));
+    }
+    web.gateway.ask(&[b"BGSAVE"]).await?;
+    Ok(Done::answer(&headers, "Snapshot started".into(), "Snapshot started"))
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Saved {
+    /// Its name; `null` for the latest one, which the next replaces.
+    file: Option<String>,
+    bytes: u64,
+    /// Milliseconds since 1970.
+    saved_at: u64,
+}
+
+/// Lists the latest snapshot and those with names.
+#[utoipa::path(get, path = "/snapshots", tag = "Older routes",
+    responses((status = 200, body = [Saved])))]
+async fn snapshots(State(web): State<Web>) -> Result<Json<Vec<Saved>>, Problem> {
+    let directory = directory(&web).await?;
+    let saved = on_disk(move || saved::list(&directory)).await?.into_iter().map(|found| Saved {
+        file: found.name,
+        bytes: found.bytes,
+        saved_at: found.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64),
+    });
+    Ok(Json(saved.collect()))
+}

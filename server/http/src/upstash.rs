@@ -1,0 +1,138 @@
+//! The three routes of Upstash's client, which runs where no TCP connection can be opened.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value as JsonValue, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use velodrome_protocol::resp::Value;
+
+use crate::body::{AnyJson, List};
+use crate::gateway::{Batch, Reply};
+use crate::problem::Problem;
+use crate::{Web, console};
+
+/// Most commands in one request.
+const COMMANDS_MAX: usize = 10_000;
+
+pub(crate) fn routes() -> OpenApiRouter<Web> {
+    OpenApiRouter::new()
+        .routes(routes!(command))
+        .routes(routes!(pipeline))
+        .routes(routes!(transaction))
+}
+
+/// Runs a command: `["SET", "key", "value"]`.
+#[utoipa::path(post, path = "/redis", tag = "Commands",
+    request_body(content = Vec<JsonValue>, description = "The command and its arguments.",
+        example = json!(["SET", "visits", 41])),
+    responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
+async fn command(
+    State(web): State<Web>,
+    headers: HeaderMap,
+    List(words): List<AnyJson>,
+) -> Result<Json<JsonValue>, Problem> {
+    let batch = batch_of(vec![words])?;
+    let replies = web.gateway.run(batch).await?;
+    match replies.first().map_or(Value::Null, Reply::value) {
+        Value::Error(error) => Err(Problem::bad(String::from_utf8_lossy(error))),
+        value => Ok(Json(outcome(&value, wants_base64(&headers)))),
+    }
+}
+
+/// Runs several commands, one after the other.
+#[utoipa::path(post, path = "/redis/pipeline", tag = "Commands",
+    request_body(content = Vec<Vec<JsonValue>>, description = "The commands with their arguments.",
+        example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
+    responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
+async fn pipeline(
+    State(web): State<Web>,
+    headers: HeaderMap,
+    List(commands): List<Vec<AnyJson>>,
+) -> Result<Json<Vec<JsonValue>>, Problem> {
+    let batch = batch_of(commands)?;
+    let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
+    Ok(Json(replies.iter().map(|reply| outcome(&reply.value(), base64)).collect()))
+}
+
+/// Runs several commands as one transaction.
+#[utoipa::path(post, path = "/redis/multi-exec", tag = "Commands",
+    request_body(content = Vec<Vec<JsonValue>>, description = "The commands with their arguments.",
+        example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
+    responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
+async fn transaction(
+    State(web): State<Web>,
+    headers: HeaderMap,
+    List(mut commands): List<Vec<AnyJson>>,
+) -> Result<Json<Vec<JsonValue>>, Problem> {
+    commands.insert(0, vec![json!("MULTI").into()]);
+    commands.push(vec![json!("EXEC").into()]);
+    let batch = batch_of(commands)?;
+    let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
+    let executed = replies.last().map_or(Value::Null, Reply::value);
+    if let Value::Error(_) = executed {
+        // The first refusal says more than EXECABORT.
+        let refused = replies.iter().map(Reply::value).find(|it| matches!(it, Value::Error(_)));
+        let Some(Value::Error(error)) = refused else { return Err(Problem::unanswered()) };
+        return Err(Problem::bad(String::from_utf8_lossy(error)));
+    }
+    Ok(Json(executed.items().iter().map(|reply| outcome(reply, base64)).collect()))
+}
+
+fn batch_of(commands: Vec<Vec<AnyJson>>) -> Result<Batch, Problem> {
+    if commands.len() > COMMANDS_MAX {
+        let count = commands.len();
+        return Err(Problem::bad(format!("{count} commands: expected at most {COMMANDS_MAX}")));
+    }
+    let mut batch = Batch::default();
+    for words in commands {
+        let words: Vec<String> = words.into_iter().map(AnyJson::into_word).collect();
+        console::add(&mut batch, &words)?;
+    }
+    Ok(batch)
+}
+
+fn wants_base64(headers: &HeaderMap) -> bool {
+    headers.get("upstash-encoding").is_some_and(|encoding| encoding == "base64")
+}
+
+fn outcome(reply: &Value<'_>, base64: bool) -> JsonValue {
+    match reply {
+        Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
+        // The client takes this for what it is, but decodes every text of a list.
+        Value::Simple(b"OK") | Value::Bulk(b"OK") => json!({ "result": "OK" }),
+        other => json!({ "result": plain(other, base64) }),
+    }
+}
+
+fn plain(value: &Value<'_>, base64: bool) -> JsonValue {
+    let text = |bytes: &[u8]| match base64 {
+        true => BASE64_STANDARD.encode(bytes).into(),
+        false => String::from_utf8_lossy(bytes).into(),
+    };
+    match value {
+        Value::Integer(number) => (*number).into(),
+        Value::Array(values) | Value::Set(values) => {
+            values.iter().map(|value| plain(value, base64)).collect()
+        }
+        // An error among the results of a script or transaction.
+        Value::Error(error) => text(error),
+        other => other.as_bytes().map_or(JsonValue::Null, text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_are_plain_or_base64_but_a_lone_ok_is_ok() {
+        let value = Value::Array(vec![Value::Simple(b"OK"), Value::Bulk(b"a"), Value::Null]);
+        assert_eq!(outcome(&value, false), json!({ "result": ["OK", "a", null] }));
+        assert_eq!(outcome(&value, true), json!({ "result": ["T0s=", "YQ==", null] }));
+        assert_eq!(outcome(&Value::Simple(b"OK"), true), json!({ "result": "OK" }));
+        assert_eq!(outcome(&Value::Error(b"ERR no"), true), json!({ "error": "ERR no" }));
+    }
+}

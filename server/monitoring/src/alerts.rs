@@ -1,0 +1,389 @@
+//! Alerts: what an operator should look at now.
+//!
+//! A condition has to hold for a while before its alert begins, and to be clearly gone for a while
+//! before it ends. So a figure that swings around its threshold neither floods the log nor blinks on
+//! the dashboard.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use velodrome_config::Thresholds;
+
+use crate::sample::Sample;
+
+/// How long a figure must be beyond its threshold before its alert begins.
+const HOLDS_MS: u64 = 10_000;
+/// How long it must be clearly back before the alert ends.
+const CALM_MS: u64 = 30_000;
+/// How much better than its threshold a figure must be to count as clearly back.
+const MARGIN: f64 = 0.05;
+/// Reads in about the last half minute that make a hit ratio worth an alert.
+const READS_MIN: f64 = 100.0;
+/// What of the earlier reads still counts a second later.
+const READS_KEPT: f64 = 29.0 / 30.0;
+/// Alerts that are remembered after their end.
+const RECENT_MAX: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Warning,
+    Critical,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Alert {
+    /// What kind of alert it is; at most one of each kind is active.
+    pub name: String,
+    pub severity: Severity,
+    pub text: String,
+    /// Since when the condition has held, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The latest figure, in the unit of its threshold.
+    pub value: f64,
+    pub threshold: f64,
+}
+
+/// An alert that is over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PastAlert {
+    #[serde(flatten)]
+    pub alert: Alert,
+    pub ended_ms: u64,
+}
+
+/// What has changed; the caller logs it.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Transition {
+    Began(Alert),
+    Ended(PastAlert),
+}
+
+/// What the alerts need to know about the cluster. A node alone has nothing to tell.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterFacts {
+    /// The number of nodes, this one included.
+    pub nodes: usize,
+    /// The names of the nodes that are down.
+    pub down: Vec<String>,
+    /// Groups of slots that are not yet where they shall be.
+    pub misplaced: usize,
+}
+
+/// The alerts of a node.
+#[derive(Debug, Default)]
+pub struct Alerts {
+    conditions: BTreeMap<&'static str, Condition>,
+    recent: VecDeque<PastAlert>,
+    /// Recent reads that found their key, and all recent reads. Earlier ones count less and less.
+    found: f64,
+    read: f64,
+    /// Since when each node has been down.
+    down_since_ms: BTreeMap<String, u64>,
+    /// Since when groups have been on their way.
+    moving_since_ms: Option<u64>,
+}
+
+impl Alerts {
+    /// Looks at the latest second. Returns the alerts that begin or end with it.
+    pub fn look(
+        &mut self,
+        at_ms: u64,
+        sample: &Sample,
+        cluster: &ClusterFacts,
+        thresholds: &Thresholds,
+    ) -> Vec<Transition> {
+        let figures = [
+            self.hit_ratio(sample, thresholds),
+            p99(sample, thresholds),
+            memory(sample, thresholds),
+            self.nodes_down(at_ms, cluster, thresholds),
+            self.rebalance(at_ms, cluster, thresholds),
+        ];
+        let mut changes = Vec::new();
+        for figure in figures {
+            let condition = self.conditions.entry(figure.name).or_default();
+            changes.extend(condition.look(at_ms, figure));
+        }
+        for change in &changes {
+            if let Transition::Ended(past) = change {
+                self.recent.push_front(past.clone());
+            }
+        }
+        self.recent.truncate(RECENT_MAX);
+        changes
+    }
+
+    /// The alerts that have begun and not ended.
+    pub fn active(&self) -> impl Iterator<Item = &Alert> {
+        self.conditions.values().filter_map(|condition| condition.alert.as_ref())
+    }
+
+    /// The latest alerts that have ended, newest first.
+    pub fn recent(&self) -> impl Iterator<Item = &PastAlert> {
+        self.recent.iter()
+    }
+
+    fn hit_ratio(&mut self, sample: &Sample, thresholds: &Thresholds) -> Figure {
+        self.found = self.found * READS_KEPT + sample.hits as f64;
+        self.read = self.read * READS_KEPT + (sample.hits + sample.misses) as f64;
+        let ratio = if self.read >= READS_MIN { self.found / self.read } else { 1.0 };
+        let least = f64::from(thresholds.hit_ratio_permille) / 1000.0;
+        Figure {
+            name: "hit-ratio",
+            severity: Severity::Warning,
+            text: format!("Low cache hit ratio: {:.1}%", ratio * 100.0),
+            value: ratio,
+            threshold: least,
+            is_beyond: ratio < least,
+            // A threshold near 1 leaves little room above it.
+            is_back: ratio >= least + MARGIN * (1.0 - least),
+            holds_ms: HOLDS_MS,
+            lasted_ms: 0,
+        }
+    }
+
+    fn nodes_down(&mut self, at_ms: u64, cluster: &ClusterFacts, limits: &Thresholds) -> Figure {
+        self.down_since_ms.retain(|node, _| cluster.down.contains(node));
+        for node in &cluster.down {
+            self.down_since_ms.entry(node.clone()).or_insert(at_ms);
+        }
+        let down_ms = |since_ms: &u64| at_ms.saturating_sub(*since_ms);
+        let long = self.down_since_ms.iter().filter(|it| down_ms(it.1) >= limits.node_down_ms);
+        let names: Vec<&str> = long.map(|(node, _)| node.as_str()).collect();
+        let longest_ms = self.down_since_ms.values().map(down_ms).max().unwrap_or(0);
+        Figure {
+            name: "node-down",
+            severity: Severity::Critical,
+            text: format!("Node down for {} s: {}", longest_ms / 1000, names.join(", ")),
+            is_back: names.is_empty(),
+            ..Figure::lasting(longest_ms, limits.node_down_ms)
+        }
+    }
+
+    fn rebalance(&mut self, at_ms: u64, cluster: &ClusterFacts, limits: &Thresholds) -> Figure {
+        self.moving_since_ms =
+            (cluster.misplaced > 0).then(|| self.moving_since_ms.unwrap_or(at_ms));
+        let took_ms = self.moving_since_ms.map_or(0, |since_ms| at_ms.saturating_sub(since_ms));
+        Figure {
+            name: "rebalance",
+            severity: Severity::Warning,
+            text: format!(
+                "Rebalance has taken {} s: {} groups of slots are still to move",
+                took_ms / 1000,
+                cluster.misplaced
+            ),
+            ..Figure::lasting(took_ms, limits.rebalance_ms)
+        }
+    }
+}
+
+fn p99(sample: &Sample, thresholds: &Thresholds) -> Figure {
+    let (us, most_us) = (sample.total.map_or(0, |it| it.p99_us) as f64, thresholds.p99_us as f64);
+    Figure {
+        name: "p99-latency",
+        severity: Severity::Warning,
+        text: format!("High p99 latency: {:.1} ms", us / 1000.0),
+        value: us / 1000.0,
+        threshold: most_us / 1000.0,
+        is_beyond: us > most_us,
+        is_back: us <= most_us * (1.0 - MARGIN),
+        holds_ms: HOLDS_MS,
+        lasted_ms: 0,
+    }
+}
+
+fn memory(sample: &Sample, thresholds: &Thresholds) -> Figure {
+    let used = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
+    let most = f64::from(thresholds.memory_permille) / 1000.0;
+    Figure {
+        name: "memory",
+        severity: Severity::Warning,
+        text: format!("High memory usage: {:.1}%", used * 100.0),
+        value: used,
+        threshold: most,
+        is_beyond: used > most,
+        is_back: used <= most * (1.0 - MARGIN),
+        holds_ms: HOLDS_MS,
+        lasted_ms: 0,
+    }
+}
+
+/// A figure beside its threshold.
+struct Figure {
+    name: &'static str,
+    severity: Severity,
+    text: String,
+    value: f64,
+    /// 0 if the alert is off.
+    threshold: f64,
+    is_beyond: bool,
+    is_back: bool,
+    /// How long it must be beyond its threshold.
+    holds_ms: u64,
+    /// How long the condition has lasted before this look, if the figure itself says so.
+    lasted_ms: u64,
+}
+
+impl Figure {
+    /// How long something has lasted. It needs no more time to prove itself.
+    fn lasting(ms: u64, most_ms: u64) -> Self {
+        Self {
+            name: "",
+            severity: Severity::Warning,
+            text: String::new(),
+            value: ms as f64 / 1000.0,
+            threshold: most_ms as f64 / 1000.0,
+            is_beyond: ms >= most_ms,
+            is_back: ms < most_ms,
+            holds_ms: 0,
+            lasted_ms: ms,
+        }
+    }
+}
+
+/// Where a figure stands over time.
+#[derive(Debug, Default)]
+struct Condition {
+    /// Since when it has been beyond its threshold or, if there is an alert, clearly back.
+    since_ms: Option<u64>,
+    alert: Option<Alert>,
+}
+
+impl Condition {
+    fn look(&mut self, at_ms: u64, figure: Figure) -> Option<Transition> {
+        let is_on = figure.threshold > 0.0;
+        let Some(alert) = &mut self.alert else {
+            self.since_ms = (is_on && figure.is_beyond).then(|| self.since_ms.unwrap_or(at_ms));
+            let since_ms =
+                self.since_ms.filter(|ms| at_ms.saturating_sub(*ms) >= figure.holds_ms)?;
+            let since_ms = since_ms.saturating_sub(figure.lasted_ms);
+            let Figure { name, severity, text, value, threshold, .. } = figure;
+            let alert = Alert { name: name.into(), severity, text, since_ms, value, threshold };
+            (self.since_ms, self.alert) = (None, Some(alert.clone()));
+            return Some(Transition::Began(alert));
+        };
+        if figure.is_beyond {
+            (alert.text, alert.value) = (figure.text, figure.value);
+        }
+        alert.threshold = figure.threshold;
+        self.since_ms = (!is_on || figure.is_back).then(|| self.since_ms.unwrap_or(at_ms));
+        let calm_ms = if is_on { CALM_MS } else { 0 };
+        self.since_ms.filter(|ms| at_ms.saturating_sub(*ms) >= calm_ms)?;
+        self.since_ms = None;
+        let past = self.alert.take().map(|alert| PastAlert { alert, ended_ms: at_ms });
+        past.map(Transition::Ended)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::Latency;
+    use crate::sample::Reading;
+
+    fn quiet() -> Sample {
+        let reading = Reading { at_ms: 0, memory_max_bytes: 1_000, shards: Vec::new() };
+        Sample::between(&reading, &reading)
+    }
+
+    fn slow(p99_us: u64) -> Sample {
+        let latency = Latency { p50_us: 1, p95_us: 1, p99_us, p999_us: p99_us };
+        Sample { total: Some(latency), ..quiet() }
+    }
+
+    /// Looks at one sample a second from `seconds.start` on; returns when alerts began and ended.
+    fn watch(
+        alerts: &mut Alerts,
+        seconds: std::ops::Range<u64>,
+        sample: &Sample,
+        cluster: &ClusterFacts,
+    ) -> Vec<(u64, String)> {
+        let mut heard = Vec::new();
+        for s in seconds {
+            for change in alerts.look(s * 1000, sample, cluster, &Thresholds::default()) {
+                heard.push(match change {
+                    Transition::Began(alert) => (s, alert.text),
+                    Transition::Ended(past) => (s, format!("end of {}", past.alert.name)),
+                });
+            }
+        }
+        heard
+    }
+
+    fn one(s: u64, text: &str) -> Vec<(u64, String)> {
+        vec![(s, text.to_owned())]
+    }
+
+    #[test]
+    fn a_condition_must_hold_to_begin_and_be_clearly_gone_to_end() {
+        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
+        let mut see = |seconds, us| watch(&mut alerts, seconds, &slow(us), &alone);
+        assert_eq!(see(0..9, 9_000), []);
+        assert_eq!(see(9..10, 100), []);
+        assert_eq!(see(10..30, 7_250), one(20, "High p99 latency: 7.2 ms"));
+        assert_eq!(see(30..200, 4_900), [], "not clearly back");
+        assert_eq!(see(200..229, 4_000), []);
+        assert_eq!(see(229..231, 6_000), [], "it came back");
+        assert_eq!(see(231..300, 100), one(261, "end of p99-latency"));
+        assert_eq!(alerts.active().count(), 0);
+        let past = alerts.recent().next().unwrap();
+        assert_eq!((past.alert.since_ms, past.ended_ms, past.alert.value), (10_000, 261_000, 6.0));
+        let json = serde_json::to_string(past).unwrap();
+        assert!(json.contains(r#""severity":"warning""#) && json.contains(r#""endedMs":261000"#));
+    }
+
+    #[test]
+    fn few_reads_say_nothing_about_the_hit_ratio() {
+        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
+        let reads = |hits, misses| Sample { hits, misses, ..quiet() };
+        assert_eq!(watch(&mut alerts, 0..100, &reads(1, 2), &alone), []);
+        let heard = watch(&mut alerts, 100..130, &reads(85, 15), &alone);
+        assert_eq!(heard.len(), 1);
+        assert!(heard[0].1.starts_with("Low cache hit ratio: 8"), "{heard:?}");
+        assert_eq!(alerts.active().next().map(|alert| alert.threshold), Some(0.9));
+    }
+
+    #[test]
+    fn full_memory_is_told() {
+        let full = Sample { memory_bytes: 951, ..quiet() };
+        let heard = watch(&mut Alerts::default(), 0..60, &full, &ClusterFacts::default());
+        assert_eq!(heard, one(10, "High memory usage: 95.1%"));
+    }
+
+    #[test]
+    fn nodes_may_restart_and_groups_may_move_but_not_for_ever() {
+        let mut alerts = Alerts::default();
+        let cluster = |down: &[&str], misplaced| ClusterFacts {
+            nodes: 3,
+            down: down.iter().map(|name| (*name).to_owned()).collect(),
+            misplaced,
+        };
+        let mut see = |seconds, cluster| watch(&mut alerts, seconds, &quiet(), &cluster);
+        assert_eq!(see(0..29, cluster(&["b"], 0)), []);
+        assert_eq!(see(29..30, cluster(&["c"], 3)), []);
+        assert_eq!(see(30..60, cluster(&["b", "c"], 3)), one(59, "Node down for 30 s: c"));
+        assert_eq!(see(60..120, cluster(&[], 3)), one(90, "end of node-down"));
+        let text = "Rebalance has taken 300 s: 3 groups of slots are still to move";
+        assert_eq!(see(120..400, cluster(&[], 3)), one(329, text));
+        assert_eq!(see(400..500, cluster(&[], 0)), one(430, "end of rebalance"));
+        assert_eq!(
+            alerts.recent().map(|past| past.alert.since_ms).collect::<Vec<_>>(),
+            [29_000; 2]
+        );
+    }
+
+    #[test]
+    fn an_alert_that_is_turned_off_ends_at_once() {
+        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
+        watch(&mut alerts, 0..20, &slow(9_000), &alone);
+        assert_eq!(alerts.active().count(), 1);
+        let off = Thresholds { p99_us: 0, ..Thresholds::default() };
+        let changes = alerts.look(20_000, &slow(9_000), &alone, &off);
+        assert!(matches!(&changes[..], [Transition::Ended(_)]) && alerts.active().count() == 0);
+        assert_eq!(alerts.look(60_000, &slow(9_000), &alone, &off), []);
+    }
+}

@@ -1,0 +1,116 @@
+//! How often each command ran and how long it took, on all shards together.
+
+use crossbeam_utils::CachePadded;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use velodrome_metrics::buckets::Buckets;
+use velodrome_metrics::gauges::{CallGauges, Gauges};
+use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, Spec};
+
+use crate::sample::Latency;
+
+/// One command's figures since the start or the last CONFIG RESETSTAT.
+#[derive(Clone, Debug)]
+pub struct OfCommand {
+    pub spec: &'static Spec,
+    pub calls: u64,
+    pub failed: u64,
+    /// Requests that did not run.
+    pub rejected: u64,
+    /// All calls together, estimated from those that were timed.
+    pub took_us: u64,
+    /// How long running it took.
+    pub executed: Buckets,
+    /// The same with the time that it waited.
+    pub total: Buckets,
+}
+
+/// The commands that were called. This reads what the shards publish and asks none of them.
+pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
+    called_or_rejected(shards).filter(|command| command.calls > 0)
+}
+
+/// The same with commands that clients have only tried to call.
+pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
+    let sum_of = |figures: fn(&Gauges) -> &CallGauges| {
+        let mut sums = vec![0; SPEC_COUNT];
+        shards.iter().for_each(|gauges| figures(gauges).add_to(&mut sums));
+        sums
+    };
+    let sums = [
+        sum_of(|gauges| &gauges.calls),
+        sum_of(|gauges| &gauges.calls_failed),
+        sum_of(|gauges| &gauges.calls_rejected),
+        sum_of(|gauges| &gauges.took_us),
+    ];
+    let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+    let all = all.map(move |spec| {
+        let id = usize::from(spec.id);
+        let [calls, failed, rejected, took_us] = sums.each_ref().map(|by_id| by_id[id]);
+        let (mut executed, mut total) = (Buckets::default(), Buckets::default());
+        for gauges in shards {
+            gauges.times.add_to(id, &mut executed, &mut total);
+        }
+        OfCommand { spec, calls, failed, rejected, took_us, executed, total }
+    });
+    all.filter(|command| command.calls + command.rejected > 0)
+}
+
+/// One command as the dashboard shows it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CommandLatency {
+    pub name: String,
+    pub calls: u64,
+    pub failed: u64,
+    /// The time on the server, waiting included. `None` if the command never ran on one shard alone.
+    pub total: Option<Latency>,
+    /// Only running it.
+    pub executed: Option<Latency>,
+    /// What running all calls took together.
+    pub total_ms: f64,
+}
+
+impl From<OfCommand> for CommandLatency {
+    fn from(command: OfCommand) -> Self {
+        Self {
+            name: command.spec.full_name.to_owned(),
+            calls: command.calls,
+            failed: command.failed,
+            total: Latency::of(&command.total),
+            executed: Latency::of(&command.executed),
+            total_ms: command.took_us as f64 / 1000.0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use velodrome_protocol::command::find;
+
+    use super::*;
+    use velodrome_metrics::calls::Calls;
+    use velodrome_metrics::command_times::CommandTimes;
+
+    #[test]
+    fn what_shards_publish_is_added_up() {
+        let (get, set) = (find(b"get").unwrap(), find(b"set").unwrap());
+        let shards: [CachePadded<Gauges>; 2] = Default::default();
+        for gauges in &shards {
+            let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
+            (0..5).for_each(|_| calls.count(get));
+            times.add(get, 37_000, 3_000, 5);
+            gauges.publish_commands(&calls, &times);
+        }
+        let mut calls = Calls::default();
+        calls.count(set);
+        shards[1].publish_commands(&calls, &CommandTimes::new(-1));
+        let commands: Vec<CommandLatency> = by_command(&shards).map(Into::into).collect();
+        let [first, second] = &commands[..] else { panic!("{commands:?}") };
+        let (get, set) = if first.name == "get" { (first, second) } else { (second, first) };
+        assert_eq!((get.calls, get.failed, get.total_ms), (5, 0, 0.015));
+        assert_eq!(get.executed.map(|it| it.p99_us), Some(3));
+        assert!(get.total.is_some_and(|it| (40..48).contains(&it.p50_us)));
+        assert_eq!((set.calls, set.total, set.executed), (1, None, None), "the reset is published");
+    }
+}

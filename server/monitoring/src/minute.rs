@@ -1,0 +1,85 @@
+//! The samples of a minute in one. It keeps their peaks, which a mean would hide.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::sample::{Cores, Latency, Sample};
+
+/// If a node has more cores, neighbours share a row. So a day takes the same memory on any machine.
+const ROWS_MAX: usize = 32;
+
+/// What happened in a minute.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Minute {
+    /// The highest value that each figure had in any second. `hits` are those of the second with the most
+    /// `misses`.
+    pub peak: Sample,
+    /// How many neighbouring cores share each entry of `peak.cores`: 1 for up to 32 cores.
+    pub cores_per_row: usize,
+    /// How many seconds were measured.
+    pub seconds: u64,
+    /// Commands in these seconds.
+    pub ops: u64,
+    /// Reads in these seconds that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+}
+
+impl Minute {
+    /// Adds the next second.
+    pub fn add(&mut self, second: &Sample) {
+        self.seconds += 1;
+        self.ops += second.ops;
+        self.hits += second.hits;
+        self.misses += second.misses;
+        self.cores_per_row = second.cores.cpu.len().div_ceil(ROWS_MAX).max(1);
+        let peak = &self.peak;
+        let (misses, hits) = (peak.misses, peak.hits).max((second.misses, second.hits));
+        self.peak = Sample {
+            at_ms: second.at_ms,
+            ops: peak.ops.max(second.ops),
+            hits,
+            misses,
+            evicted: peak.evicted.max(second.evicted),
+            expired: peak.expired.max(second.expired),
+            input_bytes: peak.input_bytes.max(second.input_bytes),
+            output_bytes: peak.output_bytes.max(second.output_bytes),
+            connections: peak.connections.max(second.connections),
+            items: peak.items.max(second.items),
+            memory_bytes: peak.memory_bytes.max(second.memory_bytes),
+            memory_max_bytes: peak.memory_max_bytes.max(second.memory_max_bytes),
+            client_bytes: peak.client_bytes.max(second.client_bytes),
+            total: peak.total.into_iter().chain(second.total).reduce(slowest),
+            executed: peak.executed.into_iter().chain(second.executed).reduce(slowest),
+            replication_lag: peak.replication_lag.max(second.replication_lag),
+            cores: Cores {
+                cpu: self.rows(&peak.cores.cpu, &second.cores.cpu),
+                ops: self.rows(&peak.cores.ops, &second.cores.ops),
+                connections: self.rows(&peak.cores.connections, &second.cores.connections),
+                queued_us: self.rows(&peak.cores.queued_us, &second.cores.queued_us),
+                crossing: self.rows(&peak.cores.crossing, &second.cores.crossing),
+                items: self.rows(&peak.cores.items, &second.cores.items),
+                memory_bytes: self.rows(&peak.cores.memory_bytes, &second.cores.memory_bytes),
+            },
+        };
+    }
+
+    /// Raises the peak of each row to the highest value of its cores.
+    fn rows<T: Copy + Default + PartialOrd>(&self, peaks: &[T], cores: &[T]) -> Vec<T> {
+        let higher = |one: T, &other: &T| if other > one { other } else { one };
+        let rows = cores.chunks(self.cores_per_row).enumerate();
+        rows.map(|(row, cores)| cores.iter().chain(peaks.get(row)).fold(T::default(), higher))
+            .collect()
+    }
+}
+
+fn slowest(one: Latency, other: Latency) -> Latency {
+    Latency {
+        p50_us: one.p50_us.max(other.p50_us),
+        p95_us: one.p95_us.max(other.p95_us),
+        p99_us: one.p99_us.max(other.p99_us),
+        p999_us: one.p999_us.max(other.p999_us),
+    }
+}

@@ -1,0 +1,886 @@
+//! `/metrics`: the node's figures for Prometheus, and the same as JSON.
+//!
+//! Nearly all comes from what the shards publish, so a scrape costs them little. Beside Velodrome's
+//! own names stand those of redis_exporter and memcached_exporter, for which dashboards exist. Some of
+//! them break Prometheus's rules for names, and `prometheus-client` has neither summaries nor counters
+//! without `_total`. That is why the text is written here.
+
+use std::fmt::Write;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crossbeam_utils::CachePadded;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use utoipa::ToSchema;
+use velodrome_config::Config;
+use velodrome_metrics::buckets::{Buckets, least_us};
+use velodrome_metrics::calls::{DELETES, SETS};
+use velodrome_metrics::gauges::Gauges;
+use velodrome_metrics::gauges::Snapshot;
+use velodrome_process::clock::wall_ms;
+use velodrome_process::usage::Process;
+use velodrome_protocol::REDIS_VERSION;
+use velodrome_protocol::command::flags;
+
+use crate::alerts::ClusterFacts;
+use crate::by_command::{OfCommand, called_or_rejected};
+use crate::sample::Reading;
+use crate::sizes::Sizes;
+
+/// The type of the text.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// What identifies a running node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Identity<'a> {
+    /// The node's name in its cluster.
+    pub name: &'a str,
+    /// 40 hexadecimal digits, random at each start.
+    pub run_id: &'a str,
+    /// Wall time of the start in milliseconds since 1970.
+    pub started_ms: u64,
+    /// The port for Redis clients; 0 if there is none.
+    pub resp_port: u16,
+    /// The kernel interface in use: io_uring or epoll.
+    pub driver: &'a str,
+    /// Why that is not the preferred one; empty if it is.
+    pub driver_fallback_reason: &'a str,
+}
+
+/// What the figures are taken from.
+pub struct Scrape<'a> {
+    pub identity: Identity<'a>,
+    /// By shard.
+    pub gauges: &'a [CachePadded<Gauges>],
+    /// When the TLS certificate expires, in seconds since 1970.
+    pub certificate_expires_s: Option<u64>,
+    pub config: &'a Config,
+    pub reading: &'a Reading,
+    pub cluster: &'a ClusterFacts,
+    pub process: &'a Process,
+    /// The keys with the most accesses, as last asked for.
+    pub hot_keys: &'a [HotKey],
+    pub sizes: &'a Sizes,
+    pub answered: &'a Answered,
+    pub saved: Saved,
+}
+
+/// What the data directory has.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Saved {
+    /// When the latest snapshot was written, in seconds since 1970.
+    pub at_s: Option<u64>,
+    /// The length of the log, if there is one.
+    pub log_bytes: Option<u64>,
+}
+
+/// What HTTP clients have been answered.
+#[derive(Debug, Default)]
+pub struct Answered {
+    requests: AtomicU64,
+    /// Those at which the node failed.
+    failed: AtomicU64,
+    took_us: AtomicU64,
+}
+
+impl Answered {
+    pub fn count(&self, has_failed: bool, took_us: u64) {
+        self.requests.fetch_add(1, Relaxed);
+        self.failed.fetch_add(has_failed.into(), Relaxed);
+        self.took_us.fetch_add(took_us, Relaxed);
+    }
+}
+
+/// A key that gets more than its share of all accesses.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct HotKey {
+    pub key: String,
+    pub db: u64,
+    pub accesses: u64,
+    /// Its share of all accesses, 0 to 1.
+    pub share: f64,
+}
+
+/// The answer to `GET /metrics`.
+pub fn text(scrape: &Scrape<'_>) -> String {
+    let mut text = String::with_capacity(64 << 10);
+    families(scrape).iter().for_each(|family| family.write(&mut text));
+    text
+}
+
+/// The answer to `GET /metrics/json`: by name a number or, with labels, a list. Before them stands what an
+/// older cache answered.
+pub fn json(scrape: &Scrape<'_>) -> Value {
+    let shown = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
+    let mut all: Map<String, Value> =
+        shown.map(|family| (family.name.to_owned(), family.json())).collect();
+    let cache = all.iter().filter_map(|(name, figure)| {
+        let name = name.strip_prefix("cache_")?;
+        Some((name.trim_end_matches("_total").to_owned(), figure.clone()))
+    });
+    let cache: Map<String, Value> = cache.collect();
+    all.insert("cache".to_owned(), cache.into());
+    let Answered { requests, failed, took_us } = scrape.answered;
+    let count = requests.load(Relaxed);
+    let average_ms = took_us.load(Relaxed) as f64 / 1000.0 / count.max(1) as f64;
+    let Process { resident_bytes, user_s, system_s, .. } = scrape.process;
+    let others = [
+        (
+            "http",
+            json!({ "count": count, "average_time_ms": average_ms, "errors": failed.load(Relaxed) }),
+        ),
+        (
+            "system",
+            json!({ "memory_bytes": resident_bytes, "cpu_seconds": user_s + system_s,
+                "cores": scrape.gauges.len() }),
+        ),
+        ("uptime", json!(up_s(scrape))),
+        ("timestamp", json!(wall_ms())),
+    ];
+    all.extend(others.map(|(name, figures)| (name.to_owned(), figures)));
+    all.into()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+    Summary,
+}
+use Kind::{Counter, Gauge, Histogram, Summary};
+
+type Labels = Vec<(&'static str, String)>;
+
+/// All figures of one name.
+struct Family {
+    name: &'static str,
+    kind: Kind,
+    help: &'static str,
+    /// What follows the name, the labels, and the figure.
+    points: Vec<(&'static str, Labels, f64)>,
+}
+
+impl Family {
+    fn new(name: &'static str, kind: Kind, help: &'static str) -> Self {
+        Self { name, kind, help, points: Vec::new() }
+    }
+
+    fn one(name: &'static str, kind: Kind, help: &'static str, figure: f64) -> Self {
+        Self::new(name, kind, help).with([(Vec::new(), figure)])
+    }
+
+    fn with(mut self, points: impl IntoIterator<Item = (Labels, f64)>) -> Self {
+        self.points.extend(points.into_iter().map(|(labels, figure)| ("", labels, figure)));
+        self
+    }
+
+    /// Adds a histogram. Every `step`th bound of the buckets is one, in units of `unit_us`.
+    fn add_histogram(
+        &mut self,
+        labels: &[(&'static str, String)],
+        times: &Buckets,
+        sum: f64,
+        step: usize,
+        unit_us: f64,
+    ) {
+        let with = |value: String| [labels, &[("le", value)]].concat();
+        let mut calls = 0;
+        for (bucket, in_bucket) in times.0.iter().enumerate() {
+            let low_us = least_us(bucket) as f64;
+            if bucket > 0 && bucket % step == 0 {
+                self.points.push(("_bucket", with((low_us / unit_us).to_string()), calls as f64));
+            }
+            calls += in_bucket;
+        }
+        self.points.push(("_bucket", with("+Inf".into()), calls as f64));
+        self.points.push(("_sum", labels.to_vec(), sum));
+        self.points.push(("_count", labels.to_vec(), calls as f64));
+    }
+
+    /// Adds a summary, in units of `unit_us`.
+    fn add_summary(
+        &mut self,
+        labels: &[(&'static str, String)],
+        times: &Buckets,
+        sum: f64,
+        quantiles: &[(&str, f64)],
+        unit_us: f64,
+    ) {
+        for (name, share) in quantiles {
+            let labels = [labels, &[("quantile", (*name).to_owned())]].concat();
+            self.points.push(("", labels, times.quantile_us(*share) as f64 / unit_us));
+        }
+        self.points.push(("_sum", labels.to_vec(), sum));
+        self.points.push(("_count", labels.to_vec(), times.calls() as f64));
+    }
+
+    fn write(&self, out: &mut String) {
+        let kind = match self.kind {
+            Counter => "counter",
+            Gauge => "gauge",
+            Histogram => "histogram",
+            Summary => "summary",
+        };
+        // Writing to a string cannot fail.
+        let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {kind}", self.name, self.help, self.name);
+        for (suffix, labels, figure) in &self.points {
+            let _ = write!(out, "{}{suffix}", self.name);
+            for (at, (name, value)) in labels.iter().enumerate() {
+                let before = if at == 0 { '{' } else { ',' };
+                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+                let _ = write!(out, "{before}{name}=\"{value}\"");
+            }
+            let _ = writeln!(out, "{} {figure}", if labels.is_empty() { "" } else { "}" });
+        }
+    }
+
+    fn json(self) -> Value {
+        if let [(_, labels, figure)] = &self.points[..]
+            && labels.is_empty()
+        {
+            return json!(figure);
+        }
+        let point = |(_, labels, figure): (&str, Labels, f64)| {
+            let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
+            Value::Object(
+                labels.chain([("value".to_owned(), json!(figure))]).collect::<Map<_, _>>(),
+            )
+        };
+        // Without sums and counts of summaries.
+        let points = self.points.into_iter().filter(|(suffix, ..)| suffix.is_empty());
+        Value::Array(points.map(point).collect())
+    }
+}
+
+fn families(scrape: &Scrape<'_>) -> Vec<Family> {
+    let mut sum = Snapshot::default();
+    scrape.reading.shards.iter().for_each(|shard| sum.add(shard));
+    let mut commands: Vec<OfCommand> = called_or_rejected(scrape.gauges).collect();
+    let failures = of_failures(scrape, &commands);
+    commands.retain(|command| command.calls > 0);
+    let mut all = of_node(scrape, &sum);
+    all.extend(of_cores(&scrape.reading.shards));
+    all.extend(of_commands(&sum, &commands));
+    all.extend(failures);
+    all.extend(as_older_caches(scrape, &sum, &commands));
+    if scrape.config.metrics_redis_names {
+        all.extend(as_redis(scrape, &sum, &commands));
+        all.extend(as_memcached(scrape, &sum, &commands));
+    }
+    all.retain(|family| !family.points.is_empty());
+    all
+}
+
+fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}
+
+fn up_s(scrape: &Scrape<'_>) -> f64 {
+    (scrape.reading.at_ms.saturating_sub(scrape.identity.started_ms) / 1000) as f64
+}
+
+/// Figures of each database that has any, with `label(db)`.
+fn by_db<'a>(
+    figures: &'a [u64],
+    label: impl Fn(usize) -> String + 'a,
+) -> impl Iterator<Item = (Labels, f64)> + 'a {
+    let used = figures.iter().enumerate().filter(|(db, items)| *db == 0 || **items > 0);
+    used.map(move |(db, items)| (vec![("db", label(db))], *items as f64))
+}
+
+fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
+    let Scrape { identity, cluster, reading, .. } = scrape;
+    let info = vec![
+        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("node", identity.name.to_owned()),
+        ("driver", identity.driver.to_owned()),
+        ("eviction", scrape.config.eviction.name().to_owned()),
+    ];
+    let hot_keys = scrape.hot_keys.iter().enumerate().map(|(at, hot)| {
+        let which = match scrape.config.metrics_key_names {
+            true => ("key", hot.key.clone()),
+            false => ("rank", (at + 1).to_string()),
+        };
+        (vec![which, ("db", hot.db.to_string())], hot.share)
+    });
+    let sizes = (scrape.sizes.doublings())
+        .map(|point| (vec![("memory_bytes", point.size.to_string())], f64::from(point.hit_ratio)));
+    let one = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    vec![
+        Family::new("velodrome_info", Gauge, "Version and setup of the node, in labels; always 1")
+            .with([(info, 1.0)]),
+        Family::one("velodrome_uptime_seconds", Gauge, "Time since the node started", up_s(scrape)),
+        one(
+            "velodrome_memory_limit_bytes",
+            "Memory limit for the node's data",
+            reading.memory_max_bytes,
+        ),
+        one(
+            "velodrome_resident_memory_bytes",
+            "Resident memory of the process",
+            scrape.process.resident_bytes,
+        ),
+        Family::new("velodrome_database_items", Gauge, "Items in a database")
+            .with(by_db(&sum.keys, |db| db.to_string())),
+        Family::new(
+            "velodrome_database_expiring_items",
+            Gauge,
+            "Items in a database that have a time to live",
+        )
+        .with(by_db(&sum.expires, |db| db.to_string())),
+        one(
+            "velodrome_compressed_raw_bytes",
+            "Length of the compressed values before compression",
+            sum.packed_raw_bytes,
+        ),
+        one(
+            "velodrome_compressed_stored_bytes",
+            "Length of the compressed values as stored",
+            sum.packed_stored_bytes,
+        ),
+        one(
+            "velodrome_replication_lag_writes",
+            "Writes that too few copies have confirmed yet",
+            sum.unconfirmed_effects,
+        ),
+        one("velodrome_nodes", "Nodes in the cluster, up or down", cluster.nodes as u64),
+        one("velodrome_nodes_down", "Cluster nodes that do not answer", cluster.down.len() as u64),
+        one(
+            "velodrome_groups_misplaced",
+            "Groups of slots that are still to move to another node",
+            cluster.misplaced as u64,
+        ),
+        Family::new(
+            "velodrome_certificate_expires_timestamp_seconds",
+            Gauge,
+            "When the TLS certificate expires, in seconds since 1970",
+        )
+        .with(scrape.certificate_expires_s.map(|expires_s| (Vec::new(), expires_s as f64))),
+        Family::new(
+            "velodrome_hot_key_share",
+            Gauge,
+            "Share of all accesses that a hot key gets, from 0 to 1",
+        )
+        .with(hot_keys),
+        Family::new(
+            "velodrome_predicted_hit_ratio",
+            Gauge,
+            "Share of recent reads that would have hit with this memory limit, from 0 to 1",
+        )
+        .with(sizes),
+    ]
+}
+
+/// A figure that every core has: its name, its kind, what it means, and where it stands.
+type CoreFigure = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
+
+const OF_CORES: [CoreFigure; 18] = [
+    ("velodrome_commands_total", Counter, "Commands sent by a core's clients", |it| {
+        it.commands as f64
+    }),
+    (
+        "velodrome_crossed_commands_total",
+        Counter,
+        "Commands of a core's clients that another core answered",
+        |it| it.crossed as f64,
+    ),
+    ("velodrome_hits_total", Counter, "Reads that found their key", |it| it.hits as f64),
+    ("velodrome_misses_total", Counter, "Reads that found no key", |it| it.misses as f64),
+    ("velodrome_evicted_items_total", Counter, "Items evicted to make room", |it| {
+        it.evicted as f64
+    }),
+    ("velodrome_expired_items_total", Counter, "Items removed because they expired", |it| {
+        it.expired as f64
+    }),
+    ("velodrome_received_bytes_total", Counter, "Bytes received from clients", |it| {
+        it.input_bytes as f64
+    }),
+    ("velodrome_sent_bytes_total", Counter, "Bytes sent to clients", |it| it.output_bytes as f64),
+    ("velodrome_accepted_connections_total", Counter, "Client connections accepted", |it| {
+        it.accepted as f64
+    }),
+    (
+        "velodrome_rejected_connections_total",
+        Counter,
+        "Connections refused because maxclients was reached",
+        |it| it.rejected as f64,
+    ),
+    ("velodrome_cpu_seconds_total", Counter, "Processor time used by a core's thread", |it| {
+        seconds(it.cpu_us)
+    }),
+    ("velodrome_queued_seconds_total", Counter, "Time that requests waited for a core", |it| {
+        seconds(it.queued_us)
+    }),
+    ("velodrome_connections", Gauge, "Open client connections of a core", |it| it.sessions as f64),
+    ("velodrome_items", Gauge, "Items that a core stores, copies included", |it| it.items as f64),
+    (
+        "velodrome_memory_bytes",
+        Gauge,
+        "Memory of a core that counts towards the node's memory limit",
+        |it| it.accounted_bytes as f64,
+    ),
+    ("velodrome_memory_quota_bytes", Gauge, "A core's share of the node's memory limit", |it| {
+        it.quota_bytes as f64
+    }),
+    ("velodrome_index_bytes", Gauge, "Memory of a core's index of keys", |it| {
+        it.index_bytes as f64
+    }),
+    ("velodrome_client_memory_bytes", Gauge, "Memory of a core's client buffers", |it| {
+        it.client_bytes as f64
+    }),
+];
+
+fn of_cores(shards: &[Snapshot]) -> impl Iterator<Item = Family> {
+    OF_CORES.into_iter().map(|(name, kind, help, figure)| {
+        let points = shards.iter().enumerate();
+        Family::new(name, kind, help)
+            .with(points.map(|(core, it)| (vec![("core", core.to_string())], figure(it))))
+    })
+}
+
+/// Each command with its name as a label.
+fn by_name<'a>(
+    label: &'static str,
+    commands: &'a [OfCommand],
+) -> impl Iterator<Item = (Labels, &'a OfCommand)> {
+    commands.iter().map(move |it| (vec![(label, it.spec.full_name.to_owned())], it))
+}
+
+/// Of how many buckets one becomes a bound: two in an octave for all commands together, one for each
+/// command.
+const STEP_ALL: usize = 2;
+const STEP_EACH: usize = 4;
+
+fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+    let ran_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
+    let histogram = |name, help| Family::new(name, Histogram, help);
+    let mut total = histogram(
+        "velodrome_request_duration_seconds",
+        "Time that commands took on the server, waiting included",
+    );
+    total.add_histogram(&[], &sum.total, ran_s + seconds(sum.queued_us), STEP_ALL, 1e6);
+    let mut executed = histogram(
+        "velodrome_execution_duration_seconds",
+        "Time that commands took to run, without waiting",
+    );
+    executed.add_histogram(&[], &sum.executed, ran_s, STEP_ALL, 1e6);
+    let mut each = histogram(
+        "velodrome_command_duration_seconds",
+        "Time that a command took on the server, waiting included",
+    );
+    let mut quantiles = Family::new(
+        "velodrome_command_latency_seconds",
+        Summary,
+        "Time that a command took, waiting included, since the node started or CONFIG RESETSTAT",
+    );
+    for (labels, command) in by_name("command", commands) {
+        let sum_s = seconds(command.total.sum_us());
+        each.add_histogram(&labels, &command.total, sum_s, STEP_EACH, 1e6);
+        quantiles.add_summary(&labels, &command.total, sum_s, &QUANTILES, 1e6);
+    }
+    let counter = |name, help, figure: fn(&OfCommand) -> f64| {
+        let points = by_name("command", commands).map(|(labels, it)| (labels, figure(it)));
+        Family::new(name, Counter, help).with(points)
+    };
+    vec![
+        total,
+        executed,
+        each,
+        quantiles,
+        counter("velodrome_command_calls_total", "Calls of a command", |it| it.calls as f64),
+        counter(
+            "velodrome_command_seconds_total",
+            "Total time spent running a command, without waiting",
+            |it| seconds(it.took_us),
+        ),
+    ]
+}
+
+fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
+    let each = |name, help, figure: fn(&OfCommand) -> u64| {
+        let points = by_name("command", commands).map(|(labels, it)| (labels, figure(it) as f64));
+        Family::new(name, Counter, help).with(points)
+    };
+    [
+        each(
+            "velodrome_command_failures_total",
+            "Calls of a command that ran and answered with an error",
+            |it| it.failed,
+        ),
+        each(
+            "velodrome_command_rejections_total",
+            "Calls of a command that were refused before they ran",
+            |it| it.rejected,
+        ),
+        Family::one(
+            "velodrome_http_failures_total",
+            Counter,
+            "HTTP requests answered with a status of 500 or above",
+            scrape.answered.failed.load(Relaxed) as f64,
+        ),
+    ]
+}
+
+const QUANTILES: [(&str, f64); 4] =
+    [("0.5", 0.5), ("0.95", 0.95), ("0.99", 0.99), ("0.999", 0.999)];
+/// As redis_exporter names them.
+const REDIS_QUANTILES: [(&str, f64); 3] = [("50", 0.5), ("99", 0.99), ("99.9", 0.999)];
+
+/// The names of redis_exporter.
+fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+    let Scrape { identity, config, reading, cluster, process, saved, .. } = scrape;
+    let used = sum.accounted_bytes + sum.client_bytes;
+    let fragmentation = process.resident_bytes as f64 / used.max(1) as f64;
+    let db = |db| format!("db{db}");
+    let info = vec![
+        ("role", "master".to_owned()),
+        ("redis_version", REDIS_VERSION.to_owned()),
+        ("redis_mode", "standalone".to_owned()),
+        ("os", process.system.clone()),
+        ("maxmemory_policy", config.eviction.redis_name().to_owned()),
+        ("tcp_port", identity.resp_port.to_string()),
+        ("run_id", identity.run_id.to_owned()),
+    ];
+    let calls = |writes: bool| {
+        let alike = |it: &&OfCommand| {
+            it.spec.flags.contains(if writes { flags::WRITE } else { flags::READONLY })
+        };
+        commands.iter().filter(alike).map(|it| it.calls).sum::<u64>() as f64
+    };
+    let mut quantiles = Family::new(
+        "redis_latency_percentiles_usec",
+        Summary,
+        "Time that running a command took, in microseconds",
+    );
+    let mut times = Family::new(
+        "redis_commands_latencies_usec",
+        Histogram,
+        "Time that running a command took, in microseconds",
+    );
+    for (labels, command) in by_name("cmd", commands) {
+        let (executed, sum_us) = (&command.executed, command.took_us as f64);
+        quantiles.add_summary(&labels, executed, sum_us, &REDIS_QUANTILES, 1.0);
+        times.add_histogram(&labels, executed, sum_us, STEP_EACH, 1.0);
+    }
+    let peers = cluster.nodes.saturating_sub(1 + cluster.down.len());
+    let gauge = |name, help, figure| Family::one(name, Gauge, help, figure);
+    let counter = |name, help, figure: u64| Family::one(name, Counter, help, figure as f64);
+    let if_known = |name, help, figure: Option<u64>| {
+        Family::new(name, Gauge, help).with(figure.map(|figure| (Vec::new(), figure as f64)))
+    };
+    let each = |name, help, figure: fn(&OfCommand) -> f64| {
+        let points = by_name("cmd", commands).map(|(labels, it)| (labels, figure(it)));
+        Family::new(name, Counter, help).with(points)
+    };
+    vec![
+        gauge("redis_up", "Whether the node answers; always 1", 1.0),
+        Family::new(
+            "redis_instance_info",
+            Gauge,
+            "Version and setup of the node, in labels; always 1",
+        )
+        .with([(info, 1.0)]),
+        gauge("redis_uptime_in_seconds", "Time since the node started", up_s(scrape)),
+        gauge("redis_connected_clients", "Open client connections", sum.sessions as f64),
+        gauge("redis_blocked_clients", "Client connections that are blocked", sum.blocked as f64),
+        gauge("redis_config_maxclients", "Limit of client connections", config.maxclients as f64),
+        Family::new("redis_db_keys", Gauge, "Items in a database").with(by_db(&sum.keys, db)),
+        Family::new(
+            "redis_db_keys_expiring",
+            Gauge,
+            "Items in a database that have a time to live",
+        )
+        .with(by_db(&sum.expires, db)),
+        gauge(
+            "redis_memory_max_bytes",
+            "Memory limit for the node's data",
+            reading.memory_max_bytes as f64,
+        ),
+        gauge("redis_memory_used_bytes", "Memory used by data and client buffers", used as f64),
+        gauge(
+            "redis_memory_used_rss_bytes",
+            "Resident memory of the process",
+            process.resident_bytes as f64,
+        ),
+        gauge(
+            "redis_mem_fragmentation_ratio",
+            "Resident memory divided by used memory",
+            fragmentation,
+        ),
+        gauge(
+            "redis_memory_fragmentation_ratio",
+            "Resident memory divided by used memory",
+            fragmentation,
+        ),
+        gauge("redis_connected_slaves", "Other cluster nodes that answer", peers as f64),
+        gauge(
+            "redis_master_repl_offset",
+            "Writes that the node has replicated as a primary",
+            sum.replicated_effects as f64,
+        ),
+        if_known(
+            "redis_rdb_last_save_timestamp_seconds",
+            "When the latest snapshot was written, in seconds since 1970",
+            saved.at_s,
+        ),
+        if_known("redis_aof_current_size_bytes", "Size of the append-only log", saved.log_bytes),
+        counter("redis_commands_processed_total", "Commands that the node has run", sum.commands),
+        counter("redis_keyspace_hits_total", "Reads that found their key", sum.hits),
+        counter("redis_keyspace_misses_total", "Reads that found no key", sum.misses),
+        counter("redis_evicted_keys_total", "Items evicted to make room", sum.evicted),
+        counter("redis_expired_keys_total", "Items removed because they expired", sum.expired),
+        counter("redis_net_input_bytes_total", "Bytes received from clients", sum.input_bytes),
+        counter("redis_net_output_bytes_total", "Bytes sent to clients", sum.output_bytes),
+        counter(
+            "redis_rejected_connections_total",
+            "Connections refused because maxclients was reached",
+            sum.rejected,
+        ),
+        Family::one("redis_total_reads_processed", Counter, "Commands that read", calls(false)),
+        Family::one("redis_total_writes_processed", Counter, "Commands that write", calls(true)),
+        each("redis_commands_total", "Calls of a command", |it| it.calls as f64),
+        each(
+            "redis_commands_duration_seconds_total",
+            "Total time spent running a command, without waiting",
+            |it| seconds(it.took_us),
+        ),
+        quantiles,
+        times,
+    ]
+}
+
+/// The names of the caches whose dashboards Velodrome takes over.
+fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+    let calls = |names: &[&str]| {
+        commands.iter().filter(|it| names.contains(&it.spec.full_name)).map(|it| it.calls).sum()
+    };
+    let counter = |name, help, figure: u64| Family::one(name, Counter, help, figure as f64);
+    let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    let (items, used) = (sum.keys.iter().sum(), sum.accounted_bytes);
+    let nodes = scrape.cluster.nodes;
+    let hit_rate = sum.hits as f64 / (sum.hits + sum.misses).max(1) as f64;
+    vec![
+        counter("cache_hits_total", "Reads that found their key", sum.hits),
+        counter("cache_misses_total", "Reads that found no key", sum.misses),
+        counter("cache_sets_total", "Commands that store values, such as SET", calls(&SETS)),
+        counter("cache_deletes_total", "Commands that delete keys, such as DEL", calls(&DELETES)),
+        counter("cache_evictions_total", "Items evicted to make room", sum.evicted),
+        counter("cache_expirations_total", "Items removed because they expired", sum.expired),
+        gauge("cache_entries_current", "Items stored on the node", items),
+        gauge("cache_items_current", "Items stored on the node", items),
+        gauge("cache_size_bytes", "Memory used by the node's data", used),
+        gauge("cache_memory_bytes", "Memory used by the node's data", used),
+        gauge(
+            "cache_memory_limit_bytes",
+            "Memory limit for the node's data",
+            scrape.reading.memory_max_bytes,
+        ),
+        Family::one(
+            "cache_hit_rate",
+            Gauge,
+            "Share of all reads so far that found their key, from 0 to 1",
+            hit_rate,
+        ),
+        gauge(
+            "cluster_nodes_healthy",
+            "Cluster nodes that answer",
+            nodes.saturating_sub(scrape.cluster.down.len()) as u64,
+        ),
+        gauge("cluster_nodes_total", "Nodes in the cluster, up or down", nodes as u64),
+        counter(
+            "http_requests_total",
+            "HTTP requests answered",
+            scrape.answered.requests.load(Relaxed),
+        ),
+        gauge(
+            "system_memory_bytes",
+            "Resident memory of the process",
+            scrape.process.resident_bytes,
+        ),
+    ]
+}
+
+/// The names of memcached_exporter.
+fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+    let sets = commands.iter().filter(|it| it.spec.name == "set").map(|it| it.calls).sum();
+    let outcome = |(command, status, calls): (&str, &str, u64)| {
+        (vec![("command", command.to_owned()), ("status", status.to_owned())], calls as f64)
+    };
+    let outcomes =
+        [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)].map(outcome);
+    let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    vec![
+        gauge("memcached_up", "Whether the node answers; always 1", 1),
+        Family::new("memcached_commands_total", Counter, "Gets and sets, by hit or miss")
+            .with(outcomes),
+        gauge("memcached_current_items", "Items stored on the node", sum.items),
+        gauge("memcached_current_bytes", "Memory used by the node's data", sum.accounted_bytes),
+        gauge(
+            "memcached_limit_bytes",
+            "Memory limit for the node's data",
+            scrape.reading.memory_max_bytes,
+        ),
+        gauge("memcached_current_connections", "Open client connections", sum.sessions),
+        Family::one(
+            "memcached_items_evicted_total",
+            Counter,
+            "Items evicted to make room",
+            sum.evicted as f64,
+        ),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use velodrome_protocol::command::find;
+
+    use super::*;
+    use crate::sizes::SizePoint;
+    use velodrome_metrics::calls::Calls;
+    use velodrome_metrics::command_times::CommandTimes;
+
+    /// A node with two cores, of which one has run 30 GETs.
+    fn scraped(redis_names: bool, look: impl FnOnce(&Scrape<'_>)) {
+        let gauges: [CachePadded<Gauges>; 2] = Default::default();
+        let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
+        let get = find(b"get").unwrap();
+        (0..30).for_each(|_| calls.count(get));
+        calls.rejected(find(b"set"), "NOPERM no");
+        times.add(get, 8_000, 2_000, 30);
+        let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
+        (busy.total, busy.executed) = (times.spread.total, times.spread.executed);
+        busy.keys[3] = 7;
+        gauges[0].publish(&busy, 5_000);
+        gauges[0].publish_commands(&calls, &times);
+        let by_bytes = vec![SizePoint { size: 1024, hit_ratio: 0.5 }];
+        let hot = HotKey { key: "a \"b\\\n".into(), db: 0, accesses: 5, share: 0.25 };
+        look(&Scrape {
+            identity: Identity { started_ms: 1_000, ..Identity::default() },
+            gauges: &gauges,
+            certificate_expires_s: None,
+            config: &Config { metrics_redis_names: redis_names, ..Config::default() },
+            reading: &Reading::take(&gauges, 0, 61_000),
+            cluster: &ClusterFacts { nodes: 3, down: vec!["b".into()], misplaced: 2 },
+            process: &Process::read(),
+            hot_keys: &[hot],
+            sizes: &Sizes { by_bytes, ..Sizes::default() },
+            answered: &Answered::default(),
+            saved: Saved { at_s: Some(1_700_000_000), log_bytes: None },
+        });
+    }
+
+    #[test]
+    fn every_figure_is_named_typed_and_labelled() {
+        scraped(true, |scrape| {
+            let text = text(scrape);
+            // For `promtool check metrics`.
+            if let Some(path) = std::env::var_os("VELODROME_METRICS") {
+                std::fs::write(path, &text).unwrap();
+            }
+            for line in [
+                "velodrome_uptime_seconds 60",
+                "velodrome_predicted_hit_ratio{memory_bytes=\"1024\"} 0.5",
+                "velodrome_hits_total{core=\"0\"} 20",
+                "velodrome_hits_total{core=\"1\"} 0",
+                "velodrome_database_items{db=\"3\"} 7",
+                "velodrome_nodes_down 1",
+                "velodrome_hot_key_share{key=\"a \\\"b\\\\\\n\",db=\"0\"} 0.25",
+                "velodrome_request_duration_seconds_bucket{le=\"0.000008\"} 0",
+                "velodrome_request_duration_seconds_bucket{le=\"0.000012\"} 30",
+                "velodrome_request_duration_seconds_bucket{le=\"+Inf\"} 30",
+                "velodrome_command_calls_total{command=\"get\"} 30",
+                "velodrome_command_rejections_total{command=\"set\"} 1",
+                "velodrome_http_failures_total 0",
+                "redis_commands_total{cmd=\"get\"} 30",
+                "redis_latency_percentiles_usec{cmd=\"get\",quantile=\"99.9\"} 2",
+                "redis_db_keys{db=\"db3\"} 7",
+                "redis_connected_slaves 1",
+                "redis_rdb_last_save_timestamp_seconds 1700000000",
+                "cache_hits_total 20",
+                "cache_entries_current 7",
+                "cluster_nodes_healthy 2",
+                "redis_total_reads_processed 30",
+                "memcached_commands_total{command=\"get\",status=\"miss\"} 10",
+            ] {
+                assert!(text.lines().any(|known| known == line), "{line} is missing in\n{text}");
+            }
+            assert!(!text.contains("redis_aof_current_size_bytes"), "there is no log");
+            let mut names = BTreeSet::new();
+            for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+                assert!(names.insert(line.split(' ').next()), "{line} appears twice");
+            }
+        });
+    }
+
+    #[test]
+    fn rules_and_dashboard_ask_for_figures_that_exist() {
+        let asking = [
+            include_str!("../../../deploy/prometheus/rules.yml"),
+            include_str!("../../../deploy/grafana/velodrome.json"),
+        ];
+        scraped(false, |scrape| {
+            let text = text(scrape);
+            let mut known: BTreeSet<&str> =
+                text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+            // Only nodes with TLS have it.
+            known.insert("velodrome_certificate_expires_timestamp_seconds");
+            let asked: BTreeSet<&str> = asking
+                .iter()
+                .flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
+                .filter(|word| word.starts_with("velodrome_"))
+                .collect();
+            assert!(asked.len() > 20, "{asked:?}");
+            for name in asked {
+                assert!(known.contains(name), "/metrics has no {name}");
+            }
+        });
+    }
+
+    #[test]
+    fn names_of_others_can_be_left_out() {
+        scraped(false, |scrape| {
+            let text = text(scrape);
+            assert!(!text.contains("redis_") && !text.contains("memcached_"), "{text}");
+        });
+    }
+
+    #[test]
+    fn names_of_keys_can_be_left_out() {
+        scraped(true, |scrape| {
+            let config = &Config { metrics_key_names: false, ..Config::default() };
+            let scrape = &Scrape { config, ..*scrape };
+            assert!(!text(scrape).contains("key=\""));
+            let hot_keys = &json(scrape)["velodrome_hot_key_share"];
+            assert_eq!(*hot_keys, json!([{"rank": "1", "db": "0", "value": 0.25}]));
+        });
+    }
+
+    /// Grafana and Prometheus show one at a time.
+    #[test]
+    fn help_texts_stand_alone() {
+        scraped(true, |scrape| {
+            for Family { name, help, .. } in families(scrape) {
+                let refers = ["Those", "The same", " them"].iter().any(|it| help.contains(it));
+                assert!(!refers && help.split(' ').count() >= 3, "{name}: {help}");
+            }
+        });
+    }
+
+    #[test]
+    fn json_has_a_number_or_a_list() {
+        scraped(true, |scrape| {
+            let figures = json(scrape);
+            assert_eq!(figures["velodrome_nodes"], 3.0);
+            assert_eq!(
+                (&figures["cache"]["hits"], &figures["uptime"]),
+                (&json!(20.0), &json!(60.0))
+            );
+            assert_eq!(figures["velodrome_hits_total"][0], json!({"core": "0", "value": 20.0}));
+            assert!(figures.get("velodrome_request_duration_seconds").is_none());
+            assert!(figures["velodrome_command_latency_seconds"][0]["value"].is_number());
+        });
+    }
+}

@@ -1,0 +1,282 @@
+//! One second of a node's life, as the dashboard draws it.
+//!
+//! A sample is the difference between two readings of what all shards publish.
+
+use crossbeam_utils::CachePadded;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use velodrome_metrics::buckets::{Buckets, risen};
+use velodrome_metrics::gauges::{Gauges, Snapshot};
+
+/// How often an idle shard of a cluster node publishes its metrics.
+pub const IDLE_PUBLISH_MS: u64 = 200;
+
+/// What all shards had published at one moment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Reading {
+    /// Wall time in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The node's memory limit for data.
+    pub memory_max_bytes: u64,
+    pub shards: Vec<Snapshot>,
+}
+
+impl Reading {
+    /// Reads the gauges. This costs the shards nothing.
+    pub fn take(gauges: &[CachePadded<Gauges>], memory_max_bytes: u64, at_ms: u64) -> Self {
+        Self {
+            at_ms,
+            memory_max_bytes,
+            shards: gauges.iter().map(|shard| shard.snapshot()).collect(),
+        }
+    }
+
+    /// The node as if it had a single shard and no copies of other nodes' items: its part of the cluster.
+    pub fn summed(&self) -> Self {
+        let mut sum = Snapshot::default();
+        self.shards.iter().for_each(|shard| sum.add(shard));
+        sum.items = sum.keys.iter().sum();
+        // The figures of a shard that sleeps are still true.
+        let earliest_ms = self.at_ms.saturating_sub(IDLE_PUBLISH_MS);
+        let times_ms = self.shards.iter().map(|shard| shard.published_ms.max(earliest_ms));
+        sum.published_ms = times_ms.sum::<u64>() / self.shards.len().max(1) as u64;
+        Self { shards: vec![sum], ..*self }
+    }
+}
+
+/// Percentiles of a time in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Latency {
+    pub p50_us: u64,
+    pub p95_us: u64,
+    pub p99_us: u64,
+    pub p999_us: u64,
+}
+
+impl Latency {
+    /// `None` if there were no calls.
+    pub fn of(calls: &Buckets) -> Option<Self> {
+        (calls.calls() > 0).then(|| Self {
+            p50_us: calls.quantile_us(0.5),
+            p95_us: calls.quantile_us(0.95),
+            p99_us: calls.quantile_us(0.99),
+            p999_us: calls.quantile_us(0.999),
+        })
+    }
+}
+
+/// Figures of each core, in the order of the cores.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Cores {
+    /// The share of time (0 to 1) in which the core was busy.
+    pub cpu: Vec<f32>,
+    /// Commands per second of the core's clients.
+    pub ops: Vec<u64>,
+    pub connections: Vec<u64>,
+    /// How long a request waited on average.
+    pub queued_us: Vec<f32>,
+    /// The share of its clients' commands (0 to 1) that another core or node answered.
+    pub crossing: Vec<f32>,
+    pub items: Vec<u64>,
+    pub memory_bytes: Vec<u64>,
+}
+
+/// What happened in a second, and how things stood at its end.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Sample {
+    /// Wall time of the end in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Commands per second.
+    pub ops: u64,
+    /// Reads per second that found their key.
+    pub hits: u64,
+    /// Reads per second that did not.
+    pub misses: u64,
+    /// Items evicted per second.
+    pub evicted: u64,
+    /// Items expired per second.
+    pub expired: u64,
+    /// Bytes received per second.
+    pub input_bytes: u64,
+    /// Bytes sent per second.
+    pub output_bytes: u64,
+    pub connections: u64,
+    pub items: u64,
+    /// Memory that counts towards the limit.
+    pub memory_bytes: u64,
+    pub memory_max_bytes: u64,
+    /// Buffers of all connections.
+    pub client_bytes: u64,
+    /// How long commands took on the server, the time that they waited included. `None` if none ran.
+    pub total: Option<Latency>,
+    /// How long only running them took.
+    pub executed: Option<Latency>,
+    /// Writes that too few copies have confirmed yet.
+    pub replication_lag: u64,
+    pub cores: Cores,
+}
+
+impl Sample {
+    /// What happened between two readings of the same node.
+    pub fn between(before: &Reading, now: &Reading) -> Self {
+        Self::of_nodes(now.at_ms, &[(before, now)])
+    }
+
+    /// What happened on several nodes together, between two readings of each.
+    pub fn of_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
+        let mut changes = Vec::new();
+        for (before, now) in readings {
+            let read_ms = now.at_ms.saturating_sub(before.at_ms);
+            for (before, now) in before.shards.iter().zip(&now.shards) {
+                changes.push(Change { before, now, s: passed_s(before, now, read_ms) });
+            }
+        }
+        let rate = |figure: Figure| {
+            let sum: f64 = changes.iter().map(|change| change.per_s(figure)).sum();
+            sum.round() as u64
+        };
+        let (mut sum, mut total, mut executed) =
+            (Snapshot::default(), Buckets::default(), Buckets::default());
+        for Change { before, now, .. } in &changes {
+            sum.add(now);
+            total.merge(&now.total.since(&before.total));
+            executed.merge(&now.executed.since(&before.executed));
+        }
+        Self {
+            at_ms,
+            ops: rate(|it| it.commands),
+            hits: rate(|it| it.hits),
+            misses: rate(|it| it.misses),
+            evicted: rate(|it| it.evicted),
+            expired: rate(|it| it.expired),
+            input_bytes: rate(|it| it.input_bytes),
+            output_bytes: rate(|it| it.output_bytes),
+            connections: sum.sessions,
+            items: sum.items,
+            memory_bytes: sum.accounted_bytes,
+            memory_max_bytes: readings.iter().map(|(_, now)| now.memory_max_bytes).sum(),
+            client_bytes: sum.client_bytes,
+            total: Latency::of(&total),
+            executed: Latency::of(&executed),
+            replication_lag: sum.unconfirmed_effects,
+            cores: Cores {
+                cpu: changes.iter().map(Change::busy).collect(),
+                ops: changes.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),
+                connections: changes.iter().map(|it| it.now.sessions).collect(),
+                queued_us: changes.iter().map(Change::queued_us).collect(),
+                crossing: changes.iter().map(Change::crossing).collect(),
+                items: changes.iter().map(|it| it.now.items).collect(),
+                memory_bytes: changes.iter().map(|it| it.now.accounted_bytes).collect(),
+            },
+        }
+    }
+}
+
+/// A figure that only rises, until CONFIG RESETSTAT.
+type Figure = fn(&Snapshot) -> u64;
+
+/// What one shard did between two readings.
+struct Change<'a> {
+    before: &'a Snapshot,
+    now: &'a Snapshot,
+    s: f64,
+}
+
+impl Change<'_> {
+    fn risen(&self, figure: Figure) -> f64 {
+        risen(figure(self.before), figure(self.now)) as f64
+    }
+
+    fn per_s(&self, figure: Figure) -> f64 {
+        self.risen(figure) / self.s
+    }
+
+    fn busy(&self) -> f32 {
+        rounded((self.per_s(|it| it.cpu_us) / 1e6).min(1.0), 1000.0)
+    }
+
+    fn queued_us(&self) -> f32 {
+        let calls = self.now.total.since(&self.before.total).calls().max(1);
+        rounded(self.risen(|it| it.queued_us) / calls as f64, 10.0)
+    }
+
+    fn crossing(&self) -> f32 {
+        let commands = self.risen(|it| it.commands).max(1.0);
+        rounded((self.risen(|it| it.crossed) / commands).min(1.0), 1000.0)
+    }
+}
+
+/// The time in which a shard's figures changed. A busy shard publishes ten times a second, so the time
+/// between its publications differs from that between the readings. A shard that slept did nothing
+/// meanwhile.
+fn passed_s(before: &Snapshot, now: &Snapshot, read_ms: u64) -> f64 {
+    let published_ms = now.published_ms.saturating_sub(before.published_ms);
+    let (least_ms, most_ms) = (read_ms.saturating_sub(IDLE_PUBLISH_MS), read_ms + IDLE_PUBLISH_MS);
+    published_ms.clamp(least_ms, most_ms).max(1) as f64 / 1000.0
+}
+
+/// Keeps JSON short: 900 samples may have figures of a hundred cores.
+fn rounded(value: f64, steps: f64) -> f32 {
+    ((value * steps).round() / steps) as f32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(at_ms: u64, shards: Vec<Snapshot>) -> Reading {
+        Reading { at_ms, memory_max_bytes: 1 << 30, shards }
+    }
+
+    fn shard(published_ms: u64, commands: u64) -> Snapshot {
+        Snapshot { published_ms, commands, ..Snapshot::default() }
+    }
+
+    #[test]
+    fn rates_follow_the_time_between_publications() {
+        // The second shard has slept for long; the third went to sleep after a tenth of a second.
+        let before = reading(10_000, vec![shard(9_950, 500), shard(2_000, 7), shard(10_000, 0)]);
+        let now = reading(11_000, vec![shard(10_900, 1_450), shard(2_000, 7), shard(10_100, 800)]);
+        let sample = Sample::between(&before, &now);
+        assert_eq!(sample.cores.ops, [1_000, 0, 1_000]);
+        assert_eq!((sample.at_ms, sample.ops, sample.total), (11_000, 2_000, None));
+    }
+
+    #[test]
+    fn counters_that_were_reset_start_from_zero() {
+        let before = reading(1_000, vec![shard(1_000, 1_000_000)]);
+        let sample = Sample::between(&before, &reading(2_000, vec![shard(2_000, 30)]));
+        assert_eq!(sample.ops, 30);
+        let same = Sample::between(&before, &before);
+        assert_eq!(same.ops, 0, "no time has passed");
+    }
+
+    #[test]
+    fn a_core_shows_how_busy_it_was_and_how_long_requests_waited() {
+        let mut busy = Snapshot {
+            cpu_us: 250_000,
+            queued_us: 400,
+            crossed: 30,
+            sessions: 3,
+            unconfirmed_effects: 2,
+            ..shard(1_000, 120)
+        };
+        busy.total.add(8, 100);
+        busy.executed.add(2, 100);
+        let sample =
+            Sample::between(&reading(0, vec![Snapshot::default()]), &reading(1_000, vec![busy]));
+        let Cores { cpu, queued_us, crossing, .. } = &sample.cores;
+        assert_eq!((cpu[0], queued_us[0], crossing[0]), (0.25, 4.0, 0.25));
+        let (total, executed) = (sample.total.unwrap(), sample.executed.unwrap());
+        assert!(total.p50_us >= 8 && executed.p999_us == 2);
+        assert_eq!((sample.replication_lag, sample.connections), (2, 3));
+        let json = serde_json::to_string(&sample).unwrap();
+        for part in [r#""atMs":1000"#, r#""memoryMaxBytes":"#, r#""cpu":[0.25]"#, r#""p999Us":2"#] {
+            assert!(json.contains(part), "{part} in {json}");
+        }
+        assert_eq!(serde_json::from_str::<Sample>(&json).unwrap(), sample);
+    }
+}

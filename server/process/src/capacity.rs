@@ -1,0 +1,113 @@
+//! What the machine allows: the default memory limit and the number of file descriptors.
+
+use rustix::process::{Resource, getrlimit};
+use velodrome_config::{Config, RESERVE_BYTES};
+use velodrome_engine::limits::ADDRESS_SPACE_BYTES_MAX;
+use velodrome_tuning::{self as tuning, Host};
+
+/// File descriptors for everything but clients: listeners, rings, wake-ups and log files.
+const DESCRIPTORS_BESIDE_CLIENTS: u64 = 128;
+
+/// The memory that the node may use: the machine's, or less in a container. `None` if the host does not tell.
+pub fn room(host: &Host) -> Option<u64> {
+    host.memory_bytes.into_iter().chain(host.cgroup.memory_bytes_max).min()
+}
+
+/// Default memory limit for the data of a node with this many shards. In a small container, the node itself and its
+/// clients need more than what is left otherwise. Nodes that know of each other on one machine divide it.
+pub fn memory_default(host: &Host, config: &Config, shards: u64) -> u64 {
+    let beside = |room: u64| room.saturating_sub(RESERVE_BYTES + room / 8).max(room / 4);
+    let share = tuning::memory_default(host).min(room(host).map_or(u64::MAX, beside));
+    (share / config.nodes_here()).min(shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX))
+}
+
+/// Checks a memory limit for data, of which the clients' buffers are another part. Warns if the system may end the node
+/// for it.
+///
+/// # Errors
+/// If the shards or the process could never address so much.
+pub fn check(
+    memory_bytes: u64,
+    client_bytes: u64,
+    room: Option<u64>,
+    shards: u64,
+) -> Result<(), String> {
+    let most = shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX);
+    if memory_bytes > most {
+        let (wanted, most) = (memory_bytes >> 30, most >> 30);
+        return Err(format!(
+            "--max-memory: {wanted} GiB are too much for the node's shards, of which there are {shards}: expected at \
+             most {most}gb"
+        ));
+    }
+    // The shards would find out, too, but their threads may lack the memory to say so.
+    if let Some(allowed) = getrlimit(Resource::As).current.filter(|it| memory_bytes > *it) {
+        let (wanted, allowed) = (memory_bytes >> 20, allowed >> 20);
+        return Err(format!(
+            "--max-memory: {wanted} MiB are more than the {allowed} MiB of virtual memory that this process may \
+             have: lower it, or raise ulimit -v"
+        ));
+    }
+    let needed = memory_bytes.saturating_add(client_bytes).saturating_add(RESERVE_BYTES);
+    if let Some(room) = room.filter(|room| needed > *room) {
+        tracing::warn!(
+            "--max-memory of {} MiB and {} MiB for clients do not fit into the {} MiB that there are: the \
+             system may end the node when they are full",
+            memory_bytes >> 20,
+            client_bytes >> 20,
+            room >> 20
+        );
+    }
+    Ok(())
+}
+
+/// Raises the limit on file descriptors to what `clients` connections need.
+///
+/// # Errors
+/// Returns the number of available descriptors if it is too low.
+pub fn raise_descriptors(clients: usize) -> Result<(), u64> {
+    let wanted = clients as u64 + DESCRIPTORS_BESIDE_CLIENTS;
+    let descriptors = tuning::raise_nofile(wanted).unwrap_or(0);
+    if descriptors < wanted { Err(descriptors) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_by_default_fits_into_the_shards() {
+        let mut host = Host::read_here();
+        for bytes in [8_u64 << 30, 512 << 30, 8 << 40] {
+            host.memory_bytes = Some(bytes);
+            let quota = memory_default(&host, &Config::default(), 2) / 2;
+            assert!((1..=ADDRESS_SPACE_BYTES_MAX).contains(&quota), "{bytes}: {quota}");
+        }
+    }
+
+    #[test]
+    fn data_and_buffers_fit_into_a_small_container() {
+        let mut host = Host::read_here();
+        host.memory_bytes = Some(16 << 30);
+        for room in [64_u64 << 20, 128 << 20, 256 << 20, 512 << 20, 2 << 30] {
+            host.cgroup.memory_bytes_max = Some(room);
+            let data = memory_default(&host, &Config::default(), 2);
+            let clients = Config::default().client_memory_bytes_max(data, room);
+            assert!(data >= room / 4 && clients >= 8 << 20, "{room}: {data} {clients}");
+            assert!(data + clients + RESERVE_BYTES <= room, "{room}: {data} {clients}");
+        }
+    }
+
+    #[test]
+    fn more_than_shards_can_use_is_refused() {
+        assert_eq!(check(100 << 30, 0, Some(16 << 30), 1), Ok(()));
+        let refusal = check(10 << 40, 0, Some(16 << 30), 2).unwrap_err();
+        assert!(refusal.contains("expected at most 256gb"), "{refusal}");
+    }
+
+    #[test]
+    fn descriptors_that_cannot_be_had_are_counted() {
+        assert_eq!(raise_descriptors(1), Ok(()));
+        assert!(raise_descriptors(usize::MAX >> 1).is_err_and(|descriptors| descriptors > 1));
+    }
+}

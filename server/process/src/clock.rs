@@ -1,0 +1,89 @@
+//! The node's own time: the wall clock's at the start, then advanced by the boot clock.
+//!
+//! Lifetimes follow it. If they followed the system's wall clock, setting that clock a day ahead
+//! would expire the whole cache. Shards know how far the wall clock is ahead, and translate the times
+//! that clients, logs and people read; see `Moment`.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, Timespec, clock_gettime};
+
+/// Time that nobody can set.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    /// Wall time of the boot, in milliseconds since 1970, as known when the node started.
+    boot_at_ms: u64,
+}
+
+impl Clock {
+    /// The clock of a node that starts now.
+    pub fn anchor() -> Self {
+        Self::anchored(wall_ms(), boot_ns())
+    }
+
+    /// The clock of a node that starts at `wall_ms`, `boot_ns` after the boot.
+    pub fn anchored(wall_ms: u64, boot_ns: u64) -> Self {
+        Self { boot_at_ms: wall_ms.saturating_sub(boot_ns / 1_000_000) }
+    }
+
+    /// Milliseconds since 1970, if the wall clock was right at the start.
+    pub fn now_ms(self) -> u64 {
+        self.ms_at(boot_ns())
+    }
+
+    /// The same, `boot_ns` after the boot.
+    #[inline]
+    pub fn ms_at(self, boot_ns: u64) -> u64 {
+        self.boot_at_ms + boot_ns / 1_000_000
+    }
+}
+
+/// What the system's wall clock shows, in milliseconds since 1970.
+pub fn wall_ms() -> u64 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    wall.as_millis() as u64
+}
+
+/// Nanoseconds since the boot. Costs one vDSO call.
+#[inline]
+pub fn boot_ns() -> u64 {
+    ns(clock_gettime(ClockId::Boottime))
+}
+
+/// Processor time of the calling thread in nanoseconds. Costs one system call.
+pub fn thread_cpu_ns() -> u64 {
+    ns(clock_gettime(ClockId::ThreadCPUTime))
+}
+
+#[inline]
+fn ns(time: Timespec) -> u64 {
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_tells_the_wall_time_of_its_start_and_goes_forward() {
+        let clock = Clock::anchor();
+        assert!(clock.ms_at(boot_ns()).abs_diff(wall_ms()) < 1000);
+        assert!(boot_ns() <= boot_ns() && thread_cpu_ns() <= thread_cpu_ns());
+    }
+
+    #[test]
+    fn a_step_of_the_wall_clock_moves_only_nodes_that_start_after_it() {
+        const DAY_MS: u64 = 86_400_000;
+        let (start_ms, boot_ns) = (1_800_000_000_000, 3_600_000_000_000);
+        let before = Clock::anchored(start_ms, boot_ns);
+        // An hour later the system's wall clock may have been set a day ahead or back.
+        let later_ns = 2 * boot_ns;
+        let is_ms = start_ms + later_ns / 2_000_000;
+        for wall_ms in [is_ms + DAY_MS, is_ms - DAY_MS] {
+            let after = Clock::anchored(wall_ms, later_ns);
+            assert_eq!((before.ms_at(later_ns), after.ms_at(later_ns)), (is_ms, wall_ms));
+        }
+        let day_ns = DAY_MS * 1_000_000;
+        assert_eq!(before.ms_at(later_ns + day_ns) - before.ms_at(later_ns), DAY_MS);
+    }
+}

@@ -1,0 +1,198 @@
+//! The log, on standard output.
+//!
+//! It has pretty lines on a terminal and one JSON object per line elsewhere. Redis also logs to
+//! standard output, and container runtimes collect it. Errors that end the node go to standard error.
+//! Nothing on the path of a request logs above `debug`, and nobody waits until a line is read.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::sync::OnceLock;
+
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
+use velodrome_config::{LogFormat, LogLevel};
+
+use crate::output::{Output, say_last};
+
+/// Set once the process logs.
+static STARTED: OnceLock<Logging> = OnceLock::new();
+
+/// The log of this process.
+struct Logging {
+    level: Level,
+    output: Output,
+}
+
+/// Changes what is logged.
+type Level = reload::Handle<Targets, Registry>;
+
+/// Changes the log level, if the process logs.
+pub fn set_level(level: LogLevel) {
+    if let Some(logging) = STARTED.get() {
+        // This fails only if the subscriber is gone, and then nobody reads the log.
+        let _ = logging.level.reload(filter(level));
+    }
+}
+
+/// Prints the log to its end, and then why the process ends, if there is a reason. Waits only a moment if nobody
+/// reads.
+pub fn end(reason: &str) {
+    STARTED.get().into_iter().for_each(|logging| logging.output.finish());
+    say_last(reason);
+}
+
+/// Starts logging to standard output.
+///
+/// # Errors
+/// If the process already logs, or can have no thread for it.
+pub fn start(format: LogFormat, level: LogLevel) -> Result<(), String> {
+    let failed = |error: &dyn std::fmt::Display| format!("logs cannot be started: {error}");
+    let pretty = is_pretty(format, std::io::stdout().is_terminal());
+    let output = Output::default();
+    let (subscriber, level) = subscriber(pretty, level, output.clone());
+    subscriber.try_init().map_err(|error| failed(&error))?;
+    let stdout = std::io::stdout().as_fd().try_clone_to_owned();
+    let (printing, mut stdout) =
+        (output.clone(), File::from(stdout.map_err(|error| failed(&error))?));
+    let tell_lost =
+        |lines| tracing::warn!(lines, "nobody has read this log for a while: lines are missing");
+    let thread = std::thread::Builder::new().name("output".to_owned());
+    let started = thread.spawn(move || printing.print(&mut stdout, tell_lost));
+    started.map_err(|error| failed(&error))?;
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = std::thread::current();
+        let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or_default());
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            text += &backtrace.to_string();
+        }
+        end(&text);
+    }));
+    let _ = STARTED.set(Logging { level, output });
+    Ok(())
+}
+
+/// Whether lines are formatted for people.
+fn is_pretty(format: LogFormat, terminal: bool) -> bool {
+    match format {
+        LogFormat::Auto => terminal,
+        LogFormat::Pretty => true,
+        LogFormat::Json => false,
+    }
+}
+
+fn filter(level: LogLevel) -> Targets {
+    let level = match level {
+        LogLevel::Off => LevelFilter::OFF,
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Trace => LevelFilter::TRACE,
+    };
+    // These libraries tell their every step, or call an error what is none. What matters of it is logged by those
+    // who use them.
+    let library = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
+    let libraries = ["openraft", "foca", "glommio"].map(|name| (name, library));
+    Targets::new().with_default(level).with_targets(libraries)
+}
+
+fn subscriber<W>(
+    pretty: bool,
+    level: LogLevel,
+    writer: W,
+) -> (Box<dyn tracing::Subscriber + Send + Sync>, Level)
+where
+    W: Write + Clone + Send + Sync + 'static,
+{
+    let (level, handle) = reload::Layer::new(filter(level));
+    let registry = Registry::default().with(level);
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
+    let subscriber: Box<dyn tracing::Subscriber + Send + Sync> = if pretty {
+        let color = std::io::stdout().is_terminal();
+        Box::new(registry.with(lines.with_ansi(color).with_target(false)))
+    } else {
+        Box::new(registry.with(lines.json().flatten_event(true).with_current_span(false)))
+    };
+    (subscriber, handle)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Sink(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Sink {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().unwrap().extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Sink {
+        fn lines(&self) -> Vec<String> {
+            let bytes = self.0.lock().unwrap().clone();
+            String::from_utf8(bytes).unwrap().lines().map(String::from).collect()
+        }
+    }
+
+    fn logged(pretty: bool, level: LogLevel, log: impl FnOnce(&Level)) -> Vec<String> {
+        let sink = Sink::default();
+        let copy = sink.clone();
+        let (subscriber, level) = subscriber(pretty, level, copy);
+        tracing::subscriber::with_default(subscriber, || log(&level));
+        sink.lines()
+    }
+
+    #[test]
+    fn json_lines_hold_the_fields() {
+        let lines = logged(false, LogLevel::Info, |_| {
+            tracing::info!(port = 6379, "listening");
+            tracing::debug!("not shown");
+        });
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        let line: serde_json::Value = serde_json::from_str(&lines[0]).unwrap();
+        assert_eq!((&line["message"], &line["level"]), (&"listening".into(), &"INFO".into()));
+        assert_eq!(line["port"], 6379);
+        assert!(line["timestamp"].is_string());
+    }
+
+    #[test]
+    fn the_level_changes_while_running() {
+        let lines = logged(true, LogLevel::Error, |level| {
+            tracing::info!("before");
+            level.reload(filter(LogLevel::Debug)).unwrap();
+            tracing::debug!("after");
+            level.reload(filter(LogLevel::Off)).unwrap();
+            tracing::error!("never");
+        });
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains("after"));
+    }
+
+    #[test]
+    fn the_format_follows_the_terminal_unless_told() {
+        for (format, terminal, pretty) in [
+            (LogFormat::Auto, true, true),
+            (LogFormat::Auto, false, false),
+            (LogFormat::Pretty, false, true),
+            (LogFormat::Json, true, false),
+        ] {
+            assert_eq!(is_pretty(format, terminal), pretty);
+        }
+    }
+}

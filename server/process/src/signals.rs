@@ -1,0 +1,36 @@
+//! The signals that stop the node.
+
+use std::io;
+
+use rustix::process::{Signal, getpid, kill_process};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+/// SIGTERM and SIGINT, blocked from the moment this is created.
+pub struct StopSignals(Signals);
+
+impl StopSignals {
+    /// Blocks the signals. Before this call they end the process.
+    pub fn hold() -> io::Result<Self> {
+        Signals::new([SIGTERM, SIGINT]).map(Self)
+    }
+
+    /// Whether one of the signals has come.
+    pub fn have_come(&mut self) -> bool {
+        self.0.pending().next().is_some()
+    }
+
+    /// Waits for one of the signals and returns its name.
+    pub fn wait(&mut self) -> &'static str {
+        match self.0.forever().next() {
+            Some(SIGINT) => "SIGINT",
+            _ => "SIGTERM",
+        }
+    }
+}
+
+/// Sends this process SIGTERM, after SHUTDOWN or when a shard has failed.
+pub fn ask_to_stop() {
+    // This could fail only if the process did not exist.
+    let _ = kill_process(getpid(), Signal::TERM);
+}

@@ -1,0 +1,238 @@
+//! Files that are written past the system's page cache. So a snapshot pushes nothing out of memory, and the
+//! log's syncs do not queue behind it.
+//!
+//! glommio writes them. Where the host refuses direct I/O, they are written like all others.
+
+use std::cell::{Cell, RefCell};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::rc::Rc;
+
+use glommio::io::{DmaFile, OpenOptions};
+use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use rustix::io::Errno;
+
+use crate::disk::{Disk, Folder};
+use crate::limits::DIRECT_WRITE_BYTES;
+
+/// Direct I/O writes whole blocks of this length.
+const BLOCK_BYTES: usize = 4096;
+
+/// glommio's smallest queue that has room for its own requests beside one write.
+const RING_ENTRIES: usize = 16;
+
+/// A data directory whose new files are written from their beginning to their end. Zeros may follow.
+pub struct DirectFolder {
+    folder: Folder,
+    is_allowed: Cell<bool>,
+    /// Started for the first file. It stays, because each one that ends leaks a file descriptor.
+    executor: RefCell<Option<Rc<LocalExecutor>>>,
+}
+
+pub struct DirectFile {
+    /// For everything but writing.
+    plain: File,
+    /// `None` if the host refuses it.
+    direct: Option<Direct>,
+}
+
+struct Direct {
+    executor: Rc<LocalExecutor>,
+    /// `None` while it is being closed.
+    file: Option<DmaFile>,
+    /// The last block, unless it is full. The next write completes it.
+    begun: RefCell<Vec<u8>>,
+}
+
+impl DirectFolder {
+    /// glommio panics without io_uring, so `has_io_uring` must be known.
+    pub fn new(folder: Folder, has_io_uring: bool) -> Self {
+        Self { folder, is_allowed: Cell::new(has_io_uring), executor: RefCell::default() }
+    }
+
+    fn open_direct(&self, name: &str, plain: &File) -> io::Result<Direct> {
+        if !is_known_disk(plain)? {
+            return Err(io::Error::other("/sys does not describe the disk"));
+        }
+        let mut executor = self.executor.borrow_mut();
+        let executor = match &*executor {
+            Some(executor) => executor,
+            None => {
+                let builder = LocalExecutorBuilder::new(Placement::Unbound);
+                let started = builder.io_memory(0).ring_depth(RING_ENTRIES).make()?;
+                executor.insert(Rc::new(started))
+            }
+        };
+        let path = self.folder.path().join(name);
+        // Only for writing: glommio then sleeps until the disk is done. If it can read from its first file, it
+        // polls the disk instead, and takes a core from the shards.
+        let mut options = OpenOptions::new();
+        let file = executor.run(options.read(false).write(true).dma_open(&path))?;
+        let executor = Rc::clone(executor);
+        Ok(Direct { executor, file: Some(file), begun: RefCell::default() })
+    }
+}
+
+/// Whether glommio can open files on this disk. It reads in /sys how the disk works, and panics if it does
+/// not find there what it expects.
+fn is_known_disk(file: &File) -> io::Result<bool> {
+    // It always looks at the first disk of the same driver.
+    let major = rustix::fs::major(file.metadata()?.dev());
+    match fs::canonicalize(Path::new("/sys/dev/block").join(format!("{major}:0"))) {
+        Ok(disk) => {
+            let cache = fs::read_to_string(disk.join("queue/write_cache")).unwrap_or_default();
+            let is_known = ["write back", "write through"].contains(&cache.trim_end());
+            Ok(is_known && fs::read_dir(disk.join("slaves")).is_ok())
+        }
+        // It then assumes the usual.
+        Err(error) => Ok(error.kind() == io::ErrorKind::NotFound),
+    }
+}
+
+impl Disk for DirectFolder {
+    type File = DirectFile;
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.folder.names()
+    }
+
+    fn create(&self, name: &str) -> io::Result<DirectFile> {
+        let plain = self.folder.create(name)?;
+        let direct = self.is_allowed.get().then(|| self.open_direct(name, &plain));
+        let direct = direct.and_then(|opened| {
+            let refused = |error: &_| {
+                self.is_allowed.set(false);
+                tracing::warn!(%error, "no direct I/O: snapshots go through the page cache");
+            };
+            opened.inspect_err(refused).ok()
+        });
+        Ok(DirectFile { plain, direct })
+    }
+
+    fn open(&self, name: &str) -> io::Result<DirectFile> {
+        Ok(DirectFile { plain: self.folder.open(name)?, direct: None })
+    }
+
+    fn len(&self, file: &DirectFile) -> io::Result<u64> {
+        self.folder.len(&file.plain)
+    }
+
+    fn read(&self, file: &DirectFile, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.folder.read(&file.plain, offset, bytes)
+    }
+
+    fn write(&self, file: &DirectFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        match &file.direct {
+            Some(direct) => direct.append(offset, bytes),
+            None => self.folder.write(&file.plain, offset, bytes),
+        }
+    }
+
+    fn write_through(&self, file: &DirectFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(file, offset, bytes)?;
+        self.sync(file)
+    }
+
+    fn sync(&self, file: &DirectFile) -> io::Result<()> {
+        self.folder.sync(&file.plain)
+    }
+
+    fn truncate(&self, file: &DirectFile, len: u64) -> io::Result<()> {
+        self.folder.truncate(&file.plain, len)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.folder.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.folder.remove(name)
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        self.folder.sync_names()
+    }
+}
+
+impl Direct {
+    /// Writes at the end of the file, and fills its last block with zeros.
+    fn append(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let mut begun = self.begun.borrow_mut();
+        self.executor.run(async {
+            while !bytes.is_empty() {
+                let at = offset - begun.len() as u64;
+                let (now, later) =
+                    bytes.split_at(bytes.len().min(DIRECT_WRITE_BYTES - begun.len()));
+                begun.extend_from_slice(now);
+                let mut buffer = file.alloc_dma_buffer(begun.len().next_multiple_of(BLOCK_BYTES));
+                let (filled, padding) = buffer.as_bytes_mut().split_at_mut(begun.len());
+                filled.copy_from_slice(&begun);
+                padding.fill(0);
+                let whole = buffer.len();
+                if file.write_at(buffer, at).await? != whole {
+                    // A disk takes a part only if it has no room for the rest.
+                    return Err(Errno::NOSPC.into());
+                }
+                let full = begun.len() / BLOCK_BYTES * BLOCK_BYTES;
+                begun.drain(..full);
+                (offset, bytes) = (offset + now.len() as u64, later);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Direct {
+    fn drop(&mut self) {
+        // Dropped, it would stay open until the next snapshot, and keep its space if it was removed.
+        if let Some(file) = self.file.take()
+            && let Err(error) = self.executor.run(file.close())
+        {
+            tracing::warn!(%error, "a snapshot's file could not be closed");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lengths around those of blocks and of single writes.
+    const LENS: [usize; 9] = [
+        1,
+        BLOCK_BYTES - 1,
+        BLOCK_BYTES,
+        BLOCK_BYTES + 1,
+        7,
+        DIRECT_WRITE_BYTES,
+        2 * DIRECT_WRITE_BYTES + 5,
+        DIRECT_WRITE_BYTES - 5,
+        3,
+    ];
+
+    #[test]
+    fn a_file_has_what_was_appended_with_and_without_direct_io() {
+        for is_allowed in [true, false] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let plain = Folder::open(folder.path()).expect("nobody uses it");
+            let disk = DirectFolder::new(plain.clone(), is_allowed);
+            let (file, mut expected) = (disk.create("a").unwrap(), Vec::new());
+            for (at, len) in LENS.into_iter().enumerate() {
+                let bytes: Vec<u8> = (0..len).map(|byte| (byte * 31 + at) as u8).collect();
+                disk.write(&file, expected.len() as u64, &bytes).unwrap();
+                expected.extend_from_slice(&bytes);
+            }
+            disk.sync(&file).unwrap();
+            disk.rename("a", "b").unwrap();
+            drop(file);
+            let mut found = fs::read(folder.path().join("b")).unwrap();
+            assert!(found.len() - expected.len() < BLOCK_BYTES);
+            // The last block is filled up.
+            let rest = found.split_off(expected.len());
+            assert!(found == expected && rest.iter().all(|byte| *byte == 0), "other bytes");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Snapshots that a user has given a name, and the items in them.
+//!
+//! They are links to snapshots that the node has written, in a folder of their own. So no name can be one
+//! that the node uses, and what replaces a snapshot leaves them alone.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use velodrome_engine::log::{FRAME_HEAD_LEN, FileHead, Found};
+
+use crate::disk::{LOG, SNAPSHOT, first_of};
+
+/// Where snapshots with names are.
+pub fn folder(directory: &Path) -> PathBuf {
+    directory.join("saved")
+}
+
+/// A snapshot in a data directory.
+pub struct Saved {
+    /// `None` for the latest one, which the node replaces.
+    pub name: Option<String>,
+    pub bytes: u64,
+    pub at: SystemTime,
+}
+
+/// Lists the latest snapshot, if there is one, and then those with names.
+pub fn list(directory: &Path) -> io::Result<Vec<Saved>> {
+    let mut found = Vec::new();
+    if let Some(path) = latest(directory)? {
+        found.push((None, path));
+    }
+    for name in names(&folder(directory))? {
+        found.push((Some(name.clone()), folder(directory).join(name)));
+    }
+    let saved = found.into_iter().map(|(name, path)| {
+        let file = fs::metadata(path)?;
+        Ok(Saved { name, bytes: file.len(), at: file.modified()? })
+    });
+    saved.collect()
+}
+
+/// When the latest snapshot was written, if there is one, and how long the log is that continues it.
+pub fn state(directory: &Path) -> io::Result<(Option<SystemTime>, u64)> {
+    let saved = latest(directory)?.map(|path| fs::metadata(path)?.modified()).transpose()?;
+    let mut log_bytes = 0;
+    for name in names(directory)?.iter().filter(|name| first_of(name, LOG).is_some()) {
+        log_bytes += fs::metadata(directory.join(name))?.len();
+    }
+    Ok((saved, log_bytes))
+}
+
+/// Gives the latest snapshot a name, in the place of any that had it. Returns its path.
+pub fn keep(directory: &Path, name: &str) -> io::Result<PathBuf> {
+    let folder = folder(directory);
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+    let (snapshot, new) = (latest(directory)?.ok_or(io::ErrorKind::NotFound)?, folder.join(".new"));
+    // An interruption may have left it, and so does renaming a link to the same file.
+    let _ = fs::remove_file(&new);
+    fs::hard_link(snapshot, &new)?;
+    let path = folder.join(name);
+    fs::rename(&new, &path)?;
+    let _ = fs::remove_file(&new);
+    File::open(folder)?.sync_all()?;
+    File::open(directory)?.sync_all()?;
+    Ok(path)
+}
+
+fn latest(directory: &Path) -> io::Result<Option<PathBuf>> {
+    let snapshots = names(directory)?.into_iter().filter(|name| first_of(name, SNAPSHOT).is_some());
+    Ok(snapshots.max().map(|name| directory.join(name)))
+}
+
+/// The files in a folder, if it exists. Hidden ones are unfinished.
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<String>>>()?;
+    names.retain(|name| !name.starts_with('.'));
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// The rest of a snapshot that is being read.
+pub struct Items {
+    file: File,
+    run: u64,
+    next: u64,
+}
+
+impl Items {
+    /// Opens the snapshot of this name, or the latest.
+    pub fn open(directory: &Path, name: Option<&str>) -> io::Result<Self> {
+        let path = match name {
+            Some(name) => folder(directory).join(name),
+            None => latest(directory)?.ok_or(io::ErrorKind::NotFound)?,
+        };
+        let (mut file, mut head) = (File::open(path)?, [0; FileHead::LEN]);
+        file.read_exact(&mut head)?;
+        let head = FileHead::decode(&head).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(Self { file, run: head.run, next: 1 })
+    }
+
+    /// The records of the next frame, for `log::effects`; `None` at the end.
+    pub fn read(mut self) -> io::Result<Option<(Vec<u8>, Self)>> {
+        let mut frame = Vec::new();
+        let records = loop {
+            match Found::read(self.run, &frame) {
+                Found::Part(len) => {
+                    let had = frame.len();
+                    frame.resize(len, 0);
+                    self.file.read_exact(&mut frame[had..])?;
+                }
+                Found::Frame(found) if found.number == self.next => break found.records.len(),
+                Found::Frame(_) | Found::Nothing => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        };
+        self.next += 1;
+        frame.truncate(FRAME_HEAD_LEN + records);
+        frame.drain(..FRAME_HEAD_LEN);
+        // An empty frame ends a snapshot.
+        Ok((records > 0).then_some((frame, self)))
+    }
+}
