@@ -2,14 +2,14 @@
 //! `Chunk`s.
 //!
 //! ```text
-//! block: │ chunk │ chunk │ chunk │ free, owned by whoever fills (kernel or epoll) │
+//! block: │ chunk │ chunk │ chunk │ free, owned by the writer (kernel or epoll) │
 //!        0                       filled                                 block_len
 //! ```
 //!
-//! Bytes before `filled` never change while a chunk or the filler holds the block. Bytes after it
-//! belong to the filler alone. A block is free again once its filler and its last chunk have
-//! released it. Because a chunk keeps its whole block, leftovers that wait for more bytes should be
-//! copied out.
+//! Blocks are reference-counted. Bytes before `filled` are immutable while a chunk or the writer
+//! references the block; bytes after it belong exclusively to the writer. A block is free again
+//! once the writer and the last chunk have released it. A chunk pins its whole block, so a partial
+//! request that waits for more bytes should be copied out.
 
 #![allow(unsafe_code)]
 
@@ -23,7 +23,7 @@ use std::slice;
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
-/// Anonymous, zeroed memory. A page takes memory only once it is written.
+/// An anonymous, zeroed mapping. A page becomes resident only when it is written.
 pub(crate) struct Mapping {
     base: NonNull<u8>,
     len: usize,
@@ -45,8 +45,8 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: this is the whole mapping made by `new`, and nobody uses it after its owner is
-        // dropped.
+        // SAFETY: this is the whole mapping created by `new`, and it is not accessed after its
+        // owner is dropped.
         let _ = unsafe { munmap(self.base.as_ptr().cast(), self.len) };
     }
 }
@@ -55,9 +55,9 @@ impl Drop for Mapping {
 pub(crate) struct Blocks {
     memory: Mapping,
     block_len: usize,
-    /// Number of holders of each block: its chunks, plus one while it is being filled.
+    /// Reference count of each block: one per chunk, plus one while it is being filled.
     holders: Box<[Cell<u32>]>,
-    /// Blocks without holders.
+    /// Blocks with no references.
     free: RefCell<Vec<u16>>,
 }
 
@@ -78,7 +78,7 @@ impl Blocks {
         !self.free.borrow().is_empty()
     }
 
-    /// Takes a free block, which its filler then holds.
+    /// Takes a free block, with one reference for its writer.
     pub(crate) fn take_free(&self) -> Option<u16> {
         let block = self.free.borrow_mut().pop()?;
         let holders = &self.holders[block as usize];
@@ -87,11 +87,11 @@ impl Blocks {
         Some(block)
     }
 
-    /// Releases a block for one of its holders.
+    /// Drops one reference to a block.
     #[inline]
     pub(crate) fn release(&self, block: u16) {
         let holders = &self.holders[block as usize];
-        assert!(holders.get() > 0, "let go once for every hold");
+        assert!(holders.get() > 0, "each reference is released once");
         holders.set(holders.get() - 1);
         if holders.get() == 0 {
             self.free.borrow_mut().push(block);
@@ -101,17 +101,17 @@ impl Blocks {
     /// The address at which the kernel writes a block's bytes.
     pub(crate) fn address(&self, block: u16) -> *mut u8 {
         assert!((block as usize) < self.holders.len());
-        // SAFETY: the block was checked to lie inside the mapping.
+        // SAFETY: the block was checked to be within the mapping.
         unsafe { self.memory.as_ptr().add(block as usize * self.block_len) }
     }
 
-    /// Makes a chunk of bytes that were just filled. The filler must never write them again while
-    /// it holds the block.
+    /// Creates a chunk from bytes that were just filled. The writer must not overwrite them while
+    /// it references the block.
     #[inline]
     pub(crate) fn chunk(self: &Rc<Blocks>, block: u16, offset: usize, len: usize) -> Chunk {
         assert!(offset + len <= self.block_len);
         let holders = &self.holders[block as usize];
-        assert!(holders.get() > 0, "only a held block has bytes");
+        assert!(holders.get() > 0, "a chunk needs a referenced block");
         holders.set(holders.get() + 1);
         Chunk { blocks: self.clone(), block, offset: offset as u32, len: len as u32 }
     }
@@ -131,8 +131,8 @@ impl Filling {
         Filling { blocks, current: None, space_min }
     }
 
-    /// Lets `read` fill free space. Returns the chunk and the length that was offered, or `None` if
-    /// every block is held.
+    /// Lets `read` fill the free space. Returns the chunk and the buffer length that was offered,
+    /// or `None` if every block is in use.
     pub(crate) fn fill(
         &mut self,
         read: impl FnOnce(&mut [u8]) -> io::Result<usize>,
@@ -166,7 +166,7 @@ impl Filling {
 
 /// Received bytes, still in the block in which they arrived.
 ///
-/// A chunk keeps its block until it is dropped. It stays valid after its driver is gone.
+/// A chunk pins its block until it is dropped. It stays valid after its driver is gone.
 pub struct Chunk {
     blocks: Rc<Blocks>,
     block: u16,
@@ -194,8 +194,8 @@ impl Deref for Chunk {
     #[inline]
     fn deref(&self) -> &[u8] {
         let at = self.block as usize * self.blocks.block_len + self.offset as usize;
-        // SAFETY: `Blocks::chunk` checked the bounds, the bytes are initialised, and nobody
-        // writes them while this chunk holds the block.
+        // SAFETY: `Blocks::chunk` checked the bounds, and the bytes are initialised and immutable
+        // while this chunk references the block.
         unsafe { slice::from_raw_parts(self.blocks.memory.as_ptr().add(at), self.len as usize) }
     }
 }
@@ -226,12 +226,12 @@ mod tests {
     }
 
     #[test]
-    fn blocks_come_back_when_filler_and_chunks_let_go() {
+    fn a_block_is_freed_once_its_writer_and_chunks_release_it() {
         let blocks = Blocks::new(2, 8).unwrap();
         let mut filling = Filling::new(blocks.clone());
         let one = put(&mut filling, b"1234567").unwrap();
         let two = put(&mut filling, b"abcdefgh").unwrap();
-        assert!(put(&mut filling, b"x").is_none(), "both blocks are held");
+        assert!(put(&mut filling, b"x").is_none(), "both blocks are in use");
         assert_eq!((&*one, &*two), (&b"1234567"[..], &b"abcdefgh"[..]));
         drop(one);
         let three = put(&mut filling, b"yz").unwrap();

@@ -12,7 +12,7 @@ pub enum DriverChoice {
     /// io_uring if the host allows it, otherwise epoll.
     #[default]
     Auto,
-    /// io_uring, or an error if the host refuses it.
+    /// io_uring, or an error if it is unavailable.
     IoUring,
     /// epoll.
     Epoll,
@@ -44,14 +44,14 @@ pub struct DriverConfig {
     pub choice: DriverChoice,
     /// Its limits.
     pub limits: Limits,
-    /// Never waits for more than the first completion. Otherwise, if recent turns each got many
-    /// completions, io_uring may wait up to 50 µs longer for half as many again. With only a few
-    /// connections this never happens.
+    /// Disables completion batching: a wait ends at the first completion. By default, if recent
+    /// turns each had many completions, io_uring may wait up to 50 µs longer for half as many
+    /// again. That never happens with only a few connections.
     pub never_batch: bool,
     /// Uses a separate block for every receive, and more but smaller blocks, as on kernels before
     /// 6.12. Newer kernels put several receives into one block.
     pub whole_blocks: bool,
-    /// Sent to connections that are dropped because no descriptors are left.
+    /// Sent to connections that are dropped because file descriptors are exhausted.
     pub shed_answer: Vec<u8>,
 }
 
@@ -64,13 +64,13 @@ pub enum Address {
     Unix(PathBuf),
 }
 
-/// Why a driver could not be made.
+/// Why a driver could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    /// io_uring was requested, but the host refuses it.
+    /// io_uring was requested but is unavailable on this host.
     #[error("{0}")]
     IoUringRefused(String),
-    /// The host refuses epoll, eventfd or the memory for receive blocks.
+    /// Creating the epoll instance, the eventfd or the receive blocks failed.
     #[error("the event loop could not be set up: {0}")]
     Setup(#[from] io::Error),
 }

@@ -1,4 +1,4 @@
-//! The connections of one driver, in a slab whose ids are checked by generation.
+//! The connections of one driver, in a slab with generational ids.
 //!
 //! A slot is freed only after the server has taken its last event, so the server never sees two
 //! connections with one index.
@@ -16,8 +16,8 @@ use crate::output::Output;
 pub struct ConnId(pub(crate) u64);
 
 impl ConnId {
-    /// Makes an id from an index and a generation. Real drivers make their own; this is for
-    /// simulated ones.
+    /// Builds an id from an index and a generation. For simulated drivers; real ones assign their
+    /// own.
     pub fn new(generation: u32, index: u32) -> ConnId {
         ConnId(u64::from(generation) << 32 | u64::from(index))
     }
@@ -47,9 +47,9 @@ pub(crate) enum Phase {
     Open,
     /// `close` was called: output is being flushed.
     Closing,
-    /// Over, but the kernel may still use it.
+    /// Ended, but kernel requests may still reference it.
     Ending,
-    /// Its last event is queued.
+    /// Its final event is queued.
     Over,
 }
 
@@ -60,16 +60,16 @@ pub(crate) struct Connection {
     pub(crate) phase: Phase,
     /// Whether it is in the hub's dirty list.
     pub(crate) dirty: bool,
-    /// Output is held back until this instant of `mono_ns`; 0 if it is not held.
+    /// Output is corked until this `mono_ns` time; 0 if it is not corked.
     pub(crate) held_until_ns: u64,
     /// Whether the server wants to receive (has not paused the connection).
     pub(crate) wants_receive: bool,
     /// io_uring: whether a multishot receive is armed. epoll: unused.
     pub(crate) receiving: bool,
-    /// io_uring: whether to receive only one piece per turn, because the peer may send so much that
-    /// others would have to wait.
+    /// io_uring: whether to receive at most once per turn, so that a high-volume peer cannot starve
+    /// the others.
     pub(crate) measured: bool,
-    /// Whether a send is in the kernel, or waits for the socket to become writable.
+    /// Whether a send is in flight or waiting for the socket to become writable.
     pub(crate) sending: bool,
     /// Whether `PeerClosed` was reported.
     pub(crate) peer_closed: bool,
@@ -80,7 +80,7 @@ pub(crate) struct Connection {
     pub(crate) notify_sent: bool,
     /// epoll: the events registered with the kernel.
     pub(crate) interest: u32,
-    /// Number of requests in the kernel that refer to this connection.
+    /// Number of in-flight kernel requests that reference this connection.
     pub(crate) requests: u32,
     pub(crate) socket: Option<OwnedFd>,
     pub(crate) output: Output,
@@ -115,7 +115,7 @@ impl Connections {
         Connections { slots: Vec::new(), free: Vec::new(), connections_max }
     }
 
-    /// Adds a connection in `phase`. Returns the socket if there are too many.
+    /// Adds a connection in `phase`. Hands the socket back if the connection limit is reached.
     pub(crate) fn insert(&mut self, socket: OwnedFd, phase: Phase) -> Result<ConnId, OwnedFd> {
         if self.len() >= self.connections_max as usize {
             return Err(socket);

@@ -1,8 +1,7 @@
-//! One core's event loop, with the same interface for io_uring and for epoll, which replaces it
-//! where it is refused.
+//! One core's event loop, with a single interface over io_uring and the epoll fallback.
 //!
-//! Both report the same events, so only `kind` tells them apart. `poll` enters the kernel once, or
-//! not at all if there is nothing to do and it must not wait.
+//! Both backends report the same events; only `kind` distinguishes them. `poll` enters the kernel
+//! once, or not at all if there is no work and it must not block.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,8 +26,8 @@ enum Backend {
     Epoll(Box<EpollDriver>),
 }
 
-/// Calls the method of the driver that is in use.
-macro_rules! both {
+/// Calls the method on the active backend.
+macro_rules! dispatch {
     ($self:ident.$method:ident($($argument:expr),*)) => {
         match &mut $self.backend {
             Backend::Uring(uring) => uring.$method(&mut $self.hub, $($argument),*),
@@ -45,7 +44,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Makes the driver. Call this on the thread that will use it.
+    /// Creates the driver. Call this on the thread that will use it.
     pub fn new(config: DriverConfig) -> Result<Driver, DriverError> {
         let hub = Hub::new(config.limits, config.shed_answer)?;
         let mut fallback_reason = None;
@@ -79,11 +78,11 @@ impl Driver {
         self.fallback_reason.as_deref()
     }
 
-    /// From now on, a wait first polls the network card's queues of this driver's connections, for up to `us`
-    /// microseconds. Loopback has no such queues, so nothing changes there.
+    /// Enables NAPI busy polling: each wait first polls the NIC queues of this driver's connections
+    /// for up to `us` microseconds. It has no effect on loopback, which has no such queues.
     ///
     /// # Errors
-    /// With epoll, and where the kernel does not offer it.
+    /// With epoll, or if the kernel does not support it.
     pub fn poll_busily(&mut self, us: u32) -> io::Result<()> {
         match &mut self.backend {
             Backend::Uring(uring) => uring.poll_busily(us),
@@ -93,24 +92,24 @@ impl Driver {
 
     /// Accepts connections from a listening socket. Events refer to it as `listener`.
     pub fn listen(&mut self, socket: OwnedFd, listener: u16) -> io::Result<()> {
-        both!(self.listen(socket, listener))
+        dispatch!(self.listen(socket, listener))
     }
 
     /// Stops accepting and closes all listening sockets. Connections that the kernel has already
     /// accepted are still reported. The file of a Unix socket stays; the caller must remove it.
     pub fn stop_listening(&mut self) {
-        both!(self.stop_listening())
+        dispatch!(self.stop_listening())
     }
 
-    /// Takes over an accepted socket: sets its options and starts to receive. Fails if there are
-    /// too many connections or the socket refuses; the socket is then closed.
+    /// Takes ownership of an accepted socket, sets its options and starts receiving. Fails, closing
+    /// the socket, if the connection limit is reached or an option cannot be set.
     pub fn adopt(&mut self, socket: OwnedFd) -> io::Result<ConnId> {
-        both!(self.adopt(socket))
+        dispatch!(self.adopt(socket))
     }
 
-    /// Like [`Driver::adopt`], but encrypts what is sent and decrypts what is received. A `session` in
-    /// the middle of its handshake goes on from there. If the peer sends what is not TLS, that ends
-    /// its stream. If the handshake takes longer than `Limits::handshake_ms`, the connection fails.
+    /// Like [`Driver::adopt`], but with TLS. A `session` in mid-handshake continues from there.
+    /// Non-TLS input ends the peer's stream. The connection fails if the handshake takes longer
+    /// than `Limits::handshake_ms`.
     pub fn adopt_encrypted(
         &mut self,
         socket: OwnedFd,
@@ -122,17 +121,17 @@ impl Driver {
     }
 
     /// Starts an outbound connection; `Connected` or `ConnectFailed` follows. Output may be
-    /// appended at once and is sent after connecting. Fails if there are too many connections or
-    /// descriptors.
+    /// appended at once and is sent after connecting. Fails if the connection or file descriptor
+    /// limit is reached.
     pub fn connect(&mut self, to: &Address) -> io::Result<ConnId> {
         let to = match to {
             Address::Tcp(address) => SockAddr::from(*address),
             Address::Unix(path) => SockAddr::unix(path)?,
         };
-        both!(self.connect(to))
+        dispatch!(self.connect(to))
     }
 
-    /// Like [`Driver::connect`], but encrypts. Output leaves after the handshake.
+    /// Like [`Driver::connect`], but with TLS. Output is sent after the handshake.
     pub fn connect_encrypted(
         &mut self,
         to: &Address,
@@ -143,10 +142,10 @@ impl Driver {
         Ok(conn)
     }
 
-    /// Sends queued output, waits as requested, and collects events. Does not wait if there are
-    /// events to take.
+    /// Sends queued output, waits as requested, and collects events. Does not wait if events are
+    /// already pending.
     pub fn poll(&mut self, wait: Wait) -> io::Result<()> {
-        both!(self.poll(wait))?;
+        dispatch!(self.poll(wait))?;
         self.hub.shake_hands();
         Ok(())
     }
@@ -168,13 +167,13 @@ impl Driver {
         self.hub.writable(conn).map(|connection| &mut connection.output.queued)
     }
 
-    /// Delays sending a connection's queued output, because more will follow soon. Ends with
-    /// `release` or `close`, or `OUTPUT_HOLD_US_MAX` after the first call.
+    /// Delays a connection's queued output because more will follow soon, like `TCP_CORK`. Ends
+    /// with `uncork` or `close`, or `OUTPUT_CORK_US_MAX` after the first call.
     pub fn hold(&mut self, conn: ConnId) {
         self.hub.hold(conn);
     }
 
-    /// Ends `hold`: the next poll sends the queued output.
+    /// Ends `cork`: the next poll sends the queued output.
     pub fn release(&mut self, conn: ConnId) {
         self.hub.release(conn);
     }
@@ -193,20 +192,19 @@ impl Driver {
         connection.map(|connection| connection.output.push_bytes(bytes)).is_some()
     }
 
-    /// Copied bytes that the kernel has not taken yet; 0 for an invalid id.
+    /// Unsent bytes, excluding shared ones; 0 for an invalid id.
     #[inline]
     pub fn unsent_bytes(&self, conn: ConnId) -> usize {
         self.hub.connections.get(conn).map_or(0, |c| c.output.unsent_copied_bytes())
     }
 
-    /// Shared bytes that the kernel has not taken yet; 0 for an invalid id.
+    /// Unsent shared bytes; 0 for an invalid id.
     pub fn unsent_shared_bytes(&self, conn: ConnId) -> usize {
         let output = self.hub.connections.get(conn).map(|c| &c.output);
         output.map_or(0, |output| output.unsent_bytes() - output.unsent_copied_bytes())
     }
 
-    /// All bytes that the kernel has ever taken from this connection. Shows whether it makes
-    /// progress.
+    /// Total bytes written to this connection's socket. Used to detect a stalled peer.
     pub fn sent_total(&self, conn: ConnId) -> u64 {
         self.hub.connections.get(conn).map_or(0, |c| c.output.sent_total())
     }
@@ -220,27 +218,27 @@ impl Driver {
 
     /// Stops receiving. Bytes that have already been received are still reported.
     pub fn pause(&mut self, conn: ConnId) {
-        both!(self.pause(conn))
+        dispatch!(self.pause(conn))
     }
 
-    /// Whether the peer has closed its side, or the connection is closing. A paused connection reports no
-    /// `PeerClosed`, so for such a one this asks the kernel.
+    /// Whether the peer has closed its side, or the connection is closing. A paused connection
+    /// reports no `PeerClosed`, so in that case this polls the socket.
     pub fn has_hung_up(&self, conn: ConnId) -> bool {
         self.hub.connections.get(conn).is_none_or(|connection| connection.has_hung_up())
     }
 
-    /// Limits each turn to receiving what can be copied in one turn. Used while long requests are
-    /// collected.
+    /// Caps the bytes received per turn at what one turn can copy. Used while large requests are
+    /// being buffered.
     pub fn receive_narrowly(&mut self, narrowly: bool) {
         self.hub.narrow = narrowly;
     }
 
-    /// Starts to receive again.
+    /// Resumes receiving.
     pub fn resume(&mut self, conn: ConnId) {
-        both!(self.resume(conn))
+        dispatch!(self.resume(conn))
     }
 
-    /// Closes the connection after the kernel has taken all queued output, or after
+    /// Closes the connection after all queued output has been written, or after
     /// `Limits::linger_ms`. Bytes that arrive from now on are dropped.
     pub fn close(&mut self, conn: ConnId) {
         if self.hub.begin_close(conn) {
@@ -254,7 +252,7 @@ impl Driver {
     }
 
     fn end(&mut self, conn: ConnId, reset: bool) {
-        both!(self.end(conn, reset))
+        dispatch!(self.end(conn, reset))
     }
 
     /// Frees the empty output buffers of an idle connection.
@@ -265,7 +263,7 @@ impl Driver {
         }
     }
 
-    /// Sets a one-shot timer for an instant of `mono_ns`.
+    /// Sets a one-shot timer for a `mono_ns` time.
     pub fn set_timer(&mut self, at_mono_ns: u64, token: u64) {
         self.hub.timers.set(at_mono_ns, Due::Token(token));
     }
@@ -275,7 +273,7 @@ impl Driver {
         self.hub.waker.clone()
     }
 
-    /// Wakes another driver. If both use io_uring, this needs no extra system call.
+    /// Wakes another driver. If dispatch use io_uring, this needs no extra system call.
     pub fn wake(&mut self, target: &Waker) {
         match &mut self.backend {
             Backend::Uring(uring) => uring.wake(target),
@@ -288,7 +286,7 @@ impl Driver {
         self.hub.connections.len()
     }
 
-    /// Memory of all output queues at the last `poll`.
+    /// Memory used by all output queues, as of the last `poll`.
     pub fn output_bytes(&self) -> usize {
         self.hub.output_bytes
     }

@@ -1,7 +1,7 @@
 //! The epoll driver: level-triggered events, with system calls to receive and send.
 //!
-//! It replaces io_uring where that is refused, and behaves the same. A send is tried at once; only
-//! what the kernel does not take waits for the socket to become writable.
+//! It is the fallback where io_uring is unavailable, and behaves identically. A send is attempted
+//! immediately; only the remainder of a partial write waits for the socket to become writable.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, OwnedFd};
@@ -36,10 +36,11 @@ const EVENTFD: u64 = 2 << 56;
 pub(crate) struct EpollDriver {
     epoll: OwnedFd,
     filling: Filling,
-    /// How much this turn may still receive, and still send for connections with a lot of output.
+    /// This turn's remaining receive budget, and its send budget for bulk output.
     receive_left: usize,
     send_left: usize,
-    /// The event that found nothing left to receive. It comes first in the next turn.
+    /// The first event that found the receive budget exhausted. It is served first in the next
+    /// turn.
     unserved: Option<u64>,
     ready: Vec<epoll::Event>,
 }
@@ -156,7 +157,8 @@ impl EpollDriver {
         }
         self.receive_left = if hub.narrow { RECEIVE_BYTES_NARROW_MAX } else { usize::MAX };
         self.send_left = SEND_BYTES_PER_TURN_MAX;
-        // The kernel reports in the same order again and again, so the last would starve.
+        // epoll keeps reporting ready sockets in the same order, so without rotation the last ones
+        // would starve.
         let first = ready.iter().position(|event| Some(event.data.u64()) == self.unserved);
         ready.rotate_left(first.unwrap_or(0));
         self.unserved = None;
@@ -194,7 +196,7 @@ impl EpollDriver {
         hub.sent_all(sendable);
     }
 
-    /// Updates the events that the kernel reports for a connection, if they have changed.
+    /// Updates a connection's epoll interest set if it has changed.
     fn update_interest(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         let wanted = interest_of(connection);
@@ -277,7 +279,7 @@ impl EpollDriver {
                     .map(|(count, _)| count)
                     .map_err(Into::into)
             });
-            // Every block is held by chunks. The socket stays ready, and the next turn reads it.
+            // Chunks pin every block. The socket stays readable, so the next turn retries.
             let Some(filled) = filled else { return };
             match filled {
                 Ok((bytes, _)) if bytes.is_empty() => {
@@ -302,8 +304,8 @@ impl EpollDriver {
         }
     }
 
-    /// Sends until the kernel takes no more or the turn has sent enough. Ends a connection that is
-    /// closing once all of its output is sent.
+    /// Sends until the socket is full or the turn's budget is spent. Ends a closing connection once
+    /// its output is flushed.
     fn send(&mut self, hub: &mut Hub, conn: ConnId) {
         loop {
             let Some(connection) = hub.connections.get_mut(conn) else { return };
@@ -312,7 +314,7 @@ impl EpollDriver {
             }
             let much = connection.output.unsent_bytes() > SEND_LITTLE_BYTES_MAX;
             if much && self.send_left == 0 {
-                // The socket is writable, so the next wait ends at once.
+                // The socket is writable, so the next wait returns immediately.
                 connection.sending = true;
                 return self.update_interest(hub, conn);
             }
@@ -372,7 +374,7 @@ impl EpollDriver {
     }
 }
 
-/// The events that the kernel should report for a connection.
+/// The epoll interest set that a connection needs.
 fn interest_of(connection: &Connection) -> EventFlags {
     let mut interest = EventFlags::empty();
     let open = connection.phase == Phase::Open;
@@ -385,7 +387,8 @@ fn interest_of(connection: &Connection) -> EventFlags {
     interest
 }
 
-/// epoll counts in milliseconds. Rounds up, so that a deadline has passed when the wait returns.
+/// epoll has millisecond resolution. Rounds up, so that the deadline has passed when the wait
+/// returns.
 fn timeout(sleep: Sleep) -> Option<Timespec> {
     let millis = match sleep {
         Sleep::Forever => return None,
@@ -395,7 +398,7 @@ fn timeout(sleep: Sleep) -> Option<Timespec> {
     Some(Timespec { tv_sec: millis / 1000, tv_nsec: millis % 1000 * 1_000_000 })
 }
 
-/// Repeats a system call that was interrupted by a signal.
+/// Retries a system call on `EINTR`.
 fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     loop {
         match call() {

@@ -11,19 +11,19 @@ use std::os::fd::OwnedFd;
 use crate::buffers::Chunk;
 use crate::connections::ConnId;
 
-/// Something that happened to a driver.
+/// An event reported by a driver.
 #[derive(Debug)]
 pub enum Event {
     /// A peer connected to `listener`; any driver may adopt the socket.
     Accepted {
-        /// The number given to `listen`.
+        /// The id passed to `listen`.
         listener: u16,
         /// The new connection's socket.
         socket: OwnedFd,
     },
-    /// Accepting failed. The driver tries again by itself after a pause.
+    /// Accepting failed. The driver retries after a pause.
     AcceptFailed {
-        /// The reason, for example EMFILE: no descriptors left.
+        /// The cause, for example `EMFILE`.
         error: io::Error,
     },
     /// An outbound connection is ready.
@@ -65,7 +65,7 @@ pub enum Event {
     },
     /// A timer set with `set_timer` is due.
     Timer {
-        /// The number given to `set_timer`.
+        /// The token passed to `set_timer`.
         token: u64,
     },
     /// Another thread called `wake`.
@@ -77,6 +77,6 @@ pub enum Event {
 pub enum CloseReason {
     /// An orderly end of the stream. Output may still reach the peer.
     End,
-    /// A reset, a timeout or another error, with its number. Unsent output is lost.
+    /// A reset, a timeout or another error, with its errno. Unsent output is lost.
     Failed(i32),
 }

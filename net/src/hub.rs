@@ -1,5 +1,5 @@
-//! State and decisions shared by both drivers. The drivers only move bytes; everything that decides
-//! about a connection's life is here, so that both behave the same.
+//! State and policy shared by both backends. The backends only move bytes; the connection lifecycle
+//! is implemented here, so that they behave identically.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,12 +19,12 @@ use crate::timers::{Due, Timers};
 use crate::tls::{Handshakes, Tls};
 use crate::waker::Waker;
 
-/// How long `poll` may wait for something to happen.
+/// How long `poll` may block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// Do not wait.
     Now,
-    /// Wait until an instant of `mono_ns`, or without a limit.
+    /// Wait until a `mono_ns` time, or indefinitely.
     Until(Option<u64>),
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum Sleep {
 }
 
 impl Sleep {
-    /// This sleep, but no longer than `max`.
+    /// This sleep, capped at `max`.
     pub(crate) fn at_most(self, max: Duration) -> Self {
         match self {
             Self::Forever if max < Duration::MAX => Self::For(max),
@@ -56,15 +56,15 @@ pub(crate) struct Hub {
     pub(crate) events: VecDeque<Event>,
     /// Connections with output that was not yet passed to the kernel.
     pub(crate) dirty: Vec<ConnId>,
-    /// The earliest time at which held output must be sent.
+    /// The earliest time at which corked output must be sent.
     held_until_ns: Option<u64>,
     handshakes: Handshakes,
-    /// Where decrypted bytes go; `None` until there are any.
+    /// Blocks for decrypted bytes, allocated on first use.
     decrypted: Option<Filling>,
     pub(crate) waker: Waker,
-    /// Whether each turn receives only as much as can be copied in one turn.
+    /// Whether the bytes received per turn are capped at what one turn can copy.
     pub(crate) narrow: bool,
-    /// Memory of all output queues.
+    /// Memory used by all output queues.
     pub(crate) output_bytes: usize,
 }
 
@@ -118,7 +118,7 @@ impl Hub {
         }
     }
 
-    /// Delays a connection's output, for at most `OUTPUT_HOLD_US_MAX` from the first call.
+    /// Corks a connection's output, for at most `OUTPUT_CORK_US_MAX` from the first call.
     pub(crate) fn hold(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         if connection.held_until_ns == 0
@@ -129,15 +129,15 @@ impl Hub {
         }
     }
 
-    /// Ends the delay of a connection's output.
+    /// Uncorks a connection's output.
     pub(crate) fn release(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.held_until_ns = 0;
         }
     }
 
-    /// The connections to send to now. Those whose output is held stay for a later turn. Pass the
-    /// emptied list to `sent_all`.
+    /// The connections to flush now. Corked ones stay dirty for a later turn. Return the list with
+    /// `recycle_sendable`.
     pub(crate) fn take_sendable(&mut self) -> Vec<ConnId> {
         let Self { connections, dirty, held_until_ns, .. } = self;
         let (mut now_ns, mut first_ns) = (None, u64::MAX);
@@ -162,15 +162,15 @@ impl Hub {
         std::mem::replace(dirty, held)
     }
 
-    /// Takes the list back, so that its memory is reused in the next turn.
+    /// Takes the list back, so that the next turn reuses its allocation.
     pub(crate) fn sent_all(&mut self, mut list: Vec<ConnId>) {
         list.clear();
         list.append(&mut self.dirty);
         self.dirty = list;
     }
 
-    /// Reports received bytes. They are dropped if the server has closed the connection, or was
-    /// told of a failed send. That report can overtake bytes that came before the peer's reset.
+    /// Reports received bytes. They are dropped if the server has closed the connection or a send
+    /// failure was reported, which can overtake bytes that arrived before the peer's reset.
     #[inline]
     pub(crate) fn received(&mut self, conn: ConnId, bytes: Chunk) {
         let live = |c: &&Connection| c.phase == Phase::Open && !c.peer_closed;
@@ -181,7 +181,7 @@ impl Hub {
         self.events.push_back(Event::Received { conn, bytes });
     }
 
-    /// Encrypts a new connection.
+    /// Enables TLS on a new connection.
     pub(crate) fn encrypt(&mut self, conn: ConnId, session: rustls::Connection) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         let tls = connection.output.tls.insert(Box::new(Tls::new(session)));
@@ -193,7 +193,7 @@ impl Hub {
         self.decrypt(conn, &[]);
     }
 
-    /// Reports what `bytes` of an encrypted connection say.
+    /// Decrypts `bytes` and reports the plaintext.
     fn decrypt(&mut self, conn: ConnId, mut bytes: &[u8]) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         let Some(tls) = &mut connection.output.tls else { return };
@@ -208,7 +208,8 @@ impl Hub {
             let opened =
                 blocks.and_then(|blocks| blocks.fill(|free| Ok(tls.open(&mut bytes, free))));
             let Some(Ok((plain, offered))) = opened else {
-                // There are none, or all are full. Those in use are freed with their last chunk.
+                // No blocks are allocated yet, or all are full. The old ones are freed with their
+                // last chunk.
                 let Limits { receive_blocks, receive_block_bytes, .. } = self.limits;
                 match Blocks::new(receive_blocks, receive_block_bytes as usize) {
                     Ok(blocks) => self.decrypted = Some(Filling::new(blocks)),
@@ -227,7 +228,7 @@ impl Hub {
                 break;
             }
         }
-        // The handshake has to be answered, or its end lets output go.
+        // There may be handshake messages to send, or output that was waiting for the handshake.
         let (is_over, sends) = (tls.is_over(), !connection.output.is_empty());
         if is_over {
             self.peer_closed(conn, CloseReason::End);
@@ -237,7 +238,7 @@ impl Hub {
         }
     }
 
-    /// Cuts handshakes that take too long, and answers a hello if it is time for it.
+    /// Times out stalled handshakes, and answers one ClientHello if the rate limit allows.
     pub(crate) fn shake_hands(&mut self) {
         if self.handshakes.next_at().is_none() {
             return;
@@ -266,7 +267,7 @@ impl Hub {
         }
     }
 
-    /// Notes that the kernel took `count` bytes of a connection's output.
+    /// Records that `count` bytes of a connection's output were written.
     #[inline]
     pub(crate) fn took(&mut self, conn: ConnId, count: usize) {
         let Some(connection) = self.connections.get_mut(conn) else {
@@ -276,7 +277,8 @@ impl Hub {
         self.settle(conn);
     }
 
-    /// Updates a connection's memory count, and reports when its backlog is low again.
+    /// Updates a connection's memory accounting, and reports `Sent` when its backlog has fallen to
+    /// the low-water mark.
     #[inline]
     pub(crate) fn settle(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.get_mut(conn) else {
@@ -376,8 +378,8 @@ impl Hub {
         self.output_bytes -= std::mem::take(&mut connection.output.accounted_bytes);
     }
 
-    /// Handles a failed accept: makes room if descriptors ran out, then pauses. The listener
-    /// accepts again when `Due::Accept` fires.
+    /// Handles a failed accept: sheds pending connections if descriptors are exhausted, then pauses
+    /// the listener until `Due::Accept` fires.
     pub(crate) fn accept_failed(&mut self, slot: usize, error: Errno) {
         if self.listeners.get_mut(slot).is_none() {
             return;
@@ -389,7 +391,7 @@ impl Hub {
         self.events.push_back(Event::AcceptFailed { error: error.into() });
     }
 
-    /// How long the driver may sleep, considering waiting events and the next timer.
+    /// How long the driver may sleep, given pending events and the next timer.
     pub(crate) fn sleep(&self, wait: Wait) -> Sleep {
         let Wait::Until(until_mono_ns) = wait else {
             return Sleep::Not;
@@ -406,8 +408,7 @@ impl Hub {
         }
     }
 
-    /// Takes the next of the driver's own timers that is due and still matters. The server's timers
-    /// become events.
+    /// Takes the next internal timer that is due and not stale. The server's timers become events.
     pub(crate) fn take_due(&mut self) -> Option<Due> {
         self.timers.next_at()?;
         let now_ns = mono_ns();
@@ -421,7 +422,7 @@ impl Hub {
         }
     }
 
-    /// Forgets, without freeing it, everything that a request in the kernel may use.
+    /// Leaks everything that an in-flight kernel request may reference.
     pub(crate) fn leak(&mut self) {
         let none = Connections::new(0);
         std::mem::forget(std::mem::replace(&mut self.connections, none));

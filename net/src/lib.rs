@@ -1,7 +1,7 @@
-//! One core's sockets.
+//! Per-core network I/O on io_uring or epoll.
 //!
-//! [`Driver`] is the event loop of one core. It has the core's sockets, timers and wake-ups, and
-//! reports what happens as [`Event`]s.
+//! [`Driver`] is one core's event loop. It owns the core's sockets, timers and wake-ups, and
+//! reports activity as [`Event`]s.
 
 mod buffers;
 mod config;

@@ -1,8 +1,8 @@
-//! Listening sockets: how they are bound, and what happens when descriptors run out.
+//! Listening sockets: binding, and handling of file descriptor exhaustion.
 //!
-//! Without a free descriptor, a waiting connection cannot be accepted, and the listener would stay
-//! ready forever. So one descriptor is kept in reserve. It is used to accept such connections one
-//! by one, tell each peer why, and drop it. Then accepting pauses.
+//! Without a free descriptor a pending connection cannot be accepted, and the listener would stay
+//! ready forever. So one descriptor is reserved, and used to shed such connections one by one:
+//! accept, send an error, close. Then accepting pauses.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -20,7 +20,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use crate::limits::{LISTENERS_MAX, SHED_PER_TURN_MAX};
 use crate::sockets::set_nonblocking;
 
-/// Why a listening socket could not be made, in a sentence that tells the operator what to do.
+/// Why a listening socket could not be bound. The message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// The address is already in use.
@@ -31,8 +31,8 @@ pub enum BindError {
     Failed(String),
 }
 
-/// Listens on `addr` with a queue for `backlog` connections. An IPv6 address accepts no IPv4
-/// connections. `flag` is the name of the setting, for error texts.
+/// Listens on `addr` with the given `backlog`. An IPv6 address accepts no IPv4 connections. `flag`
+/// is the name of the setting, for error messages.
 pub fn bind_tcp(addr: SocketAddr, backlog: u32, flag: &str) -> Result<OwnedFd, BindError> {
     let open = || -> io::Result<OwnedFd> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
@@ -60,8 +60,8 @@ pub fn bind_tcp(addr: SocketAddr, backlog: u32, flag: &str) -> Result<OwnedFd, B
     })
 }
 
-/// Listens on a Unix socket with mode 0600. Replaces a socket file if no server answers on it, but
-/// never takes over the socket of a running server.
+/// Listens on a Unix socket with mode 0600. Replaces a stale socket file, but never the socket of a
+/// running server.
 pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindError> {
     let place = path.display();
     let failed = |error| BindError::Failed(format!("cannot listen on {place} ({flag}): {error}"));
@@ -73,7 +73,7 @@ pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindE
     if let Ok(metadata) = fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {
             return Err(BindError::Failed(format!(
-                "{place} exists and is no socket: remove it or choose another with {flag}"
+                "{place} exists and is not a socket: remove it or choose another with {flag}"
             )));
         }
         match UnixStream::connect(path) {
@@ -85,7 +85,8 @@ pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindE
     }
     let open = || -> io::Result<OwnedFd> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-        // The file gets the socket's mode without the umask's bits, so it is never open to others.
+        // The file is created with the socket's mode minus the umask, so other users never have
+        // access.
         rustix::fs::fchmod(&socket, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR)?;
         socket.bind(&SockAddr::unix(path)?)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
@@ -101,9 +102,9 @@ pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindE
 /// One listening socket.
 pub(crate) struct Listener {
     pub(crate) socket: OwnedFd,
-    /// The number that the server gave it.
+    /// The id that the server assigned.
     pub(crate) number: u16,
-    /// Whether the kernel was asked to accept.
+    /// Whether an accept is armed in the kernel.
     pub(crate) armed: bool,
     /// Whether to drop it once the kernel no longer uses it.
     pub(crate) stopping: bool,
@@ -141,7 +142,7 @@ impl Listeners {
         0..self.slots.len()
     }
 
-    /// Accepts waiting connections for which there is no descriptor, answers each, and drops it.
+    /// Sheds pending connections for which there is no descriptor: accepts, sends an error, closes.
     pub(crate) fn shed(&mut self, slot: usize) {
         for _ in 0..SHED_PER_TURN_MAX {
             self.reserve = None;
@@ -160,7 +161,7 @@ impl Listeners {
         if !has_waiting(&listener.socket) {
             return false;
         }
-        // The peer may leave between the check and the accept, which must not block then.
+        // The peer may disconnect between the check and the accept, so the accept must not block.
         let Ok(before) = set_nonblocking(&listener.socket, true) else {
             return false;
         };
@@ -189,7 +190,7 @@ pub(crate) fn is_transient(error: Errno) -> bool {
     matches!(error, Errno::CONNABORTED | Errno::INTR | Errno::AGAIN | Errno::PROTO | Errno::PERM)
 }
 
-/// Whether descriptors ran out.
+/// Whether file descriptors are exhausted.
 pub(crate) fn is_out_of_descriptors(error: Errno) -> bool {
     matches!(error, Errno::MFILE | Errno::NFILE)
 }

@@ -5,11 +5,11 @@
 //! in_flight[sent..]  │  pieces: copied, shared, copied, …  │  queued   ◄─ output() appends here
 //! ```
 //!
-//! Staged bytes do not move or change until `advance` says that the kernel took them. Appending
+//! Staged bytes do not move or change until `advance` records that they were sent. Appending
 //! touches only `queued`. Staging swaps two buffers and copies nothing.
 //!
-//! If the connection is encrypted, the kernel sees only `in_flight`. Staging then encrypts a part of
-//! the pieces and of `queued` into it.
+//! With TLS, the kernel sees only `in_flight`. Staging then encrypts a part of the pieces and of
+//! `queued` into it.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use crate::limits::{ENCRYPT_BYTES_MAX, OUTPUT_KEEP_BYTES_MAX, SEND_PIECES_MAX};
 use crate::tls::Tls;
 
-/// Bytes that are sent without a copy. The driver keeps them until the kernel has taken them.
+/// Bytes that are sent without copying. The driver keeps a reference until they are written.
 ///
 /// `as_ref` must return the same bytes at the same address every time.
 pub type SharedBytes = Arc<dyn AsRef<[u8]> + Send + Sync>;
@@ -40,11 +40,11 @@ impl Piece {
 #[derive(Default)]
 struct Pieces {
     queue: VecDeque<Piece>,
-    /// Bytes of the first piece that were already taken.
+    /// Bytes of the first piece that were already sent.
     front_sent: usize,
     copied_bytes: usize,
     shared_bytes: usize,
-    /// Capacity of the copied pieces. Each counts in full until its last byte is taken.
+    /// Capacity of the copied pieces. Each counts in full until its last byte is sent.
     held_bytes: usize,
 }
 
@@ -82,10 +82,9 @@ pub(crate) struct Output {
     /// Boxed, because most connections never need it.
     pieces: Option<Box<Pieces>>,
     sent_total: u64,
-    /// `None` if the connection is not encrypted. Never taken away, since output would then go in
-    /// plain.
+    /// `None` without TLS. Never cleared, since output would then be sent in plaintext.
     pub(crate) tls: Option<Box<Tls>>,
-    /// The memory that the hub has counted for this connection.
+    /// The memory that the hub has accounted for this connection.
     pub(crate) accounted_bytes: usize,
 }
 
@@ -121,8 +120,8 @@ impl Output {
         pieces.queue.push_back(Piece::Copied(copied));
     }
 
-    /// Stages up to `bytes_max` bytes to send next. Call again only after `advance`, or if nothing
-    /// is in the kernel.
+    /// Stages up to `bytes_max` bytes to send next. Call again only after `advance`, or if no send
+    /// is in flight.
     pub(crate) fn stage(&mut self, bytes_max: usize) -> Staged<'_> {
         if self.sent < self.in_flight.len() {
             return Staged::Bytes(up_to(bytes_max, &self.in_flight[self.sent..]));
@@ -146,12 +145,12 @@ impl Output {
         Staged::Bytes(up_to(bytes_max, &self.in_flight))
     }
 
-    /// Encrypts the next output into `in_flight`, which the kernel has taken completely.
+    /// Encrypts the next output into `in_flight`, which has been fully sent.
     fn encrypt(&mut self) {
         let Some(mut tls) = self.tls.take() else { return };
         if !tls.is_handshaking() {
             if self.queued.len() > ENCRYPT_BYTES_MAX {
-                // Only pieces can be taken in part.
+                // Only pieces can be consumed partially.
                 self.end_queued();
             }
             if let Some(pieces) = &self.pieces {
@@ -168,12 +167,12 @@ impl Output {
         self.tls = Some(tls);
     }
 
-    /// Notes that the kernel took `count` of the staged bytes.
+    /// Records that `count` of the staged bytes were sent.
     pub(crate) fn advance(&mut self, count: usize) {
         self.sent_total += count as u64;
         if self.sent < self.in_flight.len() {
             self.sent += count;
-            assert!(self.sent <= self.in_flight.len(), "took no more than was staged");
+            assert!(self.sent <= self.in_flight.len(), "sent no more than was staged");
             if self.sent == self.in_flight.len() {
                 self.sent = 0;
                 recycle(&mut self.in_flight);
@@ -186,7 +185,7 @@ impl Output {
     fn advance_pieces(&mut self, mut count: usize) {
         let pieces = self.pieces.as_mut().expect("something was staged");
         while count > 0 {
-            let front = pieces.queue.front().expect("took no more than was staged");
+            let front = pieces.queue.front().expect("sent no more than was staged");
             let left = front.bytes().len() - pieces.front_sent;
             let taken = left.min(count);
             match front {
@@ -207,12 +206,12 @@ impl Output {
         }
     }
 
-    /// Drops everything that is not in the kernel.
+    /// Drops the output that has not been staged.
     pub(crate) fn discard_queued(&mut self) {
         self.queued = Vec::new();
     }
 
-    /// Drops everything. Call only if nothing is in the kernel.
+    /// Drops all output. Call only if no send is in flight.
     pub(crate) fn discard_all(&mut self) {
         let Output { accounted_bytes, sent_total, .. } = *self;
         let tls = self.tls.take();
@@ -234,27 +233,27 @@ impl Output {
             && self.tls.as_ref().is_none_or(|tls| !tls.has_more())
     }
 
-    /// Bytes that the kernel has not taken yet, including shared ones.
+    /// Unsent bytes, including shared ones.
     #[inline]
     pub(crate) fn unsent_bytes(&self) -> usize {
         self.unsent_copied_bytes() + self.pieces.as_ref().map_or(0, |p| p.shared_bytes)
     }
 
-    /// Bytes that the kernel has not taken yet, without shared ones.
+    /// Unsent bytes, excluding shared ones.
     #[inline]
     pub(crate) fn unsent_copied_bytes(&self) -> usize {
         let copied = self.pieces.as_ref().map_or(0, |pieces| pieces.copied_bytes);
         self.queued.len() + (self.in_flight.len() - self.sent) + copied
     }
 
-    /// Memory of this queue, without shared pieces.
+    /// Memory used by this queue, excluding shared pieces.
     pub(crate) fn memory_bytes(&self) -> usize {
         let places = |queue: &VecDeque<Piece>| queue.capacity() * size_of::<Piece>();
         let pieces = self.pieces.as_ref().map_or(0, |it| it.held_bytes + places(&it.queue));
         self.queued.capacity() + self.in_flight.capacity() + pieces
     }
 
-    /// All bytes that the kernel has ever taken from this connection.
+    /// Total bytes written to this connection's socket.
     pub(crate) fn sent_total(&self) -> u64 {
         self.sent_total
     }
@@ -296,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_order_whatever_the_kernel_takes() {
+    fn partial_writes_preserve_order() {
         let seed = 0x5eed_0001;
         println!("seed {seed:#x}");
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -321,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn gives_back_a_big_buffer() {
+    fn frees_a_large_buffer() {
         let mut output = Output::default();
         output.queued.resize(4 * OUTPUT_KEEP_BYTES_MAX, 1);
         assert_eq!(take(&mut output, usize::MAX).len(), 4 * OUTPUT_KEEP_BYTES_MAX);
@@ -330,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_counts_with_its_capacity_until_all_of_it_was_taken() {
+    fn a_piece_is_accounted_at_capacity_until_fully_sent() {
         let mut output = Output::default();
         output.queued.reserve_exact(100_000);
         output.queued.extend_from_slice(&[7; 1000]);
@@ -338,13 +337,13 @@ mod tests {
         let queue = 100 * size_of::<Piece>();
         assert!((100_000..100_000 + queue).contains(&output.memory_bytes()));
         take(&mut output, 999);
-        assert!(output.memory_bytes() >= 100_000, "the last byte is there yet");
+        assert!(output.memory_bytes() >= 100_000, "the last byte is still unsent");
         take(&mut output, 2);
-        assert!(output.memory_bytes() < queue, "what is shared does not count");
+        assert!(output.memory_bytes() < queue, "shared bytes are not counted");
     }
 
     #[test]
-    fn a_shared_piece_is_let_go_when_sent() {
+    fn a_shared_piece_is_released_when_sent() {
         let mut output = Output::default();
         let value: Arc<Vec<u8>> = Arc::new(vec![7; 1000]);
         output.push_shared(value.clone());

@@ -9,7 +9,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::limits::{KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBES_MAX};
 
-/// Sends small replies without delay, and probes silent peers. Unix sockets need neither.
+/// Enables `TCP_NODELAY` and keepalive. Unix sockets need neither.
 pub(crate) fn prepare(socket: impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(&socket);
     if !matches!(socket.domain()?, Domain::IPV4 | Domain::IPV6) {
@@ -49,9 +49,9 @@ pub(crate) fn take_error(socket: impl AsFd) -> io::Result<()> {
     }
 }
 
-/// Makes the next close a reset, so that the kernel drops the data it still holds for the peer.
+/// Makes the next close send a reset, so that the kernel discards unsent data.
 pub(crate) fn reset_on_close(socket: impl AsFd) {
-    // If the socket refuses this, it is closed in the ordinary way.
+    // On failure the socket is closed normally.
     let _ = SockRef::from(&socket).set_linger(Some(Duration::ZERO));
 }
 
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn blocking_mode_is_set_and_told() {
+    fn set_nonblocking_returns_the_previous_mode() {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         assert!(!set_nonblocking(&socket, true).unwrap());
         assert!(set_nonblocking(&socket, true).unwrap());

@@ -1,7 +1,7 @@
 //! The monotonic clock, and one-shot timers for the server and the driver itself.
 //!
 //! Timers that are due at the same instant fire in the order in which they were set. Timers cannot
-//! be cancelled; their owner ignores those that no longer matter.
+//! be cancelled; their owner ignores stale ones.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,14 +9,13 @@ use std::collections::BinaryHeap;
 use crate::connections::ConnId;
 use crate::limits::TIMERS_MAX;
 
-/// Nanoseconds since an arbitrary start. Never goes back, and can be compared across the threads of
-/// one host.
+/// Nanoseconds since an arbitrary start. Monotonic, and comparable across the threads of one host.
 pub fn mono_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-/// Processor time of this thread, in nanoseconds.
+/// CPU time of this thread, in nanoseconds.
 pub(crate) fn thread_cpu_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -27,9 +26,9 @@ pub(crate) fn thread_cpu_ns() -> u64 {
 pub(crate) enum Due {
     /// Report the server's timer, with its token.
     Token(u64),
-    /// End a connection that took too long to close.
+    /// Abort a connection whose linger timeout has expired.
     Linger(ConnId),
-    /// Accept again on a listener, by slot.
+    /// Resume accepting on a listener, by slot.
     Accept(usize),
 }
 
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fires_by_time_then_by_order_of_setting() {
+    fn fires_by_time_then_insertion_order() {
         let mut timers = Timers::default();
         for (at, token) in [(30, 1), (10, 9), (20, 3), (10, 4)] {
             timers.set(at, Due::Token(token));

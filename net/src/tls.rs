@@ -1,16 +1,16 @@
-//! Encryption of a connection: a layer between its socket and its events and output.
+//! TLS: a layer between a connection's socket and its events and output.
 //!
 //! ```text
-//! socket ─► Hub::received ─► Tls::open ─► Event::Received
-//! socket ◄─ Output::stage ◄─ Tls::seal ◄─ output(), send_shared(), send_bytes()
+//! socket ─► Hub::received ─► Tls::decrypt ─► Event::Received
+//! socket ◄─ Output::stage ◄─ Tls::encrypt ◄─ output(), send_shared(), send_bytes()
 //! ```
 //!
-//! Neither driver knows of it. They receive into the same blocks as ever and send what `Output` stages,
-//! so no output can bypass the encryption.
+//! It is transparent to both backends. They receive into the usual blocks and send what `Output`
+//! stages, so no output can bypass the encryption.
 //!
-//! Answering a client's hello takes a signature, up to a millisecond of processor time. After an outage,
-//! thousands of clients say hello at once. So hellos wait in a queue, and a busy driver spends at most
-//! half of its time on them.
+//! Answering a ClientHello requires a signature, which costs up to a millisecond of CPU time, and
+//! after an outage thousands of clients reconnect at once. So hellos are queued, and a busy driver
+//! spends at most half of its time on them.
 
 use std::collections::VecDeque;
 use std::io::{IoSlice, Read, Write};
@@ -20,21 +20,21 @@ use rustls::Connection as Session;
 use crate::connections::ConnId;
 use crate::limits::SEND_PIECES_MAX;
 
-/// The encryption of one connection.
+/// The TLS state of one connection.
 pub(crate) struct Tls {
     session: Session,
     hello: Hello,
-    /// Whether the peer has said goodbye, or has sent what is not TLS.
+    /// Whether the peer has sent `close_notify` or invalid TLS data.
     over: bool,
-    /// Whether to say goodbye after the last output.
+    /// Whether to send `close_notify` after the last output.
     closing: bool,
 }
 
-/// What has become of a client's hello.
+/// The state of the ClientHello.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hello {
     Awaited,
-    /// It waits in `Handshakes` for its answer.
+    /// Queued in `Handshakes`.
     Queued,
     Answered,
 }
@@ -52,7 +52,7 @@ impl Tls {
         self.session.is_handshaking()
     }
 
-    /// Whether nothing more will come from the peer.
+    /// Whether the peer's stream has ended.
     pub(crate) fn is_over(&self) -> bool {
         self.over
     }
@@ -61,25 +61,26 @@ impl Tls {
         self.hello == Hello::Answered
     }
 
-    /// Keeps bytes of a hello until `answer_hello`. Returns whether to queue the connection for that.
+    /// Buffers ClientHello bytes until `answer_hello`. Returns whether the connection must be
+    /// queued.
     pub(crate) fn keep_hello(&mut self, mut bytes: &[u8]) -> bool {
-        // An honest client sends no more until it has the answer, and `Session` refuses to keep more
-        // than one record.
+        // A well-behaved client sends nothing more before the ServerHello, and `Session` buffers at
+        // most one record.
         while !bytes.is_empty() && !self.over {
             self.over = !matches!(self.session.read_tls(&mut bytes), Ok(1..));
         }
         std::mem::replace(&mut self.hello, Hello::Queued) == Hello::Awaited
     }
 
-    /// Answers a hello, unless a part of it is missing.
+    /// Answers the ClientHello, unless it is incomplete.
     pub(crate) fn answer_hello(&mut self) {
         self.over |= self.session.process_new_packets().is_err();
         let is_complete = self.over || self.session.wants_write();
         self.hello = if is_complete { Hello::Answered } else { Hello::Awaited };
     }
 
-    /// Decrypts `bytes` into `plain` until one is used up. Returns the number of plain bytes; if
-    /// `plain` is full, there may be more.
+    /// Decrypts `bytes` into `plain` until either is exhausted. Returns the number of plaintext
+    /// bytes; if `plain` is full, there may be more.
     pub(crate) fn open(&mut self, bytes: &mut &[u8], plain: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < plain.len() {
@@ -89,13 +90,13 @@ impl Tls {
                     filled += count;
                     continue;
                 }
-                // All of it has been read.
+                // No plaintext is buffered.
                 Err(_) => {}
             }
             if self.over || bytes.is_empty() {
                 break;
             }
-            // What came before a fault is authentic, so it is read first.
+            // Data received before an error is authentic, so it is delivered first.
             self.over = !matches!(self.session.read_tls(bytes), Ok(1..))
                 || self.session.process_new_packets().is_err();
         }
@@ -110,27 +111,28 @@ impl Tls {
             *vector = IoSlice::new(slice);
             count += 1;
         }
-        // After a fault, or when a key of TLS 1.2 is worn out, the session sends only its goodbye.
+        // After an error, or once a TLS 1.2 key has reached its record limit, the session sends
+        // only its closing alert.
         self.over |= self.session.writer().write_vectored(&vectors[..count]).is_err();
     }
 
-    /// Says goodbye after the last output. Before the end of the handshake there is nothing to say.
+    /// Sends `close_notify` after the last output, unless the handshake is incomplete.
     pub(crate) fn close(&mut self) {
         self.closing = !self.is_handshaking();
     }
 
-    /// Whether there is something to send besides output.
+    /// Whether TLS has records of its own to send.
     pub(crate) fn has_more(&self) -> bool {
         self.session.wants_write() || self.closing
     }
 
-    /// Moves everything encrypted to `out`. `last` says that all output was encrypted.
+    /// Moves all ciphertext to `out`. `last` means that all output has been encrypted.
     pub(crate) fn take_sealed(&mut self, last: bool, out: &mut Vec<u8>) {
         if last && std::mem::take(&mut self.closing) {
             self.session.send_close_notify();
         }
         while self.session.wants_write() {
-            self.session.write_tls(out).expect("a Vec takes everything");
+            self.session.write_tls(out).expect("writing to a Vec cannot fail");
         }
     }
 }
@@ -138,16 +140,16 @@ impl Tls {
 /// The handshakes of one driver.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// When each is cut, the earliest first. Some have ended since.
+    /// Handshake deadlines, earliest first. Some of these handshakes have since finished.
     pub(crate) under_way: VecDeque<(u64, ConnId)>,
-    /// Connections whose hello waits for its answer.
+    /// Connections whose ClientHello has not been answered.
     pub(crate) hellos: VecDeque<ConnId>,
-    /// While there is other work, no hello is answered before.
+    /// While there is other work, no ClientHello is answered before this time.
     pub(crate) rests_until_ns: u64,
 }
 
 impl Handshakes {
-    /// When the driver must look at them again; 0 means at once.
+    /// When the driver must next process handshakes; 0 means immediately.
     pub(crate) fn next_at(&self) -> Option<u64> {
         let cut_ns = self.under_way.front().map(|(until_ns, _)| *until_ns);
         if self.hellos.is_empty() { cut_ns } else { Some(0) }

@@ -1,7 +1,7 @@
 //! Wakes a driver from another thread, without lost wake-ups or needless system calls.
 //!
 //! ```text
-//! RUNNING ──wake──► NOTIFIED (no system call: the driver looks before it sleeps)
+//! RUNNING ──wake──► NOTIFIED (no system call: the driver checks before it sleeps)
 //! RUNNING ──about to sleep──► PARKED ──wake──► NOTIFIED + eventfd write or ring message
 //! ```
 //!
@@ -107,7 +107,7 @@ mod tests {
         assert!(!waker.unpark(), "reported once");
         assert!(waker.park());
         assert!(waker.notify(), "parked: must be signalled");
-        assert!(!waker.notify(), "already on its way");
+        assert!(!waker.notify(), "already notified");
         assert!(waker.unpark());
     }
 }

@@ -1,8 +1,7 @@
 //! Random events: peers write, pause, close and abort, and each stream is compared with a model.
 //!
 //! Whatever happens, bytes arrive unchanged and in order, and an orderly end comes after all of
-//! them. `PeerClosed` comes at most once, `Closed` exactly once, and in the end nothing is left
-//! over.
+//! them. `PeerClosed` comes at most once, `Closed` exactly once, and nothing is leaked.
 
 mod rig;
 
@@ -25,7 +24,7 @@ const PEERS_MAX: usize = 24;
 const STEPS: usize = 3000;
 
 #[test]
-fn nothing_is_lost_doubled_or_left_over() {
+fn nothing_is_lost_duplicated_or_leaked() {
     both(|choice| (0..6).for_each(|seed| Chaos::new(choice, 0xc4a0_5000 + seed).run()));
 }
 
@@ -42,7 +41,7 @@ fn check(from: usize, got: &[u8]) {
     assert!(got.iter().enumerate().all(|(at, b)| *b == byte(from + at)), "stream broken");
 }
 
-/// Shrinks the kernel's buffers, so that sends stall and are taken in parts.
+/// Shrinks the socket buffers to provoke stalled and partial sends.
 fn make_small<'a, S>(socket: &'a S)
 where
     SockRef<'a>: From<&'a S>,
@@ -60,7 +59,7 @@ struct Peer {
     read: usize,
 }
 
-/// Our end.
+/// The driver's end of a connection.
 #[derive(Default)]
 struct End {
     received: usize,
@@ -231,7 +230,7 @@ impl Chaos {
                 Event::PeerClosed { conn, reason } => self.peer_closed(conn, reason),
                 Event::Closed { conn } => {
                     let (end, _) = self.ends.remove(&conn).expect("closed once");
-                    assert!(end.closing, "closed although nobody asked");
+                    assert!(end.closing, "closed without a call to close or abort");
                     self.closed += 1;
                 }
                 Event::Sent { conn } => assert!(self.ends.contains_key(&conn)),

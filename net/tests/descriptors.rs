@@ -33,11 +33,11 @@ fn take_all() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
-/// If no descriptor is left, waiting peers get an answer and are dropped. Later ones are served
-/// again.
+/// When descriptors are exhausted, pending peers get an error and are dropped. Later ones are
+/// served normally.
 fn survives_running_out(choice: velodrome_net::DriverChoice) {
-    // This must come before the driver, because io_uring uses the limit from the time at which it
-    // was asked to accept.
+    // This must precede the driver, because io_uring captures the limit when the accept is
+    // submitted.
     let before = set_limit(200);
     let mut rig = Rig::new(choice);
     let mut kept: Vec<_> = (0..4).map(|_| rig.pair().0).collect();
@@ -69,7 +69,7 @@ fn survives_running_out(choice: velodrome_net::DriverChoice) {
     drop(kept);
     rig.until("all are closed", |rig| rig.closed == 5);
     set_limit(before);
-    println!("{choice:?}: survived running out");
+    println!("{choice:?}: survived descriptor exhaustion");
 }
 
 fn leaks_nothing_over_many_connections(choice: velodrome_net::DriverChoice) {
@@ -108,7 +108,7 @@ fn serves_two_thousand(choice: velodrome_net::DriverChoice) {
     }
     let line = [b'x'; 500];
     clients.iter_mut().for_each(|client| client.write_all(&line).unwrap());
-    rig.until("all bytes are here", |rig| {
+    rig.until("all bytes are received", |rig| {
         rig.seen.values().map(|seen| seen.received).sum::<usize>() == 2000 * line.len()
     });
     rig.turn(Wait::Now);

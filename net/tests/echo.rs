@@ -42,7 +42,7 @@ fn echo_with(mut rig: Rig, clients: usize, len: usize, piece: usize) {
 }
 
 #[test]
-fn a_driver_that_polls_busily_serves_as_before() {
+fn echo_works_with_busy_polling() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         match rig.driver.poll_busily(50) {
@@ -77,7 +77,7 @@ fn eight_mebibytes_both_ways() {
 }
 
 #[test]
-fn answers_one_by_one() {
+fn request_response_without_pipelining() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let addr = rig.addr;
@@ -90,7 +90,7 @@ fn answers_one_by_one() {
                 assert_eq!(&got, b"PING\r\n");
             }
         });
-        rig.until("the client leaves", |rig| rig.closed == 1);
+        rig.until("the client disconnects", |rig| rig.closed == 1);
         pinging.join().unwrap();
     });
 }
@@ -104,7 +104,7 @@ fn few_receive_blocks_serve_many_senders() {
 }
 
 #[test]
-fn whole_blocks_serve_as_well() {
+fn echo_works_without_incremental_buffers() {
     both(|choice| {
         for (receive_blocks, receive_block_bytes) in [(32, 128 << 10), (2, 4096)] {
             let limits = Limits { receive_blocks, receive_block_bytes, ..Limits::default() };
@@ -121,18 +121,18 @@ fn whole_blocks_serve_as_well() {
 }
 
 #[test]
-fn a_busy_driver_falls_asleep_when_the_work_ends() {
+fn a_busy_driver_sleeps_when_the_load_ends() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let mut clients: Vec<_> = (0..40).map(|_| rig.client()).collect();
         rig.until("all are adopted", |rig| rig.conns.len() == 40);
         for round in 1..50 {
             clients.iter_mut().for_each(|client| client.write_all(b"PING\r\n").unwrap());
-            rig.until("all have come", |rig| {
+            rig.until("all are received", |rig| {
                 rig.seen.values().map(|seen| seen.received).sum::<usize>() == round * 40 * 6
             });
         }
-        // Nothing happens except one wake-up at the end, so `turns` counts needless ones.
+        // Nothing happens except one wake-up at the end, so `turns` counts spurious ones.
         let waker = rig.driver.waker();
         let waking = thread::spawn(move || {
             thread::park_timeout(Duration::from_millis(100));
@@ -148,7 +148,7 @@ fn a_busy_driver_falls_asleep_when_the_work_ends() {
 }
 
 #[test]
-fn shared_pieces_keep_their_place() {
+fn shared_pieces_stay_in_order() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
@@ -179,7 +179,7 @@ fn shared_pieces_keep_their_place() {
 }
 
 #[test]
-fn a_driver_without_work_stays_asleep() {
+fn an_idle_driver_stays_asleep() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let (_client, _conn) = rig.pair();
@@ -195,7 +195,7 @@ fn a_driver_without_work_stays_asleep() {
 }
 
 #[test]
-fn held_output_leaves_when_released_or_after_a_moment() {
+fn corked_output_is_sent_on_uncork_or_timeout() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
@@ -204,16 +204,16 @@ fn held_output_leaves_when_released_or_after_a_moment() {
         rig.driver.hold(conn);
         rig.turn(Wait::Now);
         let unsent = rig.driver.unsent_bytes(conn);
-        // On a busy machine the time may already be over.
+        // On a loaded machine the cork may already have timed out.
         assert!(unsent == 6 || mono_ns() - start_ns > 50_000, "{unsent} bytes kept");
         rig.driver.output(conn).unwrap().extend_from_slice(b"second ");
         rig.driver.release(conn);
         rig.turn(Wait::Now);
-        assert_eq!(rig.driver.unsent_bytes(conn), 0, "released");
+        assert_eq!(rig.driver.unsent_bytes(conn), 0, "uncorked");
         rig.driver.output(conn).unwrap().extend_from_slice(b"third");
         rig.driver.hold(conn);
         // Nothing else happens, so the driver must wake by itself.
-        rig.until("it has left", |rig| rig.driver.unsent_bytes(conn) == 0);
+        rig.until("it is sent", |rig| rig.driver.unsent_bytes(conn) == 0);
         let mut got = [0; 18];
         client.read_exact(&mut got).unwrap();
         assert_eq!(&got, b"first second third");

@@ -1,7 +1,7 @@
-//! The driver must also run on hosts that refuse io_uring, and say why.
+//! The driver falls back to epoll on hosts that block io_uring, and reports why.
 //!
-//! A seccomp filter cannot be removed, so each case runs in a child process. The child is this
-//! program again, and environment variables tell it what to do.
+//! A seccomp filter cannot be removed, so each case re-executes this program as a child process,
+//! selected by an environment variable.
 
 #![allow(unsafe_code)]
 
@@ -59,11 +59,11 @@ fn child(refused: &[libc::c_long]) {
         client.read_exact(&mut got).unwrap();
         assert_eq!(&got, b"still here");
     });
-    rig.until("the client leaves", |rig| rig.closed == 1);
+    rig.until("the client disconnects", |rig| rig.closed == 1);
     talking.join().unwrap();
 }
 
-/// Makes the kernel refuse some system calls of this process with EPERM, as container runtimes do.
+/// Installs a seccomp filter that fails these system calls with `EPERM`, as container runtimes do.
 fn refuse(calls: &[libc::c_long]) {
     const NUMBER_OFFSET: u32 = 0;
     let instruction =

@@ -1,4 +1,4 @@
-//! Binding of listening sockets: addresses, permissions, and error texts.
+//! Binding of listening sockets: addresses, permissions, and error messages.
 
 mod rig;
 
@@ -11,7 +11,7 @@ use rig::{both, driver, local_addr};
 use velodrome_net::{BindError, Event, Limits, Wait, bind_tcp, bind_unix};
 
 #[test]
-fn a_taken_port_is_explained() {
+fn a_port_in_use_gives_a_clear_error() {
     let first = bind_tcp("127.0.0.1:0".parse().unwrap(), 16, "--resp-port").unwrap();
     let addr = local_addr(&first);
     let error = bind_tcp(addr, 16, "--resp-port").unwrap_err();
@@ -26,19 +26,19 @@ fn a_taken_port_is_explained() {
 }
 
 #[test]
-fn an_address_of_another_host_is_explained() {
+fn a_non_local_address_gives_a_clear_error() {
     let error = bind_tcp("192.0.2.1:0".parse().unwrap(), 16, "--bind").unwrap_err();
     assert!(error.to_string().contains("does not belong to this host"), "{error}");
 }
 
 #[test]
-fn both_families_share_a_port() {
+fn ipv4_and_ipv6_can_share_a_port() {
     let Ok(six) = bind_tcp("[::1]:0".parse().unwrap(), 16, "--bind") else {
         return println!("skipped: no IPv6 on this host");
     };
     drop(six);
-    // One port may be in use by another program, but hardly five. Our own IPv6 socket must not be
-    // in the way.
+    // Another program may be using one port, but hardly five. Our own IPv6 socket must not
+    // conflict.
     let shared = (0..5).any(|_| {
         let six = bind_tcp("[::]:0".parse().unwrap(), 16, "--bind").unwrap();
         let four = ([0, 0, 0, 0], local_addr(&six).port()).into();
@@ -96,6 +96,6 @@ fn a_stale_socket_file_is_replaced_and_other_files_are_not() {
     let file = directory.path().join("precious");
     std::fs::write(&file, "data").unwrap();
     let error = bind_unix(&file, 16, "--unix").unwrap_err();
-    assert!(error.to_string().contains("is no socket"), "{error}");
+    assert!(error.to_string().contains("is not a socket"), "{error}");
     assert_eq!(std::fs::read(&file).unwrap(), b"data");
 }

@@ -1,4 +1,4 @@
-//! Encrypted connections, with real clients: what they send and get, and how they begin and end.
+//! TLS connections with real clients: data transfer, handshake and shutdown.
 
 mod rig;
 
@@ -19,7 +19,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A server's configuration, and that of clients who trust it.
+/// A server configuration, and a client configuration that trusts it.
 fn configs() -> (Arc<ServerConfig>, Arc<ClientConfig>) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();
@@ -41,7 +41,7 @@ fn session(config: &Arc<ClientConfig>) -> ClientConnection {
     ClientConnection::new(config.clone(), name).unwrap()
 }
 
-/// A rig that encrypts, and a way to connect to it.
+/// A rig with TLS, and a function that connects to it.
 fn rig(
     choice: velodrome_net::DriverChoice,
     limits: Limits,
@@ -54,7 +54,7 @@ fn rig(
 }
 
 #[test]
-fn many_clients_get_back_what_they_send() {
+fn echoes_for_many_clients() {
     both(|choice| {
         for (clients, len, piece) in
             [(1, 5, 5), (3, 2000, 1), (30, 300_000, 5000), (2, 8 << 20, 1 << 20)]
@@ -97,7 +97,7 @@ fn few_receive_blocks_are_enough() {
 }
 
 #[test]
-fn large_values_are_encrypted_in_their_place_and_a_part_at_a_time() {
+fn large_values_are_encrypted_incrementally_and_in_order() {
     both(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
         let (come, hear) = std::sync::mpsc::channel();
@@ -108,12 +108,14 @@ fn large_values_are_encrypted_in_their_place_and_a_part_at_a_time() {
             come.send(()).unwrap();
             let expected = wait.recv().unwrap();
             let mut got = Vec::new();
-            // Without a farewell, this fails.
+            // This fails without a `close_notify`.
             client.read_to_end(&mut got).unwrap();
             assert!(got == expected);
         });
         rig.echo = false;
-        rig.until("it has said hello", |rig| rig.seen.values().any(|seen| seen.received == 5));
+        rig.until("the greeting is received", |rig| {
+            rig.seen.values().any(|seen| seen.received == 5)
+        });
         hear.recv().unwrap();
         let conn = rig.conns[0];
         let value: Arc<Vec<u8>> = Arc::new(pattern(3 << 20, 2));
@@ -130,11 +132,14 @@ fn large_values_are_encrypted_in_their_place_and_a_part_at_a_time() {
         assert!(rig.driver.send_bytes(conn, owned));
         rig.driver.output(conn).unwrap().extend_from_slice(b"end");
         expected.extend_from_slice(b"end");
-        // The client does not read yet, and no more than one part waits for it.
+        // The client is not reading yet, so at most one chunk is encrypted ahead.
         for _ in 0..200 {
             rig.turn(Wait::Now);
             let copied = rig.driver.output_bytes();
-            assert!(copied < (1 << 20) + (256 << 10), "{copied} bytes are held for a slow reader");
+            assert!(
+                copied < (1 << 20) + (256 << 10),
+                "{copied} bytes are buffered for a slow reader"
+            );
         }
         rig.driver.close(conn);
         go.send(expected).unwrap();
@@ -145,7 +150,7 @@ fn large_values_are_encrypted_in_their_place_and_a_part_at_a_time() {
 }
 
 #[test]
-fn both_sides_can_say_goodbye() {
+fn both_sides_send_close_notify() {
     both(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
         let talking = thread::spawn(move || {
@@ -164,7 +169,7 @@ fn both_sides_can_say_goodbye() {
 }
 
 #[test]
-fn a_stream_may_end_without_goodbye() {
+fn a_stream_may_end_without_close_notify() {
     both(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
         let talking = thread::spawn(move || {
@@ -206,7 +211,7 @@ fn forged_bytes_end_the_stream() {
 }
 
 #[test]
-fn plain_bytes_are_refused_and_nothing_is_sent_in_plain() {
+fn plaintext_is_rejected_and_never_sent() {
     both(|choice| {
         let (mut rig, _) = rig(choice, Limits::default());
         for plain in [&b"PING\r\n"[..], &[b'x'; 100_000]] {
@@ -230,7 +235,7 @@ fn plain_bytes_are_refused_and_nothing_is_sent_in_plain() {
 }
 
 #[test]
-fn a_handshake_that_does_not_go_on_is_cut() {
+fn a_stalled_handshake_times_out() {
     both(|choice| {
         let limits = Limits { handshake_ms: 50, ..Limits::default() };
         let (mut rig, _) = rig(choice, limits);
@@ -239,7 +244,7 @@ fn a_handshake_that_does_not_go_on_is_cut() {
         for len in [0, 3, hello.len() / 2, hello.len()] {
             let (mut client, conn) = rig.pair();
             client.write_all(&hello[..len]).unwrap();
-            rig.until("it is cut", |rig| rig.seen[&conn].closed == 1);
+            rig.until("it times out", |rig| rig.seen[&conn].closed == 1);
             assert!(matches!(rig.seen[&conn].peer_closed[..], [CloseReason::Failed(_)]), "{len}");
         }
         assert_eq!(rig.driver.connections(), 0);
@@ -247,7 +252,7 @@ fn a_handshake_that_does_not_go_on_is_cut() {
 }
 
 #[test]
-fn a_storm_of_hellos_is_answered_one_by_one() {
+fn a_burst_of_handshakes_is_answered_one_per_turn() {
     both(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
         let mut clients: Vec<_> = (0..50).map(|_| connect()).collect();

@@ -129,7 +129,7 @@ fn different_drivers_wake_each_other() {
 }
 
 #[test]
-fn waking_a_driver_that_is_gone_harms_nobody() {
+fn waking_a_dropped_driver_is_harmless() {
     both(|choice| {
         let gone = driver(choice, Limits::default()).unwrap();
         let waker = gone.waker();

@@ -1,14 +1,13 @@
-//! Decides for how many receives a wait in the kernel should hold out.
+//! Adaptive completion batching: chooses how many receives a wait in the kernel targets.
 //!
-//! Handling several requests per system call saves processor time, and under load it also lowers
-//! latency. But a request must not wait for others that never come, or while the thread has time
-//! for it.
+//! Handling several requests per system call saves CPU time, and under load it also lowers latency.
+//! But a request must not wait for others that never arrive, or while the thread is idle.
 //!
-//! So a wait asks for as many receives as recently arrived in `BATCH_WAIT_US_MAX`, but at most for
-//! one per `BATCH_CONNECTIONS_EACH` connections. It also asks for no more than its *trust*: each
-//! wait that gets what it asked for raises the trust, and each one that does not halves it. With
-//! fewer than `2 * BATCH_CONNECTIONS_EACH` connections, or if the thread is busy for less than
-//! `BUSY_MIN` of the time, nothing ever waits.
+//! So a wait targets as many receives as recently arrived in `BATCH_WAIT_US_MAX`, but at most one
+//! per `BATCH_CONNECTIONS_PER_RECEIVE` connections. The target is also capped by an AIMD limit,
+//! which grows with each wait that meets its target and is halved by each that misses. With fewer
+//! than `2 * BATCH_CONNECTIONS_PER_RECEIVE` connections, or below a utilisation of `BUSY_MIN`,
+//! there is no batching.
 
 use crate::limits::{BATCH_COMPLETIONS_MAX, BATCH_CONNECTIONS_EACH, BATCH_WAIT_US_MAX};
 
@@ -16,29 +15,28 @@ use crate::limits::{BATCH_COMPLETIONS_MAX, BATCH_CONNECTIONS_EACH, BATCH_WAIT_US
 const WORTH_IT: f32 = 2.0;
 /// Time over which the rate of receives is averaged, in microseconds.
 const RATE_OVER_US: f32 = 1000.0;
-/// Added to the trust by a wait that got what it asked for.
+/// Added to the limit by a wait that met its target.
 const FILLED_ADDS: f32 = 0.5;
-/// Added to the trust by a turn without a batching wait, so that batching is tried again
-/// eventually.
+/// Added to the limit by a turn without a batching wait, so that batching is eventually retried.
 const TURN_ADDS: f32 = 1.0 / 128.0;
 
-/// The share of time for which the thread must be busy.
+/// Minimum CPU utilisation of the thread for batching.
 const BUSY_MIN: f32 = 0.8;
-/// Time over which that share is measured, in nanoseconds.
+/// Window over which utilisation is measured, in nanoseconds.
 const BUSY_OVER_NS: u64 = 1_000_000;
 
-/// The rate of receives, and how far batching is trusted.
+/// The receive rate and the adaptive batch limit.
 #[derive(Debug)]
 pub(super) struct Batching {
     receives_per_us: f32,
-    /// The most receives that a wait may ask for.
+    /// The maximum receives that a wait may target.
     trust: f32,
-    /// Number of receives that the current wait asked for; 0 if it does not batch.
+    /// Receives that the current wait targets; 0 if it does not batch.
     asked: u32,
     turned_at_ns: u64,
     /// Whether the thread was busy when this was last measured.
     busy: bool,
-    /// Time of the last measurement, and the thread's processor time then.
+    /// Time of the last measurement, and the thread's CPU time at that point.
     looked_at_ns: u64,
     cpu_ns: u64,
 }
@@ -69,8 +67,8 @@ impl Batching {
         (self.asked > 0).then_some(self.asked)
     }
 
-    /// Notes the `receives` of a turn that ended at `now_ns`. `cpu_ns` returns the thread's
-    /// processor time.
+    /// Records the `receives` of a turn that ended at `now_ns`. `cpu_ns` returns the thread's CPU
+    /// time.
     #[inline]
     pub(super) fn turned(&mut self, receives: u32, now_ns: u64, cpu_ns: impl FnOnce() -> u64) {
         let looked_ns = now_ns.saturating_sub(self.looked_at_ns);
@@ -89,7 +87,7 @@ impl Batching {
         }
         match std::mem::take(&mut self.asked) {
             0 => self.trust += TURN_ADDS,
-            // Three quarters of what was asked for is good enough.
+            // Three quarters of the target counts as a hit.
             asked if receives * 4 >= asked * 3 => self.trust += FILLED_ADDS,
             _ => self.trust /= 2.0,
         }
@@ -102,7 +100,7 @@ mod tests {
     use super::*;
 
     /// Simulates a busy thread that gets `arriving` receives every `every_us`. Returns how often a
-    /// wait asked for several.
+    /// wait was batched.
     fn drive(batching: &mut Batching, connections: usize, arriving: u32, every_us: u64) -> u32 {
         drive_at(1.0, batching, connections, arriving, every_us)
     }
@@ -125,13 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn who_has_time_takes_requests_as_they_come() {
+    fn an_underloaded_thread_does_not_batch() {
         assert_eq!(drive_at(0.7, &mut Batching::default(), 50, 10, 50), 0);
         assert!(drive_at(0.9, &mut Batching::default(), 50, 10, 50) > 1900);
     }
 
     #[test]
-    fn many_connections_under_load_are_taken_together() {
+    fn many_connections_under_load_are_batched() {
         let mut batching = Batching::default();
         assert!(drive(&mut batching, 50, 10, 50) > 1900);
         // Ten arrive during a wait; the running average is slightly lower.
@@ -146,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_that_are_not_filled_become_rare() {
+    fn waits_that_miss_their_target_become_rare() {
         // Only two of many connections are active, so never more than two receives come at a time.
         let mut batching = Batching { trust: 25.0, busy: true, ..Batching::default() };
         let mut missed = 0;
@@ -154,11 +152,11 @@ mod tests {
             missed += u32::from(batching.ask(50).is_some_and(|asked| asked > 2));
             batching.turned(2, turn * 30_000, || turn * 30_000);
         }
-        assert!(missed < 60, "{missed} of 2000 turns waited in vain");
+        assert!(missed < 60, "{missed} of 2000 turns missed their target");
     }
 
     #[test]
-    fn a_busy_time_that_ends_is_soon_forgotten() {
+    fn batching_stops_soon_after_the_load_ends() {
         let mut batching = Batching::default();
         drive(&mut batching, 50, 10, 50);
         let start_ns = 2000 * 50_000;

@@ -1,8 +1,8 @@
 //! The io_uring driver: one ring, and one system call per turn.
 //!
 //! Each turn returns receive blocks to the kernel, queues a send for every connection with output,
-//! enters the kernel once, and turns completions into events. A connection counts its requests in
-//! the kernel until their last completion, and nothing that they use is freed before.
+//! enters the kernel once, and turns completions into events. A connection counts its in-flight
+//! requests, and nothing that they reference is freed before their final completion.
 
 mod batching;
 mod receive_ring;
@@ -42,7 +42,7 @@ pub(crate) struct UringDriver {
     headers: Headers,
     /// Connections that stopped receiving because no block was free.
     starved: Vec<ConnId>,
-    /// Connections from which only one piece is received per turn.
+    /// Throttled connections, which get one receive per turn.
     measured: Vec<ConnId>,
     /// Drivers that this one has woken, by the index in `Token::Wake`.
     targets: Vec<Waker>,
@@ -54,9 +54,9 @@ pub(crate) struct UringDriver {
     /// and the length of the longest.
     sends: u32,
     longest_send_bytes: usize,
-    /// Total length of the larger sends.
+    /// Total length of the bulk sends.
     send_bytes: usize,
-    /// Whether a larger send was postponed to the next turn.
+    /// Whether a bulk send was deferred to the next turn.
     put_off: bool,
 }
 
@@ -151,7 +151,7 @@ impl UringDriver {
         Ok(conn)
     }
 
-    /// Starts to receive, unless a receive is already armed, or the connection is paused or over.
+    /// Starts to receive, unless a receive is already armed, or the connection is paused or ended.
     fn arm_receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         let wanted = connection.wants_receive && connection.phase == Phase::Open;
@@ -184,7 +184,7 @@ impl UringDriver {
         }
     }
 
-    /// Ends a connection and cancels its requests in the kernel.
+    /// Ends a connection and cancels its in-flight requests.
     pub(crate) fn end(&mut self, hub: &mut Hub, conn: ConnId, reset: bool) {
         let Some(connection) = hub.begin_end(conn, reset) else { return };
         if connection.requests == 0 {
@@ -245,8 +245,8 @@ impl UringDriver {
 
     /// Returns blocks to the kernel, and restarts receives that had stopped for lack of them.
     fn restart_starved(&mut self, hub: &mut Hub) {
-        // A few blocks are enough until some connection runs short, or again while much is being
-        // copied.
+        // Offer only a few blocks until a connection is starved, and again while receives are
+        // throttled.
         if hub.narrow || !self.starved.is_empty() {
             self.receive_ring.narrow(hub.narrow);
         }
@@ -292,7 +292,7 @@ impl UringDriver {
             // More may have to be sent afterwards, so the completion of this send ends the wait.
             self.send_bytes += staged_len;
         } else if staged_len > 0 {
-            // A connection that is closing waits for its completion, so that one ends the wait.
+            // A closing connection depends on this completion, so it must end the wait.
             if at_once && connection.phase != Phase::Closing {
                 self.sends += 1;
                 self.longest_send_bytes = self.longest_send_bytes.max(staged_len);
@@ -302,8 +302,8 @@ impl UringDriver {
         }
     }
 
-    /// The longest possible wait. A send that completes within the system call does not end the
-    /// wait, even if the socket took only a part and the rest must still be sent.
+    /// Caps the sleep after sends. A send that completes within the system call does not end the
+    /// wait, even if it was partial and the rest must still be sent.
     fn doubt(&self) -> Duration {
         match self.longest_send_bytes {
             0 => Duration::MAX,
@@ -372,7 +372,7 @@ impl UringDriver {
         if completion.more() {
             return;
         }
-        let connection = hub.connections.get_mut(conn).expect("kept while requests are out");
+        let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.receiving = false;
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
@@ -380,7 +380,8 @@ impl UringDriver {
         }
         match -result {
             libc::ENOBUFS => {
-                // A peer that sends a lot would use up all blocks again, before others get any.
+                // A high-volume peer would exhaust the blocks again before other connections get
+                // any.
                 connection.measured = true;
                 self.starved.push(conn);
             }
@@ -398,7 +399,7 @@ impl UringDriver {
     }
 
     fn sent(&mut self, hub: &mut Hub, conn: ConnId, result: i32) {
-        let connection = hub.connections.get_mut(conn).expect("kept while requests are out");
+        let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.sending = false;
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
@@ -427,7 +428,7 @@ impl UringDriver {
             // Connections that wait for their first send go before this one.
             hub.mark_dirty(conn);
         } else if !connection.output.is_empty() {
-            // This socket did not take everything last time, so it may not now.
+            // The last send was partial, so the socket may still be full.
             self.send(hub, conn, Patience::UntilWritable);
         } else if connection.phase == Phase::Closing {
             self.end(hub, conn, false);
@@ -447,7 +448,7 @@ impl UringDriver {
     }
 
     fn connected(&mut self, hub: &mut Hub, conn: ConnId, result: i32) {
-        let connection = hub.connections.get_mut(conn).expect("kept while requests are out");
+        let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
             return self.finish_if_free(hub, conn);
@@ -487,7 +488,7 @@ impl UringDriver {
         }
     }
 
-    /// Cancels everything in the kernel. Returns false if the kernel does not release it.
+    /// Cancels all in-flight requests. Returns false if some do not complete.
     pub(crate) fn quiesce(&mut self, hub: &mut Hub) -> bool {
         hub.waker.set_ring(-1);
         self.ring.cancel_everything();
@@ -536,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn more_requests_than_the_queue_holds_all_complete() {
+    fn requests_beyond_the_queue_capacity_all_complete() {
         let Ok(mut ring) = Ring::new() else {
             return println!("skipped: io_uring refused");
         };

@@ -1,11 +1,11 @@
-//! The receive blocks that the kernel may fill, in a ring of buffers shared with it.
+//! The provided-buffer ring: receive blocks that the kernel may fill.
 //!
 //! ```text
 //! entry: │ address:u64 │ len:u32 │ block:u16 │ tail:u16 (of entry 0: the ring's tail) │
 //! ```
 //!
 //! With incremental consumption (Linux 6.12), the kernel fills a block from front to back with data
-//! for any connection, and tells when the block is used up. Without it, every receive uses up a
+//! for any connection, and reports when the block is used up. Without it, every receive uses up a
 //! whole block. In both cases a block is offered again after its last chunk was dropped.
 
 #![allow(unsafe_code)]
@@ -38,7 +38,7 @@ pub(crate) struct ReceiveRing {
     entry_count: u16,
     tail: u16,
     incremental: bool,
-    /// Number of blocks offered to the kernel, and the most that may be.
+    /// Number of blocks offered to the kernel, and the maximum.
     offered: usize,
     offered_max: usize,
     /// For each block, the bytes that are already in chunks.
@@ -147,14 +147,14 @@ impl ReceiveRing {
         }
     }
 
-    /// Takes back a block that the kernel has finished with.
+    /// Reclaims a block that the kernel has finished with.
     fn withdraw(&mut self, block: u16) {
         self.offered -= 1;
         self.blocks.release(block);
     }
 }
 
-/// The number of blocks that hold as much as one turn can copy.
+/// The number of blocks that covers the throttled receive budget.
 fn few_of(block_len: usize) -> usize {
     RECEIVE_BYTES_NARROW_MAX.div_ceil(block_len)
 }

@@ -1,7 +1,7 @@
-//! Requests that use memory: sends and connects.
+//! Requests that reference user memory: sends and connects.
 //!
-//! The sent bytes belong to a connection's output queue, which neither frees nor moves them before the
-//! request completes. Headers are kept here until the kernel has copied them at submission.
+//! The sent bytes belong to a connection's output queue, which neither frees nor moves them before
+//! the request completes. Headers are kept here until the kernel has copied them at submission.
 
 #![allow(unsafe_code)]
 
@@ -17,12 +17,12 @@ use crate::connections::{ConnId, Connection};
 use crate::limits::SEND_PIECES_MAX;
 use crate::output::Staged;
 
-/// What a send does if the socket takes nothing.
+/// What a send does if the socket buffer is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
     /// It fails at once with EAGAIN, so it always completes within the system call.
     None,
-    /// It completes when the socket has taken some bytes.
+    /// It completes once some bytes have been written.
     UntilWritable,
 }
 
@@ -34,7 +34,7 @@ struct Message {
 
 /// Headers that the kernel has not copied yet.
 #[derive(Default)]
-#[expect(clippy::vec_box, reason = "the kernel holds their addresses while the lists grow")]
+#[expect(clippy::vec_box, reason = "their addresses must stay stable while the lists grow")]
 pub(crate) struct Headers {
     messages: Vec<Box<Message>>,
     addresses: Vec<Box<SockAddr>>,

@@ -1,8 +1,8 @@
-//! One io_uring: its queues, and the one system call that serves them.
+//! One io_uring instance: its queues and `io_uring_enter`.
 //!
-//! The ring is split into its halves once, for its whole life, because the half that registers the
-//! descriptor also remembers it. Requests that use memory come through an `unsafe` function whose
-//! callers keep that memory. All other requests contain only descriptors and numbers.
+//! The ring is split into submitter and queues only once, because the submitter remembers the
+//! registered ring descriptor. Requests that reference memory go through an `unsafe` function whose
+//! callers keep that memory alive. All other requests contain only descriptors and integers.
 
 #![allow(unsafe_code)]
 
@@ -29,14 +29,15 @@ const ENTER_EXT_ARG: u32 = 1 << 3;
 /// Practically forever.
 const LONG: Timespec = Timespec::new().sec(3600);
 
-/// What a completion is about: a request, or a message from another ring. Packed in 64 bits:
+/// Identifies the source of a completion: a request, or a message from another ring. Packed in 64
+/// bits:
 ///
 /// ```text
 /// │ kind:8 │ index:24 │ generation:32 │
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Token {
-    /// No one waits for this completion (cancellations, the first test request).
+    /// The completion is ignored (cancellations, the initial probe).
     Ignored,
     Receive(ConnId),
     Send(ConnId),
@@ -104,20 +105,20 @@ impl Completion {
     }
 }
 
-/// An io_uring, used only by the thread that made it.
+/// An io_uring, used only by the thread that created it.
 pub(crate) struct Ring {
     submitter: ManuallyDrop<Submitter<'static>>,
     sq: ManuallyDrop<SubmissionQueue<'static>>,
     cq: ManuallyDrop<CompletionQueue<'static>>,
     ring: NonNull<IoUring>,
-    /// Requests for which the submission queue had no room.
+    /// Requests that did not fit into the submission queue.
     overflow: VecDeque<squeue::Entry>,
     /// Number of requests whose last completion has not arrived.
     outstanding: usize,
 }
 
 impl Ring {
-    /// Sets up a ring with all features that the driver needs. The error tells what was refused.
+    /// Sets up a ring with all features that the driver needs. Fails if one is unavailable.
     pub(crate) fn new() -> io::Result<Ring> {
         let ring = IoUring::builder()
             .setup_cqsize(COMPLETIONS_MAX)
@@ -142,8 +143,7 @@ impl Ring {
         let (submitter, sq, cq) =
             (ManuallyDrop::new(submitter), ManuallyDrop::new(sq), ManuallyDrop::new(cq));
         let mut ring = Ring { submitter, sq, cq, ring, overflow: VecDeque::new(), outstanding: 0 };
-        // Without this, every system call looks up the descriptor. If it is refused, nothing else
-        // is lost.
+        // Saves a descriptor lookup per system call. Failure costs only that optimisation.
         let _ = ring.submitter.register_ring_fd();
         Ok(ring)
     }
@@ -223,11 +223,11 @@ impl Ring {
         self.push(entry.user_data(token.pack()));
     }
 
-    /// Queues a request that uses memory.
+    /// Queues a request that references memory.
     ///
     /// # Safety
-    /// Headers that it points to (message, slices, addresses) must stay until `is_drained`. Bytes
-    /// to send must stay until its completion was taken.
+    /// Headers that it points to (message, slices, addresses) must stay valid until `is_drained`.
+    /// Bytes to send must stay valid until its completion was taken.
     pub(crate) unsafe fn queue_with_memory(&mut self, entry: squeue::Entry, token: Token) {
         self.queue(entry, token);
     }
@@ -240,17 +240,17 @@ impl Ring {
                 self.sq.sync();
             }
         }
-        // SAFETY: this function is private. Requests that use memory come through
-        // `queue_with_memory`, whose callers guarantee that the memory stays.
+        // SAFETY: this function is private. Requests that reference memory come through
+        // `queue_with_memory`, whose callers guarantee that the memory stays valid.
         if !self.overflow.is_empty() || unsafe { self.sq.push(&entry) }.is_err() {
             self.overflow.push_back(entry);
         }
     }
 
-    /// Moves postponed requests into the queue, as far as there is room.
+    /// Moves overflowed requests into the submission queue until it is full.
     fn push_overflow(&mut self) {
         while let Some(entry) = self.overflow.front() {
-            // SAFETY: see `push`; the memory of the request stays until its completion.
+            // SAFETY: see `push`; the memory of the request stays valid until its completion.
             if unsafe { self.sq.push(entry) }.is_err() {
                 return;
             }
@@ -258,7 +258,7 @@ impl Ring {
         }
     }
 
-    /// Whether the kernel has taken every queued request.
+    /// Whether the kernel has consumed every queued request.
     pub(crate) fn is_drained(&self) -> bool {
         self.overflow.is_empty() && self.sq.is_empty()
     }
@@ -269,8 +269,9 @@ impl Ring {
         !self.is_drained() || self.sq.taskrun() || self.sq.cq_overflow()
     }
 
-    /// The one system call: submits everything and sleeps until there are `want` completions. If
-    /// `batch_us` is above 0, it returns that long after the first completion, even with fewer.
+    /// The one system call: submits everything and sleeps until there are `min_completions`
+    /// completions. If `batch_us` is above 0, it returns that long after the first completion, even
+    /// with fewer.
     pub(crate) fn enter(&mut self, sleep: Sleep, want: u32, batch_us: u32) -> io::Result<()> {
         self.sq.sync();
         self.push_overflow();
@@ -280,7 +281,7 @@ impl Ring {
         let want = match sleep {
             Sleep::Not => 0,
             Sleep::Forever if batch_us == 0 => want,
-            // Without a timeout, the kernel would end the whole wait after the batch's time.
+            // Without a timeout, the kernel would end the whole wait when `batch_us` has elapsed.
             Sleep::Forever => {
                 args = args.timespec(&LONG);
                 want
@@ -296,7 +297,7 @@ impl Ring {
         }
         let (submit, flags) = (self.sq.len() as u32, ENTER_GETEVENTS | ENTER_EXT_ARG);
         // SAFETY: the argument is the structure that EXT_ARG requires, and it lives for the whole
-        // call. What the submitted requests point to is kept by whoever queued them.
+        // call. The callers of `queue_with_memory` keep the memory of submitted requests valid.
         let entered = unsafe { self.submitter.enter(submit, want, flags, Some(&args)) };
         self.sq.sync();
         match entered {
@@ -344,7 +345,7 @@ impl Drop for Ring {
 /// The socket returned by an accept.
 pub(crate) fn accepted_socket(result: i32) -> OwnedFd {
     assert!(result >= 0);
-    // SAFETY: the kernel has just made this descriptor for us, and nobody else knows it.
+    // SAFETY: the kernel has just created this descriptor, and it has no other owner.
     unsafe { OwnedFd::from_raw_fd(result) }
 }
 
@@ -357,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_token_survives_packing() {
+    fn every_token_round_trips() {
         let conn = ConnId::new(0xffff_fffe, 0xff_fffe);
         for token in [
             Token::Ignored,

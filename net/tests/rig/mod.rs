@@ -2,7 +2,7 @@
 //!
 //! Every wait is for an event, with a deadline that fails the test.
 
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
+#![allow(dead_code, unreachable_pub, reason = "each test binary uses a subset")]
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, TcpStream};
@@ -15,7 +15,7 @@ use velodrome_net::{
     bind_tcp, mono_ns,
 };
 
-/// Runs a test with both drivers. Prints a note if io_uring is refused.
+/// Runs a test on both backends. Skips io_uring, with a message, if it is unavailable.
 pub fn both(test: impl Fn(DriverChoice)) {
     match driver(DriverChoice::IoUring, Limits::default()) {
         Ok(_) => test(DriverChoice::IoUring),
@@ -29,7 +29,7 @@ pub fn driver(choice: DriverChoice, limits: Limits) -> Result<Driver, DriverErro
     Driver::new(DriverConfig { choice, limits, shed_answer, ..DriverConfig::default() })
 }
 
-/// What happened on one connection.
+/// The events observed on one connection.
 #[derive(Default)]
 pub struct Seen {
     pub received: usize,
@@ -59,7 +59,7 @@ impl Rig {
     }
 
     pub fn with_limits(choice: DriverChoice, limits: Limits) -> Rig {
-        let driver = driver(choice, limits).expect("probed by `both`");
+        let driver = driver(choice, limits).expect("probed by `for_each_backend`");
         Rig::around(driver)
     }
 
@@ -97,7 +97,7 @@ impl Rig {
     pub fn until(&mut self, what: &str, done: impl Fn(&Rig) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !done(self) {
-            assert!(Instant::now() < deadline, "in vain until {what}");
+            assert!(Instant::now() < deadline, "timed out waiting until {what}");
             self.turn(Wait::Until(Some(mono_ns() + 20_000_000)));
         }
     }

@@ -1,5 +1,4 @@
-//! How connections begin and end: refused connects, half-closed streams, resets, and peers that
-//! never read.
+//! Connection lifecycle: refused connects, half-closed streams, resets, and peers that never read.
 
 mod rig;
 
@@ -13,11 +12,11 @@ use socket2::SockRef;
 use velodrome_net::{Address, CloseReason, DriverChoice, Event, Limits, Wait, mono_ns};
 
 #[test]
-fn connects_and_talks() {
+fn connects_and_exchanges_data() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let conn = rig.driver.connect(&Address::Tcp(rig.addr)).unwrap();
-        rig.driver.output(conn).expect("output is taken before the connect").extend(b"hello");
+        rig.driver.output(conn).expect("output is accepted before the connect").extend(b"hello");
         let mut connected = false;
         let mut got: Vec<u8> = Vec::new();
         while got.len() < 5 {
@@ -45,7 +44,7 @@ fn connects_and_talks() {
 }
 
 #[test]
-fn a_refused_connect_is_reported_and_its_id_dies() {
+fn a_refused_connect_is_reported_and_invalidates_its_id() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -80,7 +79,7 @@ fn a_missing_unix_socket_fails_to_connect() {
 }
 
 #[test]
-fn a_half_closed_peer_still_gets_its_answer() {
+fn a_half_closed_peer_still_gets_its_reply() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
@@ -159,7 +158,7 @@ fn close_sends_everything_first() {
 }
 
 #[test]
-fn close_waits_no_longer_than_its_patience() {
+fn close_waits_no_longer_than_the_linger_timeout() {
     both(|choice| {
         let limits = Limits { linger_ms: 50, ..Limits::default() };
         let mut rig = Rig::with_limits(choice, limits);
@@ -173,10 +172,10 @@ fn close_waits_no_longer_than_its_patience() {
 }
 
 #[test]
-fn a_connection_closed_while_connecting_says_closed() {
+fn a_connection_aborted_while_connecting_reports_closed() {
     both(|choice| {
         let mut rig = Rig::new(choice);
-        // Nobody answers at addresses that are reserved for documentation.
+        // Addresses reserved for documentation never respond.
         let conn = rig.driver.connect(&Address::Tcp("192.0.2.1:9".parse().unwrap())).unwrap();
         let failed = rig.turn(Wait::Now);
         if !failed.is_empty() {
@@ -216,16 +215,16 @@ fn a_paused_connection_is_not_read() {
             assert!(got == expected);
             client
         });
-        rig.until("all has come", |rig| rig.seen[&conn].received == 16 << 20);
+        rig.until("all is received", |rig| rig.seen[&conn].received == 16 << 20);
         writing.join().unwrap();
-        rig.until("all went back", |rig| rig.driver.unsent_bytes(conn) == 0);
+        rig.until("all is echoed", |rig| rig.driver.unsent_bytes(conn) == 0);
         drop(reading.join().unwrap());
         rig.until("it is closed", |rig| rig.closed == 1);
     });
 }
 
 #[test]
-fn too_many_connections_are_refused() {
+fn connections_beyond_the_limit_are_rejected() {
     both(|choice| {
         let limits = Limits { connections_max: 1, ..Limits::default() };
         let mut rig = Rig::with_limits(choice, limits);
@@ -236,12 +235,12 @@ fn too_many_connections_are_refused() {
 }
 
 #[test]
-fn a_request_for_sent_is_always_answered() {
+fn notify_when_sent_always_reports() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let (_client, conn) = rig.pair();
         rig.driver.notify_when_sent(conn);
-        rig.until("told at once", |rig| rig.seen[&conn].sent == 1);
+        rig.until("Sent is reported", |rig| rig.seen[&conn].sent == 1);
         rig.driver.output(conn).unwrap().extend(b"x");
         rig.turn(Wait::Now);
         assert_eq!(rig.seen[&conn].sent, 1, "small output is not worth a report");
@@ -263,7 +262,7 @@ fn stops_listening() {
 }
 
 #[test]
-fn dropping_a_busy_driver_lets_go_of_everything() {
+fn dropping_a_busy_driver_releases_everything() {
     both(|choice: DriverChoice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();

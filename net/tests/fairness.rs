@@ -1,6 +1,8 @@
-//! Long data is sent and received in parts, so that no turn takes too long.
+//! Fairness: bulk data is sent and received within a budget per turn, so that no turn takes too
+//! long.
 //!
-//! Short output does not wait behind long output, and the driver continues by itself.
+//! Small output does not wait behind bulk output, and the driver makes progress without further
+//! events.
 
 mod rig;
 
@@ -11,13 +13,13 @@ use std::thread;
 use rig::{Rig, both, pattern};
 use velodrome_net::{DriverChoice, Wait, mono_ns};
 
-/// Most bytes per turn. Receiving may exceed it by up to a block.
+/// Maximum bytes per turn. Receiving may exceed it by up to a block.
 const SHARE_BYTES: usize = 512 << 10;
-/// Additional bytes that a socket may take after the driver waited for it.
+/// Additional bytes per socket from a send that waited for it to become writable.
 const AWAITED_BYTES: usize = 256 << 10;
 
 #[test]
-fn a_turn_sends_a_share_of_what_is_long_and_all_that_is_short() {
+fn a_turn_limits_bulk_output_and_sends_all_small_output() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let value = Arc::new(pattern(4 << 20, 7));
@@ -46,7 +48,7 @@ fn a_turn_sends_a_share_of_what_is_long_and_all_that_is_short() {
             let moved = now.iter().sum::<usize>() - before.iter().sum::<usize>();
             let bound = SHARE_BYTES + long.len() * AWAITED_BYTES;
             assert!(moved <= bound, "{moved} bytes in one turn");
-            assert_eq!(rig.driver.unsent_bytes(short.1), 0, "what is short does not wait");
+            assert_eq!(rig.driver.unsent_bytes(short.1), 0, "small output is not delayed");
             before = now;
         }
         readers.into_iter().for_each(|reader| reader.join().unwrap());
@@ -54,7 +56,7 @@ fn a_turn_sends_a_share_of_what_is_long_and_all_that_is_short() {
 }
 
 #[test]
-fn what_a_full_socket_left_is_sent_as_soon_as_it_takes_more() {
+fn the_rest_of_a_partial_send_follows_once_the_socket_is_writable() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         let value = pattern(100 << 10, 3);
@@ -75,7 +77,8 @@ fn what_a_full_socket_left_is_sent_as_soon_as_it_takes_more() {
                 rig.driver.output(conn).unwrap().extend_from_slice(&value);
                 values += 1;
                 match choice {
-                    // io_uring cannot know that the socket will take everything, so it checks.
+                    // io_uring cannot know in advance whether a send will be partial, so it wakes
+                    // up to check.
                     DriverChoice::IoUring => turn_in_time(&mut rig),
                     _ => rig.turn(Wait::Now).clear(),
                 }
@@ -90,15 +93,15 @@ fn what_a_full_socket_left_is_sent_as_soon_as_it_takes_more() {
     });
 }
 
-/// Runs a turn that must end by itself.
+/// Runs a turn that must return before its timeout.
 fn turn_in_time(rig: &mut Rig) {
     let until = mono_ns() + 30_000_000_000;
     rig.turn(Wait::Until(Some(until)));
-    assert!(mono_ns() < until, "it goes on though nothing else happens");
+    assert!(mono_ns() < until, "the driver makes progress without other events");
 }
 
 #[test]
-fn a_turn_receives_a_share_while_told_to() {
+fn a_throttled_turn_receives_within_its_budget() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         rig.echo = false;
@@ -126,7 +129,7 @@ fn a_turn_receives_a_share_while_told_to() {
 }
 
 #[test]
-fn who_sends_much_does_not_keep_others_from_being_heard() {
+fn bulk_senders_do_not_starve_other_connections() {
     both(|choice| {
         let mut rig = Rig::new(choice);
         rig.echo = false;
@@ -143,7 +146,7 @@ fn who_sends_much_does_not_keep_others_from_being_heard() {
                 rig.turn(Wait::Until(Some(mono_ns() + 20_000_000)));
                 rig.seen[&conn].received == heard
             });
-            assert!(turns.is_some_and(|turns| turns <= 4), "heard after {turns:?} turns");
+            assert!(turns.is_some_and(|turns| turns <= 4), "received after {turns:?} turns");
         }
     });
 }
