@@ -1,4 +1,5 @@
-//! Who was denied what: for ACL LOG, and as events in the node's log. Neither has values or passwords.
+//! Access denials and audit events, for ACL LOG and the server log. Neither contains values or
+//! passwords.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -10,16 +11,16 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 use super::user::User;
 
-/// Most entries that a shard keeps for ACL LOG.
+/// Maximum entries that a shard keeps for ACL LOG.
 const ENTRIES_MAX: usize = 128;
-/// Longest key, channel or name in an entry, bytes.
+/// Maximum length of a key, channel or name in an entry, in bytes.
 pub const OBJECT_BYTES_MAX: usize = 256;
-/// The same denial within this time is counted, not recorded again.
+/// Identical denials within this window are coalesced into one entry.
 const SAME_MS: u64 = 60_000;
-/// Most denials that a shard reports in a second. Nobody can fill the node's log.
+/// Maximum denials that a shard reports per second, so that clients cannot flood the server log.
 const EVENTS_PER_S_MAX: u32 = 20;
 
-/// Commands whose use operators want to know about later.
+/// The commands that are audited.
 static AUDITED: LazyLock<User> = LazyLock::new(|| {
     let rules = "+@dangerous -keys -info -role -lastsave -gauges -hotkeys -bigkeys -keytree -memory \
                  -slowlog +slowlog|reset -latency +latency|reset -config|get -client|list \
@@ -27,7 +28,7 @@ static AUDITED: LazyLock<User> = LazyLock::new(|| {
     User::parse("audit", rules).expect("these commands exist")
 });
 
-/// What somebody tried to do.
+/// A denied request.
 pub struct Denial<'a> {
     /// `command`, `key`, `channel`, `database` or `auth`.
     pub reason: &'static str,
@@ -35,9 +36,9 @@ pub struct Denial<'a> {
     pub context: &'static str,
     /// The command, key, channel or database that was denied.
     pub object: &'a [u8],
-    /// Whoever was denied.
+    /// The user who was denied.
     pub user: &'a str,
-    /// What that user wanted to run.
+    /// The command that the user tried to run.
     pub command: &'static str,
 }
 
@@ -45,14 +46,14 @@ pub struct Denial<'a> {
 #[derive(Debug, Default)]
 pub struct DenialLog {
     entries: VecDeque<Entry>,
-    /// The current second, and how many events it has had.
+    /// The current second, and the number of events in it.
     events: (u64, u32),
 }
 
 #[derive(Debug)]
 struct Entry {
     id: u64,
-    /// Its place among the entries of all shards: the latest denial has the highest.
+    /// Node-wide sequence number: the latest denial has the highest.
     order: u64,
     count: u64,
     reason: &'static str,
@@ -65,12 +66,12 @@ struct Entry {
 }
 
 impl DenialLog {
-    /// Forgets all entries.
+    /// Removes all entries.
     pub fn reset(&mut self) {
         self.entries = VecDeque::new();
     }
 
-    /// Writes the latest entries, each behind its place among those of all shards.
+    /// Writes the latest entries, each preceded by its node-wide sequence number.
     pub fn write(&self, count_max: u64, moment: &Moment, out: &mut Encoder<'_>) {
         let count = self.entries.len().min(usize::try_from(count_max).unwrap_or(usize::MAX));
         out.array(count);
@@ -101,7 +102,8 @@ impl DenialLog {
         }
     }
 
-    /// Adds a denial. `order` is its place among those of all shards, `client` describes who was denied.
+    /// Adds a denial. `sequence` is its node-wide sequence number; `client` describes the
+    /// connection.
     pub fn add(&mut self, denial: &Denial<'_>, order: u64, client: String, now_ms: u64) {
         let Denial { reason, context, object, user, .. } = *denial;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
@@ -132,7 +134,7 @@ impl DenialLog {
         });
     }
 
-    /// Whether this second may have another event.
+    /// Whether the rate limit allows another event in this second.
     pub fn may_report(&mut self, now_ms: u64) -> bool {
         let now_s = now_ms / 1000;
         if self.events.0 != now_s {
@@ -143,7 +145,7 @@ impl DenialLog {
     }
 }
 
-/// The position of the first argument that nobody else may see.
+/// The index of the first argument that must be redacted.
 pub fn secret_from(spec: &Spec, args: Args<'_>) -> Option<usize> {
     match spec.full_name {
         "auth" | "mcauth" => Some(1),
@@ -154,12 +156,12 @@ pub fn secret_from(spec: &Spec, args: Args<'_>) -> Option<usize> {
     }
 }
 
-/// Whether operators want to know who has used this command.
+/// Whether use of this command is audited.
 pub fn is_audited(spec: &Spec) -> bool {
     AUDITED.may_call(spec)
 }
 
-/// Reports who runs a command of operators.
+/// Writes an audit event for an administrative command.
 pub fn report(spec: &Spec, user: &str, address: &impl Display) {
     let command = spec.full_name;
     tracing::info!(target: "audit", user, %address, command, "administrative command");
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators_deeds_are_reported_and_looks_are_not() {
+    fn administrative_commands_are_audited_except_read_only_ones() {
         for (name, reported) in [
             ("flushall", true),
             ("config|set", true),
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_fills_the_nodes_log() {
+    fn denial_events_are_rate_limited() {
         let mut log = DenialLog::default();
         let reported = (0..1000).filter(|_| log.may_report(1999)).count();
         assert_eq!(reported, EVENTS_PER_S_MAX as usize);

@@ -1,4 +1,4 @@
-//! API keys: passwords that nobody can guess, and the rights that come with them.
+//! API keys (randomly generated passwords) and their roles.
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -6,29 +6,29 @@ use utoipa::ToSchema;
 
 use super::user::{User, to_hex};
 
-/// What keys begin with, so that they are recognised where they do not belong.
+/// The prefix of API keys, which makes leaked keys recognisable.
 const KEY_PREFIX: &str = "vk_";
-/// Digits of 256 random bits.
+/// Hexadecimal digits for 256 random bits.
 pub const SECRET_DIGITS: usize = 64;
 
-/// Rights that most users fall into. Each role may do what those before it may.
+/// Predefined permission sets. Each role includes the permissions of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Reads keys.
     Read,
-    /// Writes them as well.
+    /// Reads and writes keys.
     Write,
-    /// May do everything.
+    /// Has all permissions.
     Admin,
 }
 
-/// The commands among the dangerous ones that only look.
+/// The read-only commands of the `@dangerous` category.
 const LOOKS: &str = "+info +role +lastsave +gauges +keytree +hotkeys +bigkeys +memory|map +client|list \
                      +slowlog|get +slowlog|len +latency -latency|reset";
 
 impl Role {
-    /// As ACL SETUSER takes them.
+    /// The role's rules, in ACL SETUSER syntax.
     pub fn rules(self) -> String {
         match self {
             Role::Read => format!("%R~* +@all -@write -@scripting -@dangerous {LOOKS}"),
@@ -37,7 +37,7 @@ impl Role {
         }
     }
 
-    /// The role that comes closest to what a user may do.
+    /// The role closest to a user's permissions.
     pub fn of(user: &User) -> Role {
         match user {
             user if user.may_everything() => Role::Admin,
@@ -47,21 +47,22 @@ impl Role {
     }
 }
 
-/// Makes what nobody can guess: hexadecimal digits.
+/// Generates a cryptographically random hexadecimal string.
 pub fn new_secret(digits: usize) -> Result<String, String> {
     let mut random = vec![0; digits.div_ceil(2)];
-    getrandom::fill(&mut random).map_err(|error| format!("no random numbers: {error}"))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| format!("cannot get random bytes from the operating system: {error}"))?;
     let mut secret = to_hex(&random);
     secret.truncate(digits);
     Ok(secret)
 }
 
-/// Makes a key for a program.
+/// Generates an API key.
 pub fn new_key() -> Result<String, String> {
     Ok(format!("{KEY_PREFIX}{}", new_secret(SECRET_DIGITS)?))
 }
 
-/// Whether this looks like a key. Passwords that people choose do not, whatever they begin with.
+/// Whether this has the format of an API key. A chosen password with the same prefix does not.
 pub fn is_key(sent: &str) -> bool {
     sent.strip_prefix(KEY_PREFIX).is_some_and(|digits| digits.len() == SECRET_DIGITS)
 }
@@ -74,7 +75,7 @@ mod tests {
     use crate::user::every_command;
 
     #[test]
-    fn each_role_may_do_more_than_the_one_before() {
+    fn each_role_includes_the_permissions_of_the_previous_one() {
         let [read, write, admin] = Role::value_variants() else { panic!("three roles") };
         let [read, write, admin] =
             [read, write, admin].map(|role| User::parse("ann", &role.rules()).unwrap());

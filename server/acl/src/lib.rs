@@ -1,13 +1,13 @@
-//! Who is this, and what may they do? Every protocol asks here.
+//! Authentication and authorisation for every protocol.
 //!
-//! | module | what it has |
+//! | module | contents |
 //! |---|---|
-//! | `user` | one user: passwords, and rights to commands, keys and channels, in the words of Redis's ACL |
+//! | `user` | one user: passwords, and Redis ACL rules for commands, keys and channels |
 //! | `users` | all users of the node |
-//! | `audit` | what was denied, and what operators did |
-//! | `keys` | roles, and keys for programs |
-//! | `rate` | limits of requests a second |
-//! | `sessions` | the sessions of browsers |
+//! | `audit` | denials and audit events |
+//! | `keys` | roles and API keys |
+//! | `rate` | request rate limits |
+//! | `sessions` | browser sessions |
 
 pub mod audit;
 mod keys;
@@ -25,11 +25,11 @@ pub use keys::{Role, SECRET_DIGITS, is_key, new_key, new_secret};
 pub use rate::Rate;
 pub use sessions::Sessions;
 
-/// What one shard knows of users.
+/// One shard's ACL state.
 #[derive(Debug, Default)]
 pub struct Access {
-    /// The latest users that the shard has heard of.
+    /// The latest user list that the shard has seen.
     pub users: Arc<Users>,
-    /// What it has denied its clients.
+    /// Denials of this shard's clients.
     pub denials: DenialLog,
 }

@@ -1,4 +1,4 @@
-//! A limit of requests a second.
+//! Request rate limiting, by the generic cell rate algorithm (GCRA).
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -8,12 +8,13 @@ use velodrome_protocol::command::{Spec, flags};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// So many requests a second, of which a second's worth may come at once. Clones count together, on any thread.
+/// A limit on requests per second, with a burst of one second's worth. Clones share the limit
+/// across threads.
 #[derive(Clone, Debug)]
 pub struct Rate {
     /// The limit.
     pub per_s: NonZeroU32,
-    /// When the requests so far would be done if they had come evenly.
+    /// When the requests so far would have finished if they had arrived evenly at the limit.
     paid_until_ns: Arc<AtomicU64>,
 }
 
@@ -23,7 +24,7 @@ impl Rate {
         Some(Rate { per_s: NonZeroU32::new(per_s)?, paid_until_ns: Arc::default() })
     }
 
-    /// Counts a request, unless it is one too many.
+    /// Counts a request, or returns false if it exceeds the limit.
     pub fn admits(&self, now_ms: u64) -> bool {
         let (now_ns, each_ns) = (now_ms * 1_000_000, SECOND_NS / u64::from(self.per_s.get()));
         let pay = |until_ns: u64| {
@@ -32,8 +33,8 @@ impl Rate {
         self.paid_until_ns.fetch_update(Relaxed, Relaxed, pay).is_ok()
     }
 
-    /// Whether a user's limit may refuse this command. Without SELECT or MULTI the rest of a pipeline would do harm, and
-    /// operators must be able to lift a limit.
+    /// Whether a user's rate limit applies to this command. Rejecting SELECT or MULTI would make
+    /// the rest of a pipeline harmful, and operators must be able to lift a limit.
     pub fn concerns(spec: &Spec) -> bool {
         let is_spared =
             ["connection", "transaction", "admin"].iter().any(|it| spec.in_category(it));
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_may_come_at_once_and_a_pause_saves_up_no_more() {
+    fn allows_a_burst_of_one_second_and_no_more_after_a_pause() {
         let rate = Rate::new(100).unwrap();
         let admitted = |now_ms| (0..1000).filter(|_| rate.clone().admits(now_ms)).count();
         assert_eq!([5000, 5000, 5250, 4000, 60_000].map(admitted), [100, 0, 25, 0, 100]);

@@ -1,4 +1,4 @@
-//! The sessions of browsers, which cannot send a key with every request.
+//! Sessions for browsers, which cannot send an API key with every request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,17 +8,17 @@ use hashbrown::HashMap;
 use super::user::User;
 use super::users::Users;
 
-/// Most sessions at the same time. The oldest makes room for a new one.
+/// Maximum concurrent sessions. A new one evicts the least recently used.
 const SESSIONS_MAX: usize = 1024;
-/// A session ends when it was not used for this long.
+/// Idle timeout of a session.
 const IDLE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// The sessions of browsers, by their tokens.
+/// Browser sessions, by token.
 #[derive(Default)]
 pub struct Sessions(Mutex<HashMap<String, Session>>);
 
 struct Session {
-    /// As it was when the session began.
+    /// The user as of the start of the session.
     user: Arc<User>,
     used: Instant,
 }
@@ -37,7 +37,7 @@ impl Sessions {
         sessions.insert(token, Session { user, used: now });
     }
 
-    /// Whose session this is, unless that user could no longer log in.
+    /// The session's user, unless its credentials are no longer valid.
     pub fn recognise(&self, token: &str, users: &Users, now: Instant) -> Option<Arc<User>> {
         let mut sessions = self.sessions();
         let session = sessions.get_mut(token)?;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_end_when_unused_and_never_fill_memory() {
+    fn sessions_expire_when_idle_and_are_bounded() {
         let (sessions, begun) = (Sessions::default(), Instant::now());
         let mut users = Users::with_password(Some("secret"));
         let ann = users.default_user().clone();
@@ -72,7 +72,7 @@ mod tests {
             sessions.begin(number.to_string(), ann.clone(), after(number));
         }
         let now = after(SESSIONS_MAX as u64);
-        assert_eq!(sessions.recognise("0", &users, now), None, "the oldest made room");
+        assert_eq!(sessions.recognise("0", &users, now), None, "the oldest was evicted");
         assert_eq!(sessions.recognise("1", &users, now), Some(ann));
         assert_eq!(sessions.recognise("1", &users, now + IDLE_MAX), None);
         sessions.end("2");

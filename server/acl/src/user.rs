@@ -1,8 +1,9 @@
-//! A user: its passwords, and the commands, keys and channels that it may use.
+//! An ACL user: its passwords, and the commands, keys and channels that it may access.
 //!
-//! Users are described in the rules of Redis's ACL: `on >secret ~orders:* +@read -keys`. The rules for
-//! commands are kept in order, because each overrides those before it, and also as one bit for each row of
-//! the command table. So a check reads one bit, and then matches keys and channels with a few patterns.
+//! Users are described by Redis ACL rules: `on >secret ~orders:* +@read -keys`. Command rules are
+//! kept in order, because each overrides earlier ones, and are also compiled into a bitmap with one
+//! bit per row of the command table. So a check reads one bit, then matches keys and channels
+//! against a few patterns.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, LazyLock};
@@ -19,36 +20,37 @@ use velodrome_protocol::resp::Args;
 
 use crate::Rate;
 
-/// Longest name and rules of a user together, bytes.
+/// Maximum combined length of a user's name and rules, in bytes.
 const USER_BYTES_MAX: usize = 16 << 10;
 /// The name of the user that every connection begins with.
 pub const DEFAULT: &str = "default";
 
-/// What is kept of a password.
+/// The SHA-256 hash of a password.
 pub type Hash = [u8; 32];
 
-/// Somebody who may use the node, and what for.
+/// An ACL user and its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// How the user logs in.
+    /// The username.
     pub name: Arc<str>,
     /// Whether the user may log in.
     pub is_on: bool,
-    /// Any password is right.
+    /// Whether any password is accepted (`nopass`).
     pub is_open: bool,
-    /// How many requests all its connections to this node may send.
+    /// The rate limit shared by all its connections to this node.
     pub rate: Option<Rate>,
     passwords: Vec<Hash>,
     commands: Commands,
-    /// Patterns of keys. One that covers all keys stands alone.
+    /// Key patterns. A pattern that covers all keys is the only entry.
     keys: Vec<KeyPattern>,
-    /// Patterns of channels. One that covers all channels stands alone.
+    /// Channel patterns. A pattern that covers all channels is the only entry.
     channels: Vec<String>,
-    /// The numbers of the databases, ascending; `None` for all.
+    /// The allowed databases, ascending; `None` for all.
     databases: Option<Vec<u16>>,
 }
 
-/// Commands whose rules also hold for what memcached's clients do. Otherwise they could get round them.
+/// Commands whose rules also apply to their memcached equivalents, which could otherwise bypass
+/// them.
 const MEMCACHED: [(&str, &str); 6] = [
     ("get", "mcget"),
     ("set", "mcset"),
@@ -60,7 +62,7 @@ const MEMCACHED: [(&str, &str); 6] = [
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Commands {
-    /// `+get`, `-@dangerous`, …: the last one that concerns a command decides.
+    /// `+get`, `-@dangerous`, …: the last one that matches a command wins.
     rules: Vec<String>,
     allowed: [u64; SPEC_COUNT.div_ceil(64)],
 }
@@ -72,7 +74,7 @@ struct KeyPattern {
     writes: bool,
 }
 
-/// What a user may not do.
+/// What a user was denied access to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denied<'a> {
     /// The command itself.
@@ -100,7 +102,7 @@ pub fn every_command() -> impl Iterator<Item = &'static Spec> {
 }
 
 impl User {
-    /// A user without any rights, as `ACL SETUSER name` makes it.
+    /// A user without permissions, as `ACL SETUSER name` creates it.
     pub fn new(name: &str) -> User {
         User {
             name: name.into(),
@@ -115,7 +117,7 @@ impl User {
         }
     }
 
-    /// A user who may do everything.
+    /// A user with all permissions.
     pub fn unlimited(name: &str, password: Option<&str>) -> User {
         let mut user = User::new(name);
         user.is_on = true;
@@ -126,13 +128,13 @@ impl User {
         user
     }
 
-    /// Makes this the only password; `None` lets everybody in.
+    /// Makes this the only password; `None` means `nopass`.
     pub fn set_password(&mut self, password: Option<&str>) {
         self.is_open = password.is_none();
         self.passwords = password.iter().map(|it| hash(it.as_bytes())).collect();
     }
 
-    /// Reads a user as [`User::rules`] writes it.
+    /// Parses a user from the output of [`User::rules`].
     pub fn parse(name: &str, rules: &str) -> Result<User, String> {
         let mut user = User::new(name);
         user.change_all(rules.split_whitespace())?;
@@ -142,7 +144,8 @@ impl User {
     /// Applies rules in order.
     ///
     /// # Errors
-    /// Names the rule that is wrong, in the words of Redis. The user is useless then.
+    /// Names the invalid rule, with Redis's error text. The user is then partially modified and
+    /// must be discarded.
     pub fn change_all<'a>(&mut self, rules: impl Iterator<Item = &'a str>) -> Result<(), String> {
         for rule in rules {
             self.change(rule).map_err(|why| {
@@ -152,7 +155,7 @@ impl User {
             })?;
         }
         if self.name.len() + self.rules().len() > USER_BYTES_MAX {
-            return Err(format!("The rules of one user may have {USER_BYTES_MAX} bytes at most"));
+            return Err(format!("The rules of one user must not exceed {USER_BYTES_MAX} bytes"));
         }
         Ok(())
     }
@@ -164,7 +167,7 @@ impl User {
             return self.add_databases(numbers).ok_or(SYNTAX);
         }
         if let Some(number) = lower.strip_prefix("rate=") {
-            let expected = "Expected requests a second, as in rate=1000, or rate=0 for no limit";
+            let expected = "Expected requests per second, as in rate=1000, or rate=0 for no limit";
             self.rate = Rate::new(number.trim_end_matches("/s").parse().map_err(|_| expected)?);
             return Ok(());
         }
@@ -191,7 +194,9 @@ impl User {
                 return Err("Expected text in UTF-8");
             }
             _ if rule.starts_with('(') => {
-                return Err("Selectors are not supported: create another user for these rights");
+                return Err(
+                    "Selectors are not supported: create another user for these permissions",
+                );
             }
             _ => match (rule.get(..1).unwrap_or_default(), rule.get(1..).unwrap_or_default()) {
                 (">", password) => self.add_password(hash(password.as_bytes())),
@@ -274,7 +279,8 @@ impl User {
         Some(())
     }
 
-    /// The rules that make this user, as ACL LIST shows them. They contain no password, only hashes.
+    /// The rules that define this user, as ACL LIST shows them. They contain no password, only
+    /// hashes.
     pub fn rules(&self) -> String {
         let mut text = self.flags().collect::<Vec<_>>().join(" ");
         let mut add = |word: &str| {
@@ -282,7 +288,7 @@ impl User {
             text.push_str(word);
         };
         self.passwords().for_each(|password| add(&format!("#{password}")));
-        // Redis allows new users all channels if it is told to, so this is said aloud.
+        // Redis can be configured to allow new users all channels, so the reset is explicit.
         let reset = if self.may_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().unwrap_or_default();
         [&*self.keys_text(), reset, &*self.channels_text(), &*databases, &*self.commands_text()]
@@ -293,7 +299,7 @@ impl User {
         text
     }
 
-    /// The words of ACL GETUSER for the user's state.
+    /// The user's flags, as ACL GETUSER lists them.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let open = self.is_open.then_some("nopass");
         std::iter::once(if self.is_on { "on" } else { "off" }).chain(open)
@@ -335,14 +341,15 @@ impl User {
         })
     }
 
-    /// Whether this is one of the user's passwords. All are compared, so the time taken tells nothing.
+    /// Whether this is one of the user's passwords. All are compared in constant time, to avoid a
+    /// timing side channel.
     pub fn has_password(&self, password: &Hash) -> bool {
         let known = self.passwords.iter();
         let found = known.fold(Choice::from(0), |found, known| found | known.ct_eq(password));
         self.is_open || bool::from(found)
     }
 
-    /// Whether whoever can log in as `other` can log in as this user.
+    /// Whether every password that authenticates `other` also authenticates this user.
     pub fn has_passwords_of(&self, other: &User) -> bool {
         self.is_open || !other.is_open && other.passwords.iter().all(|it| self.has_password(it))
     }
@@ -352,12 +359,12 @@ impl User {
         self.commands.allow(spec)
     }
 
-    /// The same by the command's full name.
+    /// Like `may_call`, by the command's full name.
     pub fn may_run(&self, command: &str) -> bool {
         find_full(command.as_bytes()).is_some_and(|spec| self.may_call(spec))
     }
 
-    /// Whether no check is needed.
+    /// Whether the user has all permissions, so that checks can be skipped.
     pub fn may_everything(&self) -> bool {
         self.may_all_keys()
             && self.may_all_channels()
@@ -378,7 +385,8 @@ impl User {
         self.channels.first().is_some_and(|first| first == ALL)
     }
 
-    /// Whether the user may run this request in database `db`. Its number of arguments is right.
+    /// Checks whether the user may run this request in database `db`. Its arity must already be
+    /// validated.
     pub fn check<'a>(&self, spec: &'static Spec, args: Args<'a>, db: u8) -> Result<(), Denied<'a>> {
         if spec.flags.contains(flags::NO_AUTH) {
             return Ok(());
@@ -407,12 +415,12 @@ impl User {
         Ok(())
     }
 
-    /// Whether the user may do to this key what the flags of the key's specification say.
+    /// Whether the user may access this key in the way that the key specification's flags describe.
     fn may_use(&self, key: &[u8], does: &[&str]) -> bool {
         if does.contains(&"not_key") {
             return true;
         }
-        // With a `*` it stands for any keys, and without one for none.
+        // A SORT pattern with a `*` can refer to any key, and one without refers to none.
         if is_pattern(does) {
             return !key.contains(&b'*');
         }
@@ -425,8 +433,8 @@ impl User {
         })
     }
 
-    /// Whether the user may listen or send to this channel. A pattern must itself be allowed, letter by
-    /// letter, unless all channels are.
+    /// Whether the user may subscribe or publish to this channel. A pattern must match an allowed
+    /// pattern literally, unless all channels are allowed.
     pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.may_all_channels()
             || self.channels.iter().any(|known| match is_pattern {
@@ -436,7 +444,7 @@ impl User {
     }
 }
 
-/// A line of ACL LIST and of the file of users.
+/// A line of ACL LIST and of the ACL file.
 impl std::fmt::Display for User {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "user {} {}", self.name, self.rules())
@@ -491,7 +499,7 @@ impl Commands {
                 _ => UNKNOWN,
             });
         }
-        // What the new rule decides, no older one needs to.
+        // Drop the earlier rules that the new one overrides.
         self.rules.retain(|known| {
             let rest = known[1..].strip_prefix(name);
             !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -514,7 +522,7 @@ fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
     }
 }
 
-/// The rule that somebody meant who has misspelt a command or category.
+/// The closest valid rule for a misspelt command or category.
 fn suggestion(rule: &str) -> Option<String> {
     let lower = rule.to_ascii_lowercase();
     let (sign, name) = lower.split_at_checked(1)?;
@@ -537,13 +545,13 @@ pub fn is_rule_elsewhere(rule: &str) -> bool {
     }
 }
 
-/// Whether a text can stand between the blanks of a rule.
+/// Whether a text can be one whitespace-separated token of a rule list.
 pub fn is_word(text: &str) -> bool {
     let is_bad = |it: char| it.is_whitespace() || "\0\u{fffd}".contains(it);
     !text.is_empty() && !text.contains(is_bad)
 }
 
-/// What is kept of a password.
+/// Hashes a password for storage.
 pub fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
@@ -556,7 +564,7 @@ fn parse_hash(digits: &str) -> Result<Hash, &'static str> {
     )
 }
 
-/// The bytes as digits.
+/// Encodes bytes as hexadecimal.
 pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
         // Writing to a string cannot fail.
@@ -565,7 +573,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The hash that these digits stand for.
+/// Decodes a hash from hexadecimal.
 pub fn from_hex(text: &str) -> Option<Hash> {
     if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -587,7 +595,7 @@ mod tests {
         User::parse("ann", rules).unwrap()
     }
 
-    /// What the user may not do of a request, which is written as typed into a terminal.
+    /// What the user is denied in an inline request; empty if it is allowed.
     fn denied(user: &User, request: &str) -> String {
         let (mut words, line) = (ArgBuf::new(), format!("{request}\n"));
         let parsed =
@@ -605,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_read_back_what_they_show() {
+    fn rules_round_trip() {
         let hash = to_hex(&hash(b"pw"));
         for (rules, shown) in [
             ("", "off resetchannels -@all"),
@@ -636,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_rules_are_named() {
+    fn errors_name_the_invalid_rule() {
         for (rule, why) in [
             ("foo", "Syntax error"),
             ("%~a", "Syntax error"),
@@ -716,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn sort_reads_no_keys_that_a_user_may_not() {
+    fn sort_cannot_read_forbidden_keys() {
         let ann = user("on ~a* +sort");
         for (request, expected) in [
             ("SORT a BY nosort GET # STORE ab", ""),

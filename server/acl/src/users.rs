@@ -1,10 +1,10 @@
 //! All users of a node.
 //!
-//! A change makes a new list. Every shard keeps the list that it has seen last and looks for a newer one
-//! at the beginning of each turn, so requests never wait for a lock.
+//! The list is copy-on-write. Each shard keeps the last list that it saw and checks for a newer one
+//! at the start of each turn, so requests never wait for a lock.
 //!
-//! In a cluster all nodes have the same users: the control thread has each new list committed, and puts it
-//! here. Until the first change every node has those of its own configuration.
+//! In a cluster all nodes share one list: the control thread commits each new list through Raft and
+//! installs it here. Until the first change, each node uses the users of its own configuration.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -22,22 +22,22 @@ use velodrome_ring::limits::USERS_BYTES_MAX;
 use super::keys::is_key;
 use super::user::{DEFAULT, User, hash, is_rule_elsewhere, is_word};
 
-/// Most users.
+/// Maximum number of users.
 const USERS_MAX: usize = 1000;
 
-const NO_FILE: &str = "There is no file for users: start the node with --aclfile FILE";
+const NO_FILE: &str = "No ACL file is configured: start the node with --aclfile FILE";
 
-/// The users at one moment. There always is a default user.
+/// A snapshot of the users. It always contains the default user.
 #[derive(Clone, Debug)]
 pub struct Users {
-    /// Rises with each change on this node.
+    /// Incremented by each change on this node.
     version: u64,
-    /// The cluster's revision; 0 for users of this node alone.
+    /// The cluster's revision; 0 if the list is local to this node.
     revision: u64,
     users: BTreeMap<Arc<str>, Arc<User>>,
 }
 
-/// What somebody wants to do with the users.
+/// A change to the users or the ACL file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// ACL SETUSER
@@ -52,14 +52,14 @@ pub enum Edit {
         /// The users.
         names: Vec<String>,
     },
-    /// Takes the users of the file.
+    /// ACL LOAD
     Load,
-    /// Writes the users to the file.
+    /// ACL SAVE
     Save,
 }
 
 impl Edit {
-    /// What a command asks for, if it changes users or their file.
+    /// The edit that a command requests, if it changes the users or the ACL file.
     pub fn of(command: &AclCommand<'_>) -> Option<Edit> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match *command {
@@ -88,14 +88,15 @@ impl Default for Users {
 }
 
 impl Users {
-    /// Only the default user, with all rights.
+    /// Only the default user, with all permissions.
     pub fn with_password(password: Option<&str>) -> Users {
         let mut users = Users { version: 0, revision: 0, users: BTreeMap::new() };
         users.put(User::unlimited(DEFAULT, password));
         users
     }
 
-    /// Takes the users of a file, which has the lines of ACL LIST. The default user stays if it is not there.
+    /// Replaces the users with those of an ACL file, in ACL LIST format. The default user is kept
+    /// if the file does not define it.
     fn replace(&mut self, text: &str) -> Result<(), String> {
         self.users.retain(|name, _| &**name == DEFAULT);
         let mut seen = HashSet::new();
@@ -105,7 +106,7 @@ impl Users {
                 (None, _) => continue,
                 (Some(word), _) if word.starts_with('#') => continue,
                 (Some("user"), Some(name)) if !seen.insert(name) => {
-                    Err(format!("user '{name}' has a line already: keep one of them"))
+                    Err(format!("user '{name}' is defined twice: remove one of the lines"))
                 }
                 (Some("user"), Some(name)) => self.set(name, std::iter::once("reset").chain(words)),
                 _ => Err("expected `user NAME RULES`, as ACL LIST shows it".to_owned()),
@@ -115,7 +116,8 @@ impl Users {
         Ok(())
     }
 
-    /// The users of a cluster. Whom this version does not understand gets no rights.
+    /// Builds the users from the cluster's list. A user whose rules this version cannot parse gets
+    /// no permissions.
     pub fn of_cluster(list: &UserList) -> Users {
         let mut users = Users { version: 0, revision: list.revision, users: BTreeMap::new() };
         users.put(User::new(DEFAULT));
@@ -124,7 +126,7 @@ impl Users {
                 tracing::error!(
                     user = name,
                     error,
-                    "this version does not understand a user's rules"
+                    "cannot parse a user's ACL rules, so it is disabled: upgrade this node"
                 );
                 User::new(name)
             }));
@@ -132,13 +134,14 @@ impl Users {
         users
     }
 
-    /// Whether the whole cluster has these users.
+    /// Whether this list is shared by the whole cluster.
     pub fn are_of_cluster(&self) -> bool {
         self.revision != 0
     }
 
-    /// These users as the next list of the cluster. Rules for commands that we lack are left out: they have no
-    /// effect, and nodes of the release before would take all rights from a user who has one.
+    /// These users as the cluster's next list. Rules for unsupported commands are omitted: they
+    /// have no effect, and nodes of the previous release would revoke all permissions of a user who
+    /// has one.
     pub fn to_cluster(&self) -> UserList {
         let rules = self.iter().map(|user| {
             let rules = user.rules();
@@ -154,7 +157,7 @@ impl Users {
         self.users.get(name)
     }
 
-    /// The user of a connection that has not said who it is.
+    /// The user of an unauthenticated connection.
     pub fn default_user(&self) -> &Arc<User> {
         &self.users[DEFAULT]
     }
@@ -164,45 +167,46 @@ impl Users {
         Some(self.default_user()).filter(|user| user.is_open && user.is_on)
     }
 
-    /// By name.
+    /// The users, ordered by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.users.values()
     }
 
-    /// The user with this name and password, if it is on.
+    /// The user with this name and password, if it is enabled.
     pub fn authenticate(&self, name: &str, password: impl AsRef<[u8]>) -> Option<&Arc<User>> {
-        // The time taken does not tell whether the user exists.
+        // Hash first, so that timing does not reveal whether the user exists.
         let password = hash(password.as_ref());
         let user = self.get(name)?;
         (user.has_password(&password) && user.is_on).then_some(user)
     }
 
-    /// The user who sends this over HTTP: an API key, `USER:PASSWORD`, or the default user's password. Some
-    /// clients must send a name, and may give any to the default user's password.
+    /// Authenticates an HTTP credential: an API key, `USER:PASSWORD`, or the default user's
+    /// password. Some clients must send a username, so that password is accepted with any unknown
+    /// name.
     pub fn recognise(&self, sent: &str) -> Option<&Arc<User>> {
         if is_key(sent) {
             let key = hash(sent.as_bytes());
-            // All are compared, so the time taken tells nothing.
+            // Compare with every user, to avoid a timing side channel.
             let has_key =
                 |user: &&Arc<User>| user.has_password(&key) && !user.is_open && user.is_on;
             return self.iter().filter(has_key).last();
         }
         let (name, password) = sent.split_once(':').unwrap_or((DEFAULT, sent));
         let name = self.get(name).map_or(DEFAULT, |user| &user.name);
-        // That a user needs no password is no reason to take any key for that user's.
+        // A `nopass` user must not match arbitrary credentials.
         let user = |name, sent| self.authenticate(name, sent).filter(|user| !user.is_open);
         user(DEFAULT, sent).or_else(|| user(name, password))
     }
 
-    /// The present rights of somebody who has logged in, if that would still succeed.
+    /// The current definition of an authenticated user, if its credentials are still valid.
     pub fn renewed(&self, before: &User) -> Option<&Arc<User>> {
         self.get(&before.name).filter(|user| user.is_on && user.has_passwords_of(before))
     }
 
-    /// Makes a change. `file` is what the file of users says.
+    /// Applies an edit. `file` is the content of the ACL file.
     ///
     /// # Errors
-    /// Says what is wrong. These users are useless then.
+    /// Describes what is invalid. The list is then partially modified and must be discarded.
     pub fn edit(&mut self, edit: &Edit, file: &str) -> Result<Done, String> {
         let mut done = Done::Ok;
         match edit {
@@ -220,7 +224,7 @@ impl Users {
         let bytes: usize = self.iter().map(|user| user.name.len() + user.rules().len()).sum();
         if self.users.len() > USERS_MAX || bytes > USERS_BYTES_MAX {
             return Err(format!(
-                "There may be {USERS_MAX} users with {USERS_BYTES_MAX} bytes of rules: delete some"
+                "The limit is {USERS_MAX} users and {USERS_BYTES_MAX} bytes of rules: delete some"
             ));
         }
         Ok(done)
@@ -237,7 +241,7 @@ impl Users {
         Ok(())
     }
 
-    /// Makes this the only password of the default user; `None` lets everybody in.
+    /// Makes this the only password of the default user; `None` means `nopass`.
     pub fn set_password(&mut self, password: Option<&str>) {
         let mut user = User::clone(self.default_user());
         user.set_password(password);
@@ -249,7 +253,7 @@ impl Users {
     }
 }
 
-/// The latest list, for all threads.
+/// The current user list, shared by all threads.
 #[derive(Debug, Default)]
 pub struct LatestUsers {
     users: Mutex<Arc<Users>>,
@@ -259,10 +263,10 @@ pub struct LatestUsers {
 }
 
 impl LatestUsers {
-    /// The users of a node that starts.
+    /// Loads the users at startup.
     ///
     /// # Errors
-    /// Says what is wrong in the file.
+    /// If the ACL file is unreadable or invalid.
     pub fn load(password: Option<&str>, file: Option<PathBuf>) -> Result<Self, String> {
         let users = Mutex::new(Users::with_password(password).into());
         let latest = Self { users, file, ..Self::default() };
@@ -278,12 +282,12 @@ impl LatestUsers {
         self.version.load(Ordering::Acquire) == users.version
     }
 
-    /// The users as they are now.
+    /// The current users.
     pub fn get(&self) -> Arc<Users> {
         self.locked().clone()
     }
 
-    /// Does what somebody wants, on a node alone.
+    /// Applies an edit on a standalone node.
     pub fn edit(&self, edit: &Edit) -> Result<Done, String> {
         if *edit == Edit::Save {
             return self.save();
@@ -296,7 +300,7 @@ impl LatestUsers {
         Ok(done)
     }
 
-    /// What the file says, if the change needs it.
+    /// The content of the ACL file, if the edit needs it.
     pub fn file_for(&self, edit: &Edit) -> Result<String, String> {
         if *edit != Edit::Load {
             return Ok(String::new());
@@ -305,7 +309,7 @@ impl LatestUsers {
         std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Writes the users to the file: all or none.
+    /// Writes the ACL file atomically.
     pub fn save(&self) -> Result<Done, String> {
         let path = self.file.as_deref().ok_or(NO_FILE)?;
         let text: String = self.get().iter().map(|user| format!("{user}\n")).collect();
@@ -329,7 +333,7 @@ impl LatestUsers {
         self.put(&mut latest, users);
     }
 
-    /// Takes the users of the cluster, once it has some.
+    /// Installs the cluster's user list, once it has one.
     pub fn follow(&self, list: &UserList) {
         let mut latest = self.locked();
         if list.revision != 0 && list.revision != latest.revision {
@@ -338,15 +342,15 @@ impl LatestUsers {
                 && !users.default_user().has_passwords_of(latest.default_user())
             {
                 tracing::warn!(
-                    "the cluster's default user has another password than this node's settings: change \
-                     it with ACL SETUSER default"
+                    "the cluster's default user has a different password from this node's \
+                     configuration: change it with ACL SETUSER default"
                 );
             }
             self.put(&mut latest, users);
         }
     }
 
-    /// Numbers the denials of all shards.
+    /// The next node-wide sequence number for a denial.
     pub fn next_denial(&self) -> u64 {
         self.denials.fetch_add(1, Ordering::Relaxed)
     }
@@ -398,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn http_knows_keys_without_names() {
+    fn http_authenticates_api_keys_without_a_username() {
         let mut users = Users::with_password(Some("secret"));
         let [ann, eve] = [1, 2].map(|digit: u8| format!("vk_{}", digit.to_string().repeat(64)));
         for (name, rules) in [
@@ -425,13 +429,10 @@ mod tests {
     }
 
     #[test]
-    fn users_outlive_the_node_in_a_file() {
+    fn users_persist_in_the_acl_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("users.acl");
-        assert!(
-            LatestUsers::load(None, Some(path.clone())).is_err(),
-            "a missing file is a mistake"
-        );
+        assert!(LatestUsers::load(None, Some(path.clone())).is_err(), "a missing file is an error");
         std::fs::write(&path, "# nobody yet\n\n").unwrap();
         let latest = LatestUsers::load(Some("secret"), Some(path.clone())).unwrap();
         latest.edit(&set("ann", "on >pw ~a* +@read")).unwrap();
@@ -443,7 +444,7 @@ mod tests {
         assert!(again.get().authenticate(DEFAULT, "secret").is_some());
         std::fs::write(&path, "user bob on\nuser ann on\nuser bob off\n").unwrap();
         let error = again.edit(&Edit::Load).unwrap_err();
-        assert!(error.contains("line 3: user 'bob' has a line already"), "{error}");
+        assert!(error.contains("line 3: user 'bob' is defined twice"), "{error}");
         std::fs::write(&path, "user bob on\nuser ann +nope\n").unwrap();
         let error = again.edit(&Edit::Load).unwrap_err();
         assert!(error.contains("line 2: Error in ACL SETUSER modifier '+nope'"), "{error}");
@@ -451,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_passes_users_on() {
+    fn users_propagate_through_the_cluster() {
         let (one, other) = (LatestUsers::default(), LatestUsers::default());
         one.edit(&set("ann", "on >pw ~a* +@read +vadd -@json")).unwrap();
         let list = one.get().to_cluster();
@@ -461,8 +462,8 @@ mod tests {
         assert_eq!(other.get().to_cluster(), UserList { revision: list.revision + 1, ..list });
         let of_the_future = [("bob".to_owned(), "on ~* +nope".to_owned())];
         other.follow(&UserList { revision: 7, rules: of_the_future.into() });
-        assert!(!other.get().get("bob").unwrap().is_on, "whose rules are unknown gets no rights");
+        assert!(!other.get().get("bob").unwrap().is_on, "a user with unknown rules is disabled");
         other.follow(&UserList::default());
-        assert!(other.get().get("bob").is_some(), "a cluster without users has not begun");
+        assert!(other.get().get("bob").is_some(), "revision 0 is ignored");
     }
 }

@@ -1,12 +1,12 @@
-//! What one client does: how much a second, with which commands and on which keys.
+//! Per-client activity: request and byte rates, and the most frequent commands and keys.
 
 use std::cmp::Reverse;
 
 const COUNTERS_MAX: usize = 8;
-/// Longer names are cut.
+/// Longer names are truncated.
 const NAME_LEN_MAX: usize = 96;
 
-/// Amounts of one connection.
+/// Traffic counters of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Requests that were served.
@@ -17,14 +17,14 @@ pub struct Traffic {
     pub output_bytes: u64,
 }
 
-/// What one client does.
+/// The activity of one client.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// Since it has connected.
+    /// Totals since it connected.
     pub total: Traffic,
     /// In the last whole second.
     pub per_s: Traffic,
-    /// The commands of the last seconds.
+    /// The most frequent recent commands.
     pub commands: Favourites,
     /// The first keys of these commands.
     pub keys: Favourites,
@@ -33,12 +33,12 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Of a client that connects now.
+    /// The activity of a client that connects at `now_ms`.
     pub fn new(now_ms: u64) -> Self {
         Self { since: (now_ms, Traffic::default()), ..Self::default() }
     }
 
-    /// Ends the current second if it is over.
+    /// Updates the rates if a second has elapsed.
     pub fn tick(&mut self, now_ms: u64) {
         let ((since_ms, before), total) = (self.since, self.total);
         let passed_ms = now_ms.saturating_sub(since_ms);
@@ -57,7 +57,8 @@ impl Activity {
     }
 }
 
-/// The names that come most often. A new one takes over the smallest counter, so any name with more than an eighth is there.
+/// The most frequent names, by the Space-Saving algorithm. A new name replaces the smallest
+/// counter, so any name with a share above one eighth is present.
 #[derive(Debug, Default)]
 pub struct Favourites(Vec<Counter>);
 
@@ -65,7 +66,7 @@ pub struct Favourites(Vec<Counter>);
 struct Counter {
     name: Vec<u8>,
     count: u64,
-    /// What the counter had when this name took it over.
+    /// The count inherited from the replaced name: the maximum overestimate.
     error: u64,
 }
 
@@ -86,7 +87,7 @@ impl Favourites {
         }
     }
 
-    /// The names that surely have 5 % or more, with their percentages, the highest first.
+    /// The names with a guaranteed share of at least 5 %, with their percentages, highest first.
     pub fn shares(&self) -> Vec<(&[u8], u64)> {
         let all = self.0.iter().map(|it| it.count).sum::<u64>().max(1);
         let shares = self.0.iter().map(|it| (&*it.name, (it.count - it.error) * 100 / all));
@@ -95,7 +96,8 @@ impl Favourites {
         shares
     }
 
-    /// Halves all counts in five calls. An idle client ends up without memory for them.
+    /// Decays the counts, with a half-life of five calls. An idle client's counters are eventually
+    /// freed.
     fn fade(&mut self) {
         self.0.retain_mut(|counter| {
             (counter.count, counter.error) = (counter.count * 7 / 8, counter.error * 7 / 8);
@@ -110,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hot_key_stands_out_until_its_client_is_quiet() {
+    fn a_hot_key_is_reported_until_its_client_goes_idle() {
         let mut activity = Activity::new(0);
         for number in 0..1000_u32 {
             activity.keys.add(b"hot", 1);

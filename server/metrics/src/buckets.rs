@@ -1,21 +1,21 @@
-//! How often commands took how long, in buckets that are at most 25 % wide.
+//! A log-linear latency histogram, with buckets at most 25 % wide.
 //!
-//! A shard publishes the counts since its start. Whoever reads them twice knows the percentiles of
-//! the time in between without asking the shard.
+//! A shard publishes cumulative counts. The difference between two readings gives the percentiles
+//! of that interval without querying the shard.
 
 use serde::{Deserialize, Serialize};
 
 /// Buckets per doubling of the time, as a power of two.
 const STEP_BITS: u32 = 2;
-/// Number of buckets. The last one begins at 14.7 s and has everything that takes longer.
+/// Number of buckets. The last one begins at 14.7 s and is unbounded.
 pub const BUCKET_COUNT: usize = 92;
 
-/// Calls by the time that they took.
+/// Call counts by duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Vec<u64>", from = "Vec<u64>")]
 pub struct Buckets(pub [u64; BUCKET_COUNT]);
 
-/// Without the empty buckets at the end, of which there are many.
+/// Omits the trailing empty buckets, of which there are many.
 impl From<Buckets> for Vec<u64> {
     fn from(buckets: Buckets) -> Self {
         let filled = buckets.0.iter().rposition(|calls| *calls > 0).map_or(0, |last| last + 1);
@@ -36,7 +36,7 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// Adds `calls` that took this long each.
+    /// Adds `calls` that each took `us`.
     pub fn add(&mut self, us: u64, calls: u64) {
         self.0[bucket_of(us)] += calls;
     }
@@ -46,7 +46,7 @@ impl Buckets {
         self.0.iter().sum()
     }
 
-    /// What all calls took together, if each took the middle of its bucket.
+    /// The total duration of all calls, estimated from the bucket midpoints.
     pub fn sum_us(&self) -> u64 {
         let middle_us = |at| (least_us(at) + least_us(at + 1)) / 2;
         self.0.iter().enumerate().map(|(at, calls)| middle_us(at) * calls).sum()
@@ -62,8 +62,7 @@ impl Buckets {
         self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own += other);
     }
 
-    /// The time within which this share (0 to 1) of all calls ended. Calls are taken to be spread
-    /// evenly over their bucket.
+    /// The quantile `share` (0 to 1) of the durations, interpolated linearly within a bucket.
     pub fn quantile_us(&self, share: f64) -> u64 {
         let rank = (self.calls() as f64 * share).ceil().max(1.0) as u64;
         let mut before = 0;
@@ -78,7 +77,7 @@ impl Buckets {
     }
 }
 
-/// How much a counter rose between two readings. CONFIG RESETSTAT sets counters back to 0.
+/// The increase of a counter between two readings, allowing for a reset by CONFIG RESETSTAT.
 pub fn risen(before: u64, now: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }
@@ -93,7 +92,7 @@ fn bucket_of(us: u64) -> usize {
     at.min(BUCKET_COUNT - 1)
 }
 
-/// The shortest time in a bucket.
+/// The lower bound of a bucket.
 pub fn least_us(bucket: usize) -> u64 {
     let shift = (bucket >> STEP_BITS).saturating_sub(1);
     ((bucket - (shift << STEP_BITS)) as u64) << shift
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_is_in_the_bucket_that_begins_before_it() {
+    fn every_duration_is_within_its_buckets_bounds() {
         for us in (0..5_000).chain([9_999_999, 10_000_000, 14_680_064]) {
             let at = bucket_of(us);
             assert!(least_us(at) <= us && us < least_us(at + 1), "{us} in {at}");
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_close_to_the_truth() {
+    fn quantiles_are_accurate() {
         let mut buckets = Buckets::default();
         assert_eq!(buckets.quantile_us(0.5), 0);
         (1..=10_000).for_each(|us| buckets.add(us, 1));
@@ -130,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_between_two_readings_loses_only_what_came_before_it() {
+    fn a_reset_between_two_readings_loses_only_earlier_calls() {
         let (mut before, mut now) = (Buckets::default(), Buckets::default());
         before.add(5, 100);
         now.add(5, 3);

@@ -1,20 +1,20 @@
 //! How often each command ran on this shard, and which errors occurred, with Redis's definitions.
 //!
 //! A command is counted when it runs; within a transaction that is at EXEC. It was "rejected" if it
-//! did not run at all, and "failed" if it ran and answered an error.
+//! did not run at all, and "failed" if it ran and returned an error.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use velodrome_protocol::command::{SPEC_COUNT, Spec};
 
-/// Error codes that are counted separately.
+/// Maximum number of distinct error codes that are counted.
 pub const ERROR_CODES_MAX: usize = 64;
 
 /// Longest error code in bytes; Redis has the same limit.
 const CODE_LEN_MAX: usize = 32;
 
-/// Commands that count as sets and as deletes.
+/// Commands that count as sets.
 pub const SETS: [&str; 7] = ["set", "setex", "psetex", "setnx", "getset", "mset", "msetnx"];
 
 /// Commands that count as deletes.
@@ -28,7 +28,7 @@ pub type Counts = Box<[u64; SPEC_COUNT]>;
 pub struct Calls {
     /// Commands that ran.
     pub called: Counts,
-    /// Those that answered an error.
+    /// Those that returned an error.
     pub failed: Counts,
     /// Those that did not run at all.
     pub rejected: Counts,
@@ -50,15 +50,15 @@ impl Calls {
         self.called[usize::from(spec.id)] += 1;
     }
 
-    /// The command that was just counted does not count, or will run later and be counted again.
+    /// Reverts the last count, for a command that does not count or will be retried and counted
+    /// again.
     pub fn take_back(&mut self, spec: &Spec) {
         // It may have been CONFIG RESETSTAT.
         let called = &mut self.called[usize::from(spec.id)];
         *called = called.saturating_sub(1);
     }
 
-    /// Counts the answer of a command as failed if it is an error. `answer` may be only its
-    /// beginning.
+    /// Counts the command as failed if its reply is an error. A prefix of `reply` is enough.
     #[inline]
     pub fn answered(&mut self, spec: &Spec, answer: &[u8]) {
         if let [b'-', error @ ..] = answer {
@@ -125,7 +125,7 @@ mod tests {
         let get = find(b"get").unwrap();
         calls.answered(get, b"$1\r\n-\r\n");
         calls.answered(get, b"");
-        calls.answered(get, b"-OOM no room\r\n");
+        calls.answered(get, b"-OOM no memory\r\n");
         calls.rejected(Some(get), "ERR wrong");
         calls.rejected(None, "ERRwithoutablankinthefirstthirtytwobytes x");
         let id = usize::from(get.id);

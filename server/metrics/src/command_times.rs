@@ -1,9 +1,9 @@
-//! How long commands take, and how long they waited before.
+//! Command latency: execution time and queue time.
 //!
-//! Timing every command would make most of them over 10 % slower. So only commands that may take
-//! long are always timed. Of the others a busy shard times the first call and then one in several,
-//! which counts for all of them. A quiet shard times every one. So does a shard whose slow log has a
-//! very low threshold, or whose client wants to know (CLIENT COST).
+//! Timing every command would slow most of them by over 10 %, so only potentially slow commands are
+//! always timed. Fast ones are sampled: a busy shard times the first call and then one in N, with
+//! weight N. A shard times every call if it is lightly loaded, if the slow log threshold is very
+//! low, or if the client has enabled CLIENT COST.
 
 use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
 use velodrome_protocol::resp::Args;
@@ -16,14 +16,14 @@ pub const HEAVY_VALUE_BYTES: usize = 16 << 10;
 /// If the slow log's threshold is below this, every command is timed.
 pub const TIME_ALL_BELOW_US: i64 = 1_000;
 
-/// Fast commands that a busy shard times between two ticks; at a million a second that is one in 251.
+/// Target number of samples between two ticks; at a million commands per second that is one in 251.
 pub const TIMED_PER_TICK: u64 = 400;
 
-/// One in so many fast commands is timed, depending on how many there are. The numbers are prime, so
-/// that every position in a batch has its turn.
+/// Sampling periods, chosen by load. They are prime, so that every position in a batch gets
+/// sampled.
 const PERIODS: [u32; 8] = [1, 3, 7, 17, 37, 79, 149, 251];
 
-/// Commands that are fast if their requests have at most so many words.
+/// Commands that are fast if they have at most this many arguments, including the name.
 const LIGHT: [(u8, &str); 3] = [
     (
         8,
@@ -41,12 +41,12 @@ struct Times {
     spread: Spread,
 }
 
-/// How long calls took, in buckets that others can read at any time.
+/// Latency histograms, which are published for other threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Spread {
-    /// Only running them.
+    /// Execution time.
     pub executed: Buckets,
-    /// The same with the time that they waited.
+    /// Execution time plus queue time.
     pub total: Buckets,
 }
 
@@ -63,21 +63,21 @@ pub struct CommandTimes {
     by_id: Vec<Option<Box<Times>>>,
     /// All commands together.
     pub spread: Spread,
-    /// How long they waited in all.
+    /// Total queue time.
     pub queued_ns: u64,
-    /// One in how many fast commands is timed.
+    /// The sampling period for fast commands.
     period: u32,
     until_sample: u32,
-    /// Timed calls by the last tick, each with its weight.
+    /// The weighted number of timed calls at the last tick.
     calls_by_tick: u64,
-    /// Since when the current requests have waited.
+    /// When the current requests started queueing.
     pub since_ns: u64,
-    /// Their client, if it wants to know what they cost.
+    /// Their client, if it has enabled CLIENT COST.
     pub curious: Option<u64>,
-    /// Whether every request is timed: always, or only at the moment.
+    /// Whether every request is timed: permanently, and for the current requests.
     always_all: bool,
     all: bool,
-    /// Up to how many words the requests of a command are fast, by `Spec::id`.
+    /// The maximum argument count at which a command is fast, by `Spec::id`.
     light: Box<[u8]>,
     /// The same, but only for commands that have been timed once.
     sampled: Box<[u8]>,
@@ -115,7 +115,7 @@ impl CommandTimes {
         self.all = self.always_all;
     }
 
-    /// Chooses how many commands the next tick times, by how many there were since the last one.
+    /// Adapts the sampling period to the number of commands since the last tick.
     pub fn tick(&mut self) {
         let calls = self.spread.executed.calls();
         let wanted = risen(self.calls_by_tick, calls) / TIMED_PER_TICK;
@@ -128,15 +128,15 @@ impl CommandTimes {
         }
     }
 
-    /// The next requests have waited since `since_ns`. `curious` is their client if it wants to know
-    /// what they cost.
+    /// Starts a run of requests queued since `since_ns`. `cost_client` is their client if it has
+    /// enabled CLIENT COST.
     #[inline]
     pub fn begin_run(&mut self, since_ns: u64, curious: Option<u64>) {
         (self.since_ns, self.curious) = (since_ns, curious);
         self.all = self.always_all | curious.is_some();
     }
 
-    /// How many calls this one stands for if it is timed; 0 if it is not timed.
+    /// The sampling weight of this call; 0 if it is not timed.
     #[inline]
     pub fn weight_of(&mut self, spec: &Spec, args: Args<'_>, request_len: usize) -> u32 {
         let id = usize::from(spec.id);
@@ -154,7 +154,7 @@ impl CommandTimes {
         self.period
     }
 
-    /// Adds a command that waited, ran and stands for `weight` calls.
+    /// Records a sample that represents `weight` calls.
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;
@@ -167,7 +167,7 @@ impl CommandTimes {
         times.spread.add(queued_ns, took_ns, calls);
     }
 
-    /// Starts anew.
+    /// Resets all timings.
     pub fn reset(&mut self) {
         self.by_id = Vec::new();
         self.spread = Spread::default();
@@ -181,7 +181,7 @@ impl CommandTimes {
         sums.chain(std::iter::repeat(0)).take(SPEC_COUNT)
     }
 
-    /// How long the calls of each command took, by `Spec::id`. Empty if none was timed.
+    /// The latencies of each command, by `Spec::id`. Empty if none was timed.
     pub fn spreads(&self) -> impl Iterator<Item = Option<&Spread>> {
         self.by_id.iter().map(|times| times.as_ref().map(|times| &times.spread))
     }
@@ -203,7 +203,7 @@ pub enum Extent {
 pub struct Timed {
     /// When it began.
     pub began_ns: u64,
-    /// How many calls this one stands for.
+    /// The sampling weight: how many calls this one represents.
     pub weight: u32,
 }
 
@@ -214,7 +214,7 @@ mod tests {
     const NONE: Args<'_> = Args::new(b"", &[]);
 
     #[test]
-    fn a_busy_shard_times_one_in_several_and_a_quiet_one_all() {
+    fn a_busy_shard_samples_and_an_idle_one_times_every_call() {
         let mut times = CommandTimes::new(10_000);
         let (get, append) = (find(b"get").unwrap(), find(b"append").unwrap());
         let weigh = |times: &mut CommandTimes, spec| times.weight_of(spec, NONE, 5);
@@ -231,11 +231,7 @@ mod tests {
         times.slow_from(-1);
         assert_eq!(weigh(&mut times, get), 0);
         times.begin_run(0, Some(7));
-        assert_eq!(
-            [weigh(&mut times, get), weigh(&mut times, get)],
-            [1, 1],
-            "a client wants to know"
-        );
+        assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1], "CLIENT COST is on");
         times.begin_run(0, None);
         assert_eq!(weigh(&mut times, get), 0);
         times.reset();
@@ -245,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_counts_towards_the_total_only() {
+    fn queue_time_counts_only_towards_the_total() {
         let (mut times, get) = (CommandTimes::new(10_000), find(b"get").unwrap());
         times.add(get, 8_000, 2_000, 3);
         assert_eq!((times.queued_ns, times.sums_us().sum::<u64>()), (24_000, 6));

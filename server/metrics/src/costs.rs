@@ -1,21 +1,21 @@
-//! What a client's commands cost on this shard, for clients that want to know (CLIENT COST ON).
+//! Queue and execution time on this shard, for clients that have sent CLIENT COST ON.
 
 use std::collections::VecDeque;
 
-/// Clients that are remembered. Few ask at the same time.
+/// Maximum clients tracked. Few enable it at the same time.
 const CLIENTS_MAX: usize = 64;
 
-/// What one client's commands cost since it last asked.
+/// The cost of one client's commands since it last read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cost {
     client: u64,
-    /// How long the first part waited.
+    /// Queue time of the first command or fragment.
     pub queued_ns: u64,
-    /// How long all parts ran.
+    /// Total execution time.
     pub executed_ns: u64,
 }
 
-/// The costs of the latest clients that asked.
+/// The costs of the most recent such clients.
 #[derive(Debug, Default)]
 pub struct Costs(VecDeque<Cost>);
 
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_added_up_until_the_client_asks() {
+    fn costs_accumulate_until_the_client_reads_them() {
         let mut costs = Costs::default();
         costs.add(7, 100, 20);
         costs.add(7, 300, 30);

@@ -1,7 +1,7 @@
-//! The figures that a shard publishes.
+//! The metrics that a shard publishes.
 //!
-//! Only the shard writes its gauges; INFO and shards that need quota read them. Each figure was
-//! true at some moment, but the figures of one reading may come from different turns.
+//! Only the shard writes its gauges; INFO and shards that need quota read them. A reading is not
+//! atomic: each value was true at some point, but the values may come from different turns.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,16 +17,16 @@ use crate::command_times::{CommandTimes, Spread};
 /// Shortest time over which a rate is measured.
 const RATE_MS_MIN: u64 = 1000;
 
-macro_rules! figures {
+macro_rules! metrics {
     ($($(#[$doc:meta])* $name:ident,)+; $($(#[$doc_max:meta])* $max:ident,)+) => {
-        /// The shared figures of one shard.
+        /// The shared metrics of one shard.
         #[derive(Debug, Default)]
         pub struct Gauges {
             $($(#[$doc])* pub $name: AtomicU64,)+
             $($(#[$doc_max])* pub $max: AtomicU64,)+
             /// Items in each database.
             pub keys: [AtomicU64; DATABASES_MAX],
-            /// Items with a deadline in each database.
+            /// Items with a TTL in each database.
             pub expires: [AtomicU64; DATABASES_MAX],
             /// Calls of each command.
             pub calls: CallGauges,
@@ -38,15 +38,15 @@ macro_rules! figures {
             pub took_us: CallGauges,
             /// How long the calls of each command took.
             pub times: TimeGauges,
-            /// How long commands took with the time that they waited.
+            /// Command latency, including queue time.
             total: BucketGauges,
-            /// How long only running them took.
+            /// Execution time only.
             executed: BucketGauges,
             /// Start of the current rate measurement: its time and the number of commands by then.
             measured: [AtomicU64; 2],
         }
 
-        /// The figures of one shard, or the sums of several, at one moment.
+        /// The metrics of one shard, or the sums of several, at one moment.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
         pub struct Snapshot {
@@ -54,32 +54,32 @@ macro_rules! figures {
             $($(#[$doc_max])* pub $max: u64,)+
             /// Items in each database.
             pub keys: [u64; DATABASES_MAX],
-            /// Items with a deadline in each database.
+            /// Items with a TTL in each database.
             pub expires: [u64; DATABASES_MAX],
-            /// How long commands took with the time that they waited.
+            /// Command latency, including queue time.
             pub total: Buckets,
-            /// How long only running them took.
+            /// Execution time only.
             pub executed: Buckets,
         }
 
         impl Gauges {
-            /// Replaces all figures. Only the shard that owns them may call this.
-            pub fn publish(&self, figures: &Snapshot, now_ms: u64) {
-                let commands_per_s = self.commands_per_s(figures.commands, now_ms);
-                let figures = &Snapshot { commands_per_s, published_ms: now_ms, ..*figures };
-                $(self.$name.store(figures.$name, Ordering::Relaxed);)+
-                $(self.$max.store(figures.$max, Ordering::Relaxed);)+
-                for (gauge, figure) in self.keys.iter().zip(figures.keys) {
-                    gauge.store(figure, Ordering::Relaxed);
+            /// Replaces all metrics. Only the shard that owns them may call this.
+            pub fn publish(&self, metrics: &Snapshot, now_ms: u64) {
+                let commands_per_s = self.commands_per_s(metrics.commands, now_ms);
+                let metrics = &Snapshot { commands_per_s, published_ms: now_ms, ..*metrics };
+                $(self.$name.store(metrics.$name, Ordering::Relaxed);)+
+                $(self.$max.store(metrics.$max, Ordering::Relaxed);)+
+                for (gauge, value) in self.keys.iter().zip(metrics.keys) {
+                    gauge.store(value, Ordering::Relaxed);
                 }
-                for (gauge, figure) in self.expires.iter().zip(figures.expires) {
-                    gauge.store(figure, Ordering::Relaxed);
+                for (gauge, value) in self.expires.iter().zip(metrics.expires) {
+                    gauge.store(value, Ordering::Relaxed);
                 }
-                self.total.publish(&figures.total);
-                self.executed.publish(&figures.executed);
+                self.total.publish(&metrics.total);
+                self.executed.publish(&metrics.executed);
             }
 
-            /// The figures as last published.
+            /// The metrics as last published.
             pub fn snapshot(&self) -> Snapshot {
                 Snapshot {
                     $($name: self.$name.load(Ordering::Relaxed),)+
@@ -93,8 +93,8 @@ macro_rules! figures {
         }
 
         impl Snapshot {
-            /// Adds another shard's figures. Of the figures about the largest step and the latest
-            /// time, the larger one is kept.
+            /// Adds another shard's metrics. For the step maxima and the publication time, keeps
+            /// the larger value.
             pub fn add(&mut self, other: &Snapshot) {
                 $(self.$name += other.$name;)+
                 $(self.$max = self.$max.max(other.$max);)+
@@ -109,12 +109,12 @@ macro_rules! figures {
     };
 }
 
-figures! {
+metrics! {
     /// Client connections.
     sessions,
     /// Connections accepted since the start.
     accepted,
-    /// Connections refused because of `maxclients`.
+    /// Connections rejected because of `maxclients`.
     rejected,
     /// Connections blocked by CLIENT PAUSE.
     blocked,
@@ -132,21 +132,21 @@ figures! {
     hits,
     /// Reads that found none.
     misses,
-    /// Items removed because their deadline passed.
+    /// Items removed because they expired.
     expired,
-    /// Items evicted to make room.
+    /// Items evicted to free memory.
     evicted,
-    /// Effects that this shard has written as the primary of a slot with copies.
+    /// Effects that this shard has written as the primary of a replicated slot.
     replicated_effects,
-    /// Those among them that too few copies have confirmed yet.
+    /// Those that a quorum of replicas has not acknowledged yet.
     unconfirmed_effects,
     /// Items in all databases.
     items,
     /// Bytes that count towards the memory limit.
     accounted_bytes,
-    /// Bytes this shard may hold.
+    /// This shard's memory quota.
     quota_bytes,
-    /// Items this shard may hold; 0 means no limit.
+    /// This shard's item quota; 0 means no limit.
     quota_items,
     /// Segments in use.
     segments,
@@ -164,7 +164,7 @@ figures! {
     copied_bytes,
     /// Bytes that writes have appended.
     written_bytes,
-    /// Writes that had to make more room than their own share.
+    /// Writes that had to reclaim more memory than their own share.
     stalls,
     /// Items with a compressed value.
     packed_items,
@@ -196,26 +196,26 @@ figures! {
     output_bytes,
     /// Turns of the loop.
     turns,
-    /// Requests and transactions waiting for held slots.
+    /// Requests and transactions waiting for locked slots.
     waiting,
-    /// Commands in progress on several shards.
+    /// Multi-shard commands in progress.
     gathers,
-    /// Commands of this shard's clients that others answered, wholly or in part.
+    /// Commands of this shard's clients that ran wholly or partly on other shards.
     crossed,
-    /// Microseconds that requests waited before they ran here.
+    /// Microseconds that requests were queued before they ran here.
     queued_us,
-    /// Processor time of the shard's thread in microseconds.
+    /// CPU time of the shard's thread in microseconds.
     cpu_us,
     ;
-    /// Wall time of the publication in milliseconds since 1970.
+    /// Unix time of publication, in milliseconds.
     published_ms,
-    /// Most items touched by one step of background work.
+    /// Maximum items touched by one step of background work.
     step_items,
-    /// Most bytes copied or freed by one step.
+    /// Maximum bytes copied or freed by one step.
     step_bytes,
-    /// Most tables made or freed by one step.
+    /// Maximum tables allocated or freed by one step.
     step_tables,
-    /// Most index entries moved by one step.
+    /// Maximum index entries moved by one step.
     step_entries,
 }
 
@@ -230,9 +230,9 @@ impl Default for BucketGauges {
 }
 
 impl BucketGauges {
-    fn publish(&self, figures: &Buckets) {
-        for (gauge, figure) in self.0.iter().zip(figures.0) {
-            gauge.store(figure, Ordering::Relaxed);
+    fn publish(&self, metrics: &Buckets) {
+        for (gauge, value) in self.0.iter().zip(metrics.0) {
+            gauge.store(value, Ordering::Relaxed);
         }
     }
 
@@ -241,7 +241,7 @@ impl BucketGauges {
     }
 }
 
-/// One figure of each command on a shard, by `Spec::id`.
+/// One metric per command on a shard, by `Spec::id`.
 #[derive(Debug)]
 pub struct CallGauges(Box<[AtomicU64]>);
 
@@ -252,9 +252,9 @@ impl Default for CallGauges {
 }
 
 impl CallGauges {
-    fn publish(&self, figures: impl Iterator<Item = u64>) {
-        for (gauge, figure) in self.0.iter().zip(figures) {
-            gauge.store(figure, Ordering::Relaxed);
+    fn publish(&self, metrics: impl Iterator<Item = u64>) {
+        for (gauge, value) in self.0.iter().zip(metrics) {
+            gauge.store(value, Ordering::Relaxed);
         }
     }
 
@@ -284,7 +284,7 @@ impl Default for TimeGauges {
 
 impl TimeGauges {
     fn publish<'a>(&self, times: impl Iterator<Item = Option<&'a Spread>>) {
-        // After CONFIG RESETSTAT there are no times, but gauges to set back.
+        // After CONFIG RESETSTAT there are no timings, but existing gauges must be zeroed.
         for (gauges, spread) in self.0.iter().zip(times.chain(std::iter::repeat(None))) {
             if spread.is_some() || gauges.get().is_some() {
                 let Spread { executed, total } = spread.copied().unwrap_or_default();
@@ -305,7 +305,7 @@ impl TimeGauges {
 }
 
 impl Gauges {
-    /// Replaces the figures of each command. Only the shard that owns them may call this.
+    /// Replaces the metrics of each command. Only the shard that owns them may call this.
     pub fn publish_commands(&self, calls: &Calls, times: &CommandTimes) {
         self.calls.publish(calls.called.iter().copied());
         self.calls_failed.publish(calls.failed.iter().copied());
@@ -330,7 +330,7 @@ impl Gauges {
 }
 
 impl Snapshot {
-    /// The figures that the engine knows; the others are 0.
+    /// The engine's metrics; all others are 0.
     pub fn of_engine(engine: &Engine<impl Effects>) -> Self {
         let stats = engine.stats();
         let limits = engine.limits();
@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_published_is_read_and_summed() {
+    fn published_metrics_are_read_back_and_summed() {
         let gauges = [Gauges::default(), Gauges::default()];
         let mut first =
             Snapshot { commands: 3, step_items: 9, published_ms: 5, ..Snapshot::default() };

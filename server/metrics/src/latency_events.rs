@@ -1,7 +1,7 @@
-//! Spikes: turns and commands that took at least `latency-monitor-threshold`.
+//! Latency spikes: turns and commands that took at least `latency-monitor-threshold`.
 //!
-//! Each kind keeps its newest `EVENTS_MAX` spikes. Of several spikes in one second only the
-//! longest is kept, as in Redis.
+//! Each kind keeps its newest `EVENTS_MAX` spikes. Of several spikes in one second only the longest
+//! is kept, as in Redis.
 
 use std::collections::VecDeque;
 
@@ -11,18 +11,18 @@ const EVENTS_MAX: usize = 160;
 /// The names of the kinds in LATENCY replies.
 const NAMES: [&str; 2] = ["command", "turn"];
 
-/// What took long.
+/// The kind of a latency spike.
 #[derive(Clone, Copy, Debug)]
 pub enum Spike {
     /// One command, measured in wall time.
     Command,
-    /// One turn of the shard, measured in processor time.
+    /// One turn of the shard, measured in CPU time.
     Turn,
 }
 
 #[derive(Debug, Default)]
 struct History {
-    /// The second (since 1970) and the duration in milliseconds of each spike.
+    /// The Unix time in seconds and the duration in milliseconds of each spike.
     events: VecDeque<(u64, u64)>,
     longest_ms: u64,
 }
@@ -70,7 +70,7 @@ impl LatencyEvents {
         }
     }
 
-    /// Removes the spikes of all kinds that are `meant`; returns how many kinds had any.
+    /// Removes the spikes of all `selected` kinds; returns how many kinds had any.
     pub fn reset(&mut self, meant: impl Fn(&str) -> bool) -> usize {
         let mut forgotten = 0;
         for (_, history) in NAMES.iter().zip(&mut self.0).filter(|(name, _)| meant(name)) {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_keeps_its_longest_and_a_kind_its_newest() {
+    fn keeps_the_longest_spike_per_second_and_the_newest_per_kind() {
         let mut events = LatencyEvents::default();
         for (at_s, ms) in [(1, 9), (2, 3), (2, 5), (2, 4)] {
             events.add(Spike::Turn, at_s, ms);

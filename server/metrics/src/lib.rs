@@ -1,4 +1,4 @@
-//! Counters and timings.
+//! Per-shard counters and timings.
 
 pub mod activity;
 pub mod buckets;
@@ -23,23 +23,23 @@ use crate::waits::Looks;
 /// What one shard has counted and timed since its start.
 #[derive(Debug)]
 pub struct Metrics {
-    /// The commands of this shard's clients, and the errors they were answered.
+    /// The commands of this shard's clients, and their errors.
     pub calls: Calls,
-    /// Those among them that others answered, wholly or in part.
+    /// Those that ran wholly or partly on other shards.
     pub crossed: u64,
     /// The current command runs elsewhere or later, so it cannot be timed now.
     pub sent_away: bool,
     /// Turns of the shard's loop.
     pub turns: u64,
-    /// When the shard last looked at the clock.
+    /// When the shard last polled for input.
     pub looks: Looks,
     /// How long turns take.
     pub turn_times: TurnTimes,
     /// How long commands take.
     pub command_times: CommandTimes,
-    /// What commands cost clients that want to know.
+    /// Costs for CLIENT COST.
     pub costs: Costs,
-    /// Commands that took long.
+    /// Slow commands, for SLOWLOG.
     pub slow_log: SlowLog,
     /// Spikes, for LATENCY.
     pub latency_events: LatencyEvents,

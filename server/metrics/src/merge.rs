@@ -1,11 +1,11 @@
-//! Merges the parts of several shards for logs, which cannot simply be concatenated.
+//! Merges the shards' replies to SLOWLOG, ACL LOG and LATENCY, which cannot simply be concatenated.
 //!
-//! The parts come from Velodrome's own encoder, but perhaps from that of another node. A malformed one ends where
-//! it makes no sense.
+//! The replies come from Velodrome's own encoder, but possibly on another node. A malformed one is
+//! read up to the first invalid element.
 
 use velodrome_protocol::resp::{Encoded, Encoder, Value};
 
-/// The elements of all parts' arrays, each with the integer at its start.
+/// The elements of all replies, each with its leading integer.
 fn elements<'a>(parts: &[Encoded<'a>]) -> Vec<(i64, Encoded<'a>)> {
     let all = parts.iter().flat_map(|part| part.elements());
     all.map(|element| (element.elements().next().map_or(0, Encoded::integer), element)).collect()
@@ -24,7 +24,7 @@ pub fn newest(parts: &[Encoded<'_>], count_max: usize, out: &mut Encoder<'_>) {
     write_array(&all, out);
 }
 
-/// ACL LOG: at most `count_max` entries, latest first, without the number that stands before each.
+/// ACL LOG: at most `count_max` entries, latest first, without their sequence numbers.
 pub fn newest_inside(parts: &[Encoded<'_>], count_max: usize, out: &mut Encoder<'_>) {
     let mut all = elements(parts);
     all.sort_by_key(|(order, _)| std::cmp::Reverse(*order));
@@ -88,14 +88,14 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_put_in_order() {
+    fn elements_are_sorted() {
         let parts = ["*2 *1 :9 *1 :3 ", "*0 ", "*1 *2 :5 $1 x "];
         check(|parts, out| newest(parts, 2, out), &parts, "*2 *1 :9 *2 :5 $1 x ");
         check(earliest, &parts, "*3 *1 :3 *2 :5 $1 x *1 :9 ");
     }
 
     #[test]
-    fn a_kind_of_spike_stands_once() {
+    fn each_kind_of_spike_appears_once() {
         let parts = ["*1 *4 $4 turn :7 :2 :9 ", "*1 *4 $4 turn :8 :1 :3 "];
         check(latest, &parts, "*1 *4 $4 turn :8 :1 :9 ");
     }

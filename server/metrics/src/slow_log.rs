@@ -1,6 +1,6 @@
 //! The slow log: the latest commands of this shard that took longer than `slowlog-log-slower-than`.
 //!
-//! Ids rise across all shards, so they tell which entries are the latest of the whole node.
+//! Ids increase across all shards, so they order the entries of the whole node.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ struct Entry {
 pub struct Slow<'a> {
     /// Higher than that of all earlier entries.
     pub id: u64,
-    /// When it ended, in seconds since 1970.
+    /// When it ended, as Unix time in seconds.
     pub at_s: u64,
     /// How long it took.
     pub took_us: u64,
@@ -35,7 +35,7 @@ pub struct Slow<'a> {
     pub spec: &'static Spec,
     /// Its arguments.
     pub args: Args<'a>,
-    /// The client's address and name; empty if another shard has the client.
+    /// The client's address and name; empty if the client is connected to another shard.
     pub client: (&'a str, &'a str),
 }
 
@@ -68,7 +68,7 @@ impl SlowLog {
         self.0.len()
     }
 
-    /// Forgets all entries.
+    /// Removes all entries.
     pub fn reset(&mut self) {
         self.0 = VecDeque::new();
     }
@@ -89,7 +89,7 @@ impl SlowLog {
     }
 }
 
-/// The arguments, shortened to what the log keeps.
+/// The arguments, truncated and redacted for the slow log.
 fn kept(slow: &Slow<'_>) -> Vec<Vec<u8>> {
     let count = slow.args.len();
     let whole = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_come_first_and_the_oldest_go() {
+    fn entries_are_newest_first_and_the_oldest_are_dropped() {
         let mut log = SlowLog::default();
         (1..=3).for_each(|id| enter(&mut log, id, "get", "get", 1));
         let entry = |id| {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_cut_and_secrets_left_out() {
+    fn arguments_are_truncated_and_secrets_redacted() {
         let mut log = SlowLog::default();
         enter(&mut log, 1, "mget", &"x".repeat(200), 40);
         let text = written(&log);

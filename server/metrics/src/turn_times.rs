@@ -1,4 +1,4 @@
-//! How much processor time a shard's turns take.
+//! The CPU time of a shard's turns.
 //!
 //! Reading a thread's CPU clock is a system call of 200 ns, and a turn may take only 5 µs. So turns
 //! are measured in groups. A group ends after `GROUP_TOOK_NS` of wall time or `GROUP_TURNS_MAX`
@@ -14,16 +14,16 @@ const TURN_US_MAX: u64 = 10_000_000;
 const DIGITS: u8 = 2;
 /// Wall time after which a group of turns is measured.
 const GROUP_TOOK_NS: u64 = 50_000;
-/// Most turns in a group.
+/// Maximum turns in a group.
 const GROUP_TURNS_MAX: u64 = 16;
 /// Turns of a group that took less than this count as equally long.
 const GROUP_SHORT_US: u64 = 200;
 
-/// A histogram of one shard's turns in microseconds of processor time.
+/// A histogram of one shard's turns in microseconds of CPU time.
 #[derive(Debug, Default)]
 pub struct TurnTimes {
     histogram: Option<Histogram<u64>>,
-    /// The thread's processor time at the start of the current group.
+    /// The thread's CPU time at the start of the current group.
     began_cpu_ns: u64,
     /// Wall time and number of the turns in the current group.
     took_ns: u64,
@@ -31,7 +31,7 @@ pub struct TurnTimes {
 }
 
 impl TurnTimes {
-    /// Starts the first group. `cpu_ns` is the thread's processor time.
+    /// Starts the first group. `cpu_ns` is the thread's CPU time.
     pub fn start(&mut self, cpu_ns: u64) {
         self.began_cpu_ns = cpu_ns;
     }
@@ -44,8 +44,7 @@ impl TurnTimes {
         self.took_ns >= GROUP_TOOK_NS || self.turns >= GROUP_TURNS_MAX
     }
 
-    /// Ends a group at the thread's processor time `cpu_ns`. Returns the longest turn in
-    /// microseconds.
+    /// Ends a group at the thread's CPU time `cpu_ns`. Returns the longest turn in microseconds.
     pub fn measure(&mut self, cpu_ns: u64) -> u64 {
         let turns = self.turns.max(1);
         let group_us = cpu_ns.saturating_sub(self.began_cpu_ns).div_ceil(1000);
@@ -61,7 +60,7 @@ impl TurnTimes {
         group_us
     }
 
-    /// Starts anew.
+    /// Resets the histogram.
     pub fn reset(&mut self) {
         self.histogram = None;
     }
@@ -84,7 +83,7 @@ fn write(histogram: &Histogram<u64>, out: &mut String) {
 
 /// An empty histogram of microseconds.
 pub fn empty() -> Histogram<u64> {
-    Histogram::new_with_max(TURN_US_MAX, DIGITS).expect("the bounds are sound")
+    Histogram::new_with_max(TURN_US_MAX, DIGITS).expect("the bounds are valid")
 }
 
 /// Adds what [`TurnTimes::write`] wrote.
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn short_turns_are_equal_and_a_long_one_counts_whole() {
+    fn short_turns_are_averaged_and_a_long_one_counts_in_full() {
         let mut times = TurnTimes::default();
         times.start(1_000_000);
         assert!(!times.add(30_000) && times.add(30_000));

@@ -1,35 +1,36 @@
-//! Since when requests have waited.
+//! Estimates the queue time of requests.
 //!
-//! A shard sees a request when it looks for input, once a turn. The request arrived after the
-//! previous look; when exactly, nobody knows. So a busy shard counts its wait from the previous look,
-//! and never reports it shorter than it was. A shard that slept was woken by the request.
+//! A shard sees a request when it polls for input, once per turn. The request arrived at an unknown
+//! time after the previous poll. So a busy shard measures from the previous poll, and never
+//! underestimates. If the shard was asleep, the request woke it and was not queued.
 
-/// What a poll may take in any case before it counts as sleep.
+/// A poll shorter than this never counts as sleep.
 const POLL_NS_MIN: u64 = 5_000;
-/// After a long turn more requests are there to be received: a poll may take this much longer (1/16).
+/// After a long turn there are more requests to receive, so a poll may take 1/16 of that turn
+/// longer.
 const TURN_SHARE: u64 = 16;
 
-/// One look for input.
+/// One poll for input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Look {
     at_ns: u64,
-    /// Since when the requests that it found have waited.
+    /// When the requests that it found started queueing.
     pub since_ns: u64,
 }
 
-/// When a shard looked for input.
+/// The times of a shard's polls.
 #[derive(Debug, Default)]
 pub struct Looks {
-    /// The last time that the shard looked.
+    /// The most recent poll.
     pub latest: Look,
     /// End of the previous turn.
     ended_ns: u64,
-    /// Processor time that a poll has lately taken, without sleep.
+    /// Recent CPU time per poll, excluding sleep.
     poll_ns: u64,
     /// Turns since that was measured, and the time they took without their polls.
     turns: u64,
     turns_ns: u64,
-    /// The thread's processor time at the last measurement.
+    /// The thread's CPU time at the last measurement.
     pub cpu_ns: u64,
 }
 
@@ -50,7 +51,7 @@ impl Looks {
         self.turns_ns += now_ns.saturating_sub(self.latest.at_ns);
     }
 
-    /// The thread has used `cpu_ns` of processor time so far, for turns and polls.
+    /// The thread has used `cpu_ns` of CPU time so far, for turns and polls.
     pub fn measure(&mut self, cpu_ns: u64) {
         let polls_ns = cpu_ns.saturating_sub(self.cpu_ns).saturating_sub(self.turns_ns);
         self.poll_ns = polls_ns / self.turns.max(1);
@@ -58,9 +59,9 @@ impl Looks {
     }
 }
 
-/// Since when the requests have waited that a connection has left from earlier turns.
+/// The queue time of a connection's requests that are left over from earlier turns.
 ///
-/// One mark stands for many requests: all that came before it count as old as the first of them.
+/// One mark covers many requests: all that arrived before it count as old as the first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Leftover {
     since_ns: u64,
@@ -70,7 +71,8 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// A turn has run `done` bytes of the connection's requests and left `rest`, which may be none.
+    /// A turn has run `consumed` bytes of the connection's requests and left `remaining`, possibly
+    /// 0.
     pub fn left(&mut self, done: usize, rest: usize, look: Look) {
         if rest == 0 {
             *self = Self::default();
@@ -83,7 +85,7 @@ impl Leftover {
         }
     }
 
-    /// Since when the oldest request has waited.
+    /// When the oldest request started queueing.
     pub fn since_ns(&self, look: Look) -> u64 {
         if self.marked_bytes == 0 { look.since_ns } else { self.since_ns }
     }
@@ -93,7 +95,7 @@ impl Leftover {
 mod tests {
     use super::*;
 
-    /// A shard whose polls take 10 µs of processor time and whose turns take 20 µs.
+    /// A shard whose polls take 10 µs of CPU time and whose turns take 20 µs.
     fn busy() -> Looks {
         let mut looks = Looks::default();
         for turn in 1..=16 {
@@ -105,11 +107,11 @@ mod tests {
     }
 
     #[test]
-    fn requests_wait_since_the_previous_look_of_a_busy_shard() {
+    fn on_a_busy_shard_requests_are_queued_since_the_previous_poll() {
         let mut looks = busy();
         looks.look(510_000);
         assert_eq!(looks.latest.since_ns, 480_000);
-        // A turn of 5 ms lets many requests wait, which take long to receive.
+        // Many requests queue up during a 5 ms turn, and take long to receive.
         looks.turn_ended(5_510_000);
         looks.look(5_800_000);
         assert_eq!(looks.latest.since_ns, 510_000);
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_wait_since_the_turn_in_which_they_arrived() {
+    fn a_backlog_is_queued_since_the_turn_in_which_it_arrived() {
         let (mut left, mut looks) = (Leftover::default(), busy());
         looks.look(510_000);
         assert_eq!(left.since_ns(looks.latest), 480_000);

@@ -1,4 +1,4 @@
-//! The files with certificates and keys, in PEM.
+//! Loads certificates and private keys from PEM files.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -15,8 +15,8 @@ use velodrome_config::{ClientCertificates, TlsFiles};
 use super::Identity;
 use super::peers::{AnyName, Peers, Trusted};
 
-/// Tells whether files have changed: when, and their place; `None` for a missing one. It is the time of the last
-/// change of any kind, because whoever copies a file can set the other one.
+/// Detects file changes by ctime and inode; `None` for a missing file. Uses ctime because copying
+/// tools can preserve mtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stamps([Option<(i64, i64, u64)>; 3]);
 
@@ -29,7 +29,7 @@ impl Stamps {
     }
 }
 
-/// Reads everything. Returns `None` if no certificate is configured.
+/// Loads all files. Returns `None` if no certificate is configured.
 pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else { return Ok(None) };
     let chain = certificates("tls-cert-file", certificate)?;
@@ -67,7 +67,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     };
     let mut clients = builder.with_single_cert(chain, key).map_err(|error| failed(&error))?;
     clients.ignore_client_order = true;
-    // Clients that come back resume with a ticket, whichever shard they reach. That saves the signature.
+    // Session tickets let a client resume on any shard, which saves the signature.
     clients.ticketer = Ticketer::new().map_err(|error| failed(&error))?;
     clients.session_storage = Arc::new(NoServerSessionStorage {});
     clients.send_tls13_tickets = 1;
@@ -76,7 +76,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     Ok(Some(Identity { clients: Arc::new(clients), http: Arc::new(http), peers, expires_s }))
 }
 
-/// When a certificate ends, in seconds since 1970. Clients refuse it from then on.
+/// A certificate's expiry as Unix time in seconds. Clients reject it from then on.
 fn expires_s(certificate: &CertificateDer<'_>, path: &Path) -> Result<u64, String> {
     let parsed = x509_parser::parse_x509_certificate(certificate);
     let (_, parsed) =
@@ -85,13 +85,15 @@ fn expires_s(certificate: &CertificateDer<'_>, path: &Path) -> Result<u64, Strin
     if !parsed.validity().is_valid() {
         let path = path.display();
         tracing::warn!(
-            "tls-cert-file: {path} is not valid now: clients refuse it; it ends on {expires}"
+            "tls-cert-file: {path} is expired or not yet valid (not after {expires}), so clients \
+             reject it: renew it"
         );
     }
     Ok(u64::try_from(expires.timestamp()).unwrap_or(0))
 }
 
-/// For a client that trusts `authorities`, and shows a certificate if it has `own` and its key.
+/// The configuration of a client that trusts the CAs in `authorities`, and optionally presents a
+/// client certificate and key.
 pub fn client_config(
     authorities: &Path,
     own: Option<(&Path, &Path)>,
@@ -107,8 +109,8 @@ pub fn client_config(
     config.map(Arc::new).map_err(|error| format!("--cert: {error}"))
 }
 
-/// For a client in the node's own environment: it trusts the very certificate that the node shows, whatever name
-/// that has, and shows the same.
+/// The configuration of a client that shares the node's settings: it pins the node's certificate,
+/// ignoring the hostname, and presents the same certificate.
 pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> {
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Err("TLS needs --cacert FILE".to_owned());
@@ -126,8 +128,8 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
     config.map(Arc::new).map_err(|error| format!("tls-cert-file: {error}"))
 }
 
-/// The algorithms, best first. A connection with AES in TLS 1.2 ends after 16 million replies, because
-/// that version cannot renew its keys; ChaCha20 has no such limit.
+/// The cipher suites in order of preference. A TLS 1.2 connection with AES ends after 16 million
+/// replies, because that version cannot rekey; ChaCha20 has no such limit.
 #[expect(deprecated, reason = "ring has no post-quantum algorithms, but builds without CMake")]
 fn provider() -> CryptoProvider {
     let cipher_suites = vec![
@@ -141,13 +143,13 @@ fn provider() -> CryptoProvider {
         cipher_suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
         cipher_suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
     ];
-    // rustls would prefer SECP384R1, which clients do not begin with: each handshake would take a further
-    // round trip and several times the processor time.
+    // rustls would prefer SECP384R1, for which clients send no initial key share: each handshake
+    // would take an extra round trip and several times the CPU time.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() }
 }
 
-/// Whom to trust.
+/// Loads the trusted CA certificates.
 fn authorities(setting: &str, path: &Path) -> Result<Arc<RootCertStore>, String> {
     let mut authorities = RootCertStore::empty();
     for certificate in certificates(setting, path)? {

@@ -1,8 +1,8 @@
-//! Encryption: what this node shows to others, and whom it trusts.
+//! TLS configuration: the node's certificate and the CAs that it trusts.
 //!
-//! `net` encrypts the connections of the shards, and tokio-rustls those of the HTTP thread and of the
-//! control thread. All of them take their configuration from [`Certificates`] when a connection begins.
-//! So new connections use new certificates, and old ones go on.
+//! `net` encrypts the shards' connections, and tokio-rustls those of the HTTP and control threads.
+//! All of them take their configuration from [`Certificates`] when a connection opens, so a reload
+//! affects only new connections.
 
 mod files;
 pub mod peers;
@@ -20,19 +20,19 @@ use self::files::Stamps;
 pub use self::files::{client_config, own_client_config};
 use self::peers::Peers;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What connections of each kind begin with.
+/// The TLS configuration for each kind of connection.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// For clients of Redis and memcached.
+    /// For Redis and memcached clients.
     pub clients: Arc<ServerConfig>,
-    /// For clients of HTTP.
+    /// For HTTP clients.
     pub http: Arc<ServerConfig>,
-    /// For other nodes; `None` without authorities.
+    /// For other nodes; `None` if no CA is configured.
     peers: Option<Peers>,
-    /// When the certificate ends, in seconds since 1970.
+    /// The certificate's expiry as Unix time in seconds.
     expires_s: u64,
 }
 
@@ -53,7 +53,7 @@ impl Certificates {
     /// certificates stay.
     ///
     /// # Errors
-    /// Says which file is wrong, and what it should hold.
+    /// Names the invalid file and what it should contain.
     pub fn configure(&self, config: &Config) -> Result<(), String> {
         let mut current = self.lock();
         if current.files == config.tls {
@@ -65,33 +65,34 @@ impl Certificates {
         Ok(())
     }
 
-    /// What new connections begin with.
+    /// The configuration for new connections.
     pub fn identity(&self) -> Result<Identity, String> {
         self.lock().identity.clone().ok_or_else(|| "no certificate is configured".to_owned())
     }
 
-    /// When the certificate ends, in seconds since 1970. `None` without one.
+    /// The certificate's expiry as Unix time in seconds; `None` without a certificate.
     pub fn expires_s(&self) -> Option<u64> {
         self.lock().identity.as_ref().map(|identity| identity.expires_s)
     }
 
-    /// Begins the encryption of a client's connection.
+    /// Creates the TLS session for a client connection.
     pub fn accept(&self) -> Result<rustls::Connection, String> {
         let session = ServerConnection::new(self.identity()?.clients);
         session.map(Into::into).map_err(|error| error.to_string())
     }
 
-    /// What new connections between nodes begin with.
+    /// The configuration for new connections between nodes.
     fn peers(&self) -> io::Result<Peers> {
         let peers = self.identity().map_err(io::Error::other)?.peers;
         peers.ok_or_else(|| io::Error::other("tls-cluster: set tls-ca-cert-file"))
     }
 
-    /// Reads the files again if they have changed. `before` is what this saw the last time.
+    /// Reloads the files if they have changed. `previous` has the stamps of the last check.
     fn look(&self, before: &mut Stamps) {
         let files = self.lock().files.clone();
         let stamps = Stamps::of(&files);
-        // Somebody who replaces several files needs a moment.
+        // Several files are not replaced atomically, so wait until they are stable for one
+        // interval.
         let is_settled = std::mem::replace(before, stamps.clone()) == stamps;
         if !is_settled || self.lock().stamps == stamps {
             return;
@@ -101,14 +102,14 @@ impl Certificates {
         if current.files != files {
             return;
         }
-        // A wrong file is reported once.
+        // Report an invalid file only once.
         current.stamps = stamps;
         match read {
             Ok(identity) => {
                 current.identity = identity;
                 tracing::info!("the certificate has changed: new connections use it");
             }
-            Err(error) => tracing::error!("{error}: the certificate before stays in use"),
+            Err(error) => tracing::error!("{error}: the previous certificate stays in use"),
         }
     }
 
@@ -117,16 +118,16 @@ impl Certificates {
     }
 }
 
-/// Looks at the files until it is dropped.
+/// Watches the certificate files until it is dropped.
 pub struct Watch {
     _stop: Sender<()>,
 }
 
 impl Watch {
-    /// Begins to look at the files.
+    /// Starts watching the files.
     ///
     /// # Errors
-    /// Says why there is no thread for it.
+    /// If the thread cannot be spawned.
     pub fn start(certificates: Arc<Certificates>) -> Result<Self, String> {
         let (stop, stopped) = channel::<()>();
         let body = move || {
@@ -136,7 +137,7 @@ impl Watch {
             }
         };
         let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(body);
-        thread.map_err(|error| format!("the thread for certificates could not start: {error}"))?;
+        thread.map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
         Ok(Self { _stop: stop })
     }
 }

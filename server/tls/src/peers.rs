@@ -1,8 +1,8 @@
-//! Connections between nodes, which both ends may encrypt.
+//! Optional mutual TLS between nodes.
 //!
-//! Both nodes show a certificate that one of the authorities has signed. Its name does not matter, since
-//! addresses of nodes change. That they belong to one cluster they prove by its secret, which is bound to
-//! the encrypted connection: nobody between them can pass on their proofs.
+//! Both nodes present a certificate signed by a trusted CA. The hostname is not verified, since
+//! node addresses change. They prove cluster membership with the cluster secret, which is bound to
+//! the TLS session (channel binding), so a man in the middle cannot relay their proofs.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -26,7 +26,7 @@ use super::Certificates;
 /// A connection to another node.
 pub type PeerStream = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// What connections between nodes begin with.
+/// The TLS configuration for connections between nodes.
 #[derive(Clone, Debug)]
 pub struct Peers {
     accept: Arc<ServerConfig>,
@@ -76,17 +76,17 @@ pub async fn connect(
     certificates: Option<&Certificates>,
 ) -> io::Result<PeerStream> {
     let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
-    let anybody = ServerName::try_from("node.invalid").expect("it is a name");
+    let anybody = ServerName::try_from("node.invalid").expect("a valid DNS name");
     let connector = TlsConnector::from(certificates.peers()?.connect);
     let stream = connector.connect(anybody, stream).await.map_err(|error| {
         let text =
-            format!("{error}: give all nodes --tls-cluster and certificates of one authority");
+            format!("{error}: give all nodes --tls-cluster and certificates signed by the same CA");
         io::Error::new(error.kind(), text)
     })?;
     Ok(Either::Right(stream.into()))
 }
 
-/// The cluster's secret for the proofs on this connection.
+/// The cluster secret, bound to this connection's TLS session.
 pub fn bound_secret(secret: &[u8], stream: &PeerStream) -> io::Result<Vec<u8>> {
     let Either::Right(stream) = stream else { return Ok(secret.to_vec()) };
     let (label, binding) = (b"EXPORTER-velodrome-peers", [0_u8; 32]);
@@ -101,7 +101,7 @@ pub fn bound_secret(secret: &[u8], stream: &PeerStream) -> io::Result<Vec<u8>> {
     Ok([secret, &binding.map_err(io::Error::other)?].concat())
 }
 
-/// The connection below the encryption.
+/// The underlying TCP stream.
 pub fn socket_of(stream: &PeerStream) -> &TcpStream {
     match stream {
         Either::Left(stream) => stream,
@@ -109,7 +109,7 @@ pub fn socket_of(stream: &PeerStream) -> &TcpStream {
     }
 }
 
-/// What a shard needs to go on with the connection.
+/// The socket and TLS session, for handing the connection to a shard.
 pub fn into_parts(stream: PeerStream) -> io::Result<(OwnedFd, Option<rustls::Connection>)> {
     let (stream, session) = match stream {
         Either::Left(stream) => (stream, None),
@@ -125,16 +125,16 @@ pub fn into_parts(stream: PeerStream) -> io::Result<(OwnedFd, Option<rustls::Con
     Ok((stream.into_std()?.into(), session))
 }
 
-/// Whom to trust.
+/// Which certificates are trusted.
 #[derive(Debug)]
 pub(super) enum Trusted {
-    /// Whoever has a certificate that one of these has signed.
+    /// Any certificate signed by one of these CAs.
     Authorities(Arc<RootCertStore>),
-    /// Whoever has this one.
+    /// Only this pinned certificate.
     Certificate(CertificateDer<'static>),
 }
 
-/// Accepts every certificate that is trusted, whatever its name.
+/// Accepts any trusted certificate, without hostname verification.
 #[derive(Debug)]
 pub(super) struct AnyName {
     pub(super) trusted: Trusted,
@@ -156,7 +156,7 @@ impl ServerCertVerifier for AnyName {
                 return Ok(ServerCertVerified::assertion());
             }
             Trusted::Certificate(_) => {
-                return Err(Error::General("the node shows another certificate".into()));
+                return Err(Error::General("the node presents a different certificate".into()));
             }
         };
         let certificate = ParsedCertificate::try_from(certificate)?;
