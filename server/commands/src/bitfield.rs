@@ -1,7 +1,7 @@
 //! BITFIELD: integers of any width in a string.
 //!
-//! The operations run on a draft, so each sees the result of those before it. Afterwards the
-//! changed stretches are written. Changes less than [`GAP_BYTES_MAX`] apart are written together.
+//! The operations run on an overlay, so each sees the results of earlier ones. The changed ranges
+//! are written afterwards; changes less than [`GAP_BYTES_MAX`] apart are merged into one write.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(crate) fn run(
         draft.changed.entry(wanted_len - 1).or_insert(0);
     }
     let tag = object::tag_of_patched(wanted_len.max(bytes.len()));
-    // The last part goes first: it makes the value long enough for the others.
+    // Write the last patch first: it extends the value for the others.
     for (at, part) in draft.parts().into_iter().rev() {
         let set = |engine: &mut Engine<_>| engine.set_range(key, at, &part, tag, moment.now_ms);
         if let Err(refused) = change(engine, key, moment, set) {
@@ -69,7 +69,7 @@ impl Draft<'_> {
         self.changed.get(&at).copied().unwrap_or_else(kept)
     }
 
-    /// Runs one operation and returns its answer.
+    /// Runs one operation and returns its result.
     fn run(&mut self, field: &BitField) -> Option<i64> {
         let old = self.number(field);
         let (new, overflow) = match field.action {
@@ -108,7 +108,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The parts to write and their offsets, in ascending order.
+    /// The patches to write and their offsets, in ascending order.
     fn parts(self) -> Vec<(usize, Vec<u8>)> {
         let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
         for (at, byte) in self.changed {
@@ -139,7 +139,7 @@ fn fit(number: i128, field: &BitField, overflow: Overflow) -> Option<i128> {
     }
 }
 
-/// Keeps the lower bits that the field has room for, and extends the sign.
+/// Truncates a number to the field's width, and sign-extends it.
 fn wrapped(number: i128, field: &BitField) -> i128 {
     let unused = i128::BITS - field.width;
     let shifted = number << unused;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn too_large_numbers_wrap_saturate_or_fail() {
+    fn overflow_wraps_saturates_or_fails() {
         check(&[
             ("BITFIELD k SET u8 0 -1 SET u8 0 300 GET u8 0", "*3 :0 :255 :44"),
             ("BITFIELD k OVERFLOW SAT INCRBY u8 0 1000 INCRBY u8 0 -1000", "*2 :255 :0"),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn distant_numbers_are_written_apart() {
+    fn distant_fields_are_written_separately() {
         let mut conversation = Conversation::new();
         let far = 900_000 * 8;
         conversation.check(&[

@@ -1,4 +1,4 @@
-//! Bits of strings: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP.
+//! Bitmap commands: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP.
 //!
 //! Bit 0 is the highest bit of the first byte. A command that neither changes nor lengthens a value
 //! writes nothing.
@@ -15,7 +15,7 @@ use crate::patch::change;
 use crate::transfer::{Carried, hashed};
 use crate::{Listener, Mentions, Moment, collections, object, refuse};
 
-/// The reply when a bit lies beyond the longest possible value.
+/// The reply when a bit is beyond the longest possible value.
 pub(crate) const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 pub(crate) fn get(
@@ -78,7 +78,7 @@ pub(crate) fn count(
     out.integer(ones(&bytes, bits) as i64);
 }
 
-/// The bits of a value of `len` bytes that a range covers. `cut` applies the range to a length.
+/// The bits of a value of `len` bytes that a range covers. `clamp` applies the range to a length.
 fn bits_of(
     range: BitRange,
     len: usize,
@@ -104,7 +104,7 @@ fn ones(bytes: &[u8], bits: Range<usize>) -> u64 {
     let ones = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones()));
     let ones =
         ones.sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
-    // Bits of the first and the last byte that lie outside the range.
+    // Bits of the first and the last byte that are outside the range.
     let before = bytes[first] & !(0xff >> (bits.start % 8));
     let behind = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
     ones - u64::from(before.count_ones() + behind.count_ones())
@@ -152,7 +152,7 @@ fn first(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
     None
 }
 
-/// BITOP when this shard has all keys.
+/// BITOP when all keys are on this shard.
 pub(crate) fn operate(
     engine: &mut Engine<impl Listener>,
     op: BitOp,
@@ -181,7 +181,7 @@ pub(crate) fn operate(
     }
 }
 
-/// The keys that BITOP must read. Repeating one changes nothing, except that XOR cancels every two.
+/// The keys that BITOP must read. Repeating one changes nothing, except that XOR cancels pairs.
 #[must_use]
 pub fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
     let mentions = Mentions::of(keys.iter().skip(1).map(|(key, _)| key));
@@ -202,7 +202,7 @@ pub fn join(op: BitOp, sources: &[Carried], count: usize, moment: &Moment) -> Op
     joined.finish(moment)
 }
 
-/// The result of BITOP so far. Bits behind the end of a value count as clear.
+/// The result of BITOP so far. Bits beyond the end of a value count as clear.
 struct Joined {
     op: BitOp,
     bytes: Vec<u8>,
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_joined() {
+    fn bitop_combines_strings() {
         let mut conversation = Conversation::new();
         let long = "a".repeat(300_000);
         conversation.check(&[

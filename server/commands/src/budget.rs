@@ -1,8 +1,9 @@
-//! The limit on what one command may build.
+//! Limits the size of one command's reply or intermediate result.
 //!
-//! A command that handles each stored element once needs no budget: its key bounds it, so whatever is stored can be
-//! read whole. A command whose arguments can multiply stored data (a negative count, a repeated key, field or ID, a
-//! pattern, a compressed payload) charges a [`Budget`] before it allocates, and before it changes anything.
+//! A command that handles each stored element once needs no budget: its key bounds it, so any
+//! stored value can be read in full. A command whose arguments can multiply stored data (a negative
+//! count, a repeated key, field or ID, a pattern, a compressed payload) charges a [`Budget`] before
+//! it allocates, and before it changes anything.
 
 use std::fmt;
 
@@ -26,7 +27,7 @@ pub struct OverBudget {
 /// The size of a node's budgets.
 #[derive(Clone, Copy, Debug)]
 pub struct ResultLimit {
-    // Fits into the padding of `Moment`, which every command copies.
+    // Fits into the padding of `ExecContext`, which every command copies.
     bytes: u32,
 }
 
@@ -61,7 +62,7 @@ impl Budget {
         Self { bytes_max, used_bytes: 0 }
     }
 
-    /// Checks that so many more bytes would fit, without charging them.
+    /// Checks that this many more bytes would fit, without charging them.
     ///
     /// # Errors
     /// If they would not.
@@ -70,7 +71,7 @@ impl Budget {
         if fits { Ok(()) } else { Err(OverBudget { bytes_max: self.bytes_max }) }
     }
 
-    /// Charges so many bytes.
+    /// Charges this many bytes.
     ///
     /// # Errors
     /// If they do not fit; nothing is charged then.
@@ -80,7 +81,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Charges `count` things of `len` bytes each.
+    /// Charges `count` elements of `len` bytes each.
     pub(crate) fn charge_each(&mut self, count: u64, len: usize) -> Result<(), OverBudget> {
         self.charge(usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(len))
     }
@@ -124,7 +125,7 @@ mod tests {
     const OVER: &str = "-ERR the reply or an intermediate result would exceed 8388608 bytes: ask \
                         for less at a time, or raise maxmemory";
 
-    /// Has the smallest limit, and a long element in a key of each type.
+    /// A client with the smallest limit, and a long element in a key of each type.
     fn conversation() -> Conversation {
         let mut conversation = Conversation::new();
         conversation.moment.result_limit = ResultLimit::of_node(0, 0);
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_follows_the_memory_of_the_node() {
+    fn the_limit_scales_with_node_memory() {
         let mib = |memory: u64, clients: u64| {
             ResultLimit::of_node(memory << 20, clients << 20).bytes >> 20
         };
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_multiplies_stored_data_is_refused() {
+    fn amplifying_requests_are_rejected() {
         let mut conversation = conversation();
         for request in [
             "SRANDMEMBER s -9007199254740991".into(),
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_is_answered() {
+    fn requests_within_the_budget_succeed() {
         let mut conversation = conversation();
         for (request, start) in [
             ("SRANDMEMBER s -80", "*80 $100000 x"),

@@ -1,7 +1,7 @@
-//! Requests to one engine, for tests of commands.
+//! A test client that runs commands on one engine.
 //!
-//! Time stands still unless a test advances it. Requests are written as typed into a terminal.
-//! Replies are compared as sent, with blanks in place of line ends.
+//! The clock stands still unless a test advances it. Requests are inline commands. Replies are
+//! compared in RESP, with spaces in place of CRLF.
 
 use velodrome_engine::{Config, Effect, Effects, Engine, KeyHasher};
 use velodrome_protocol::command::Command;
@@ -11,14 +11,14 @@ use velodrome_protocol::resp::{
 
 use crate::{Counts, Listener, Moment};
 
-/// The time at which every conversation starts.
+/// The time at which every test starts.
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
 const MEMORY_BYTES: u64 = 32 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Deaf {
     counts: Counts,
-    /// Nodes of the release before would repeat the changes.
+    /// Simulates replicas that run the previous release.
     pub(crate) has_older: bool,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Conversation {
 impl Conversation {
     pub(crate) fn new() -> Self {
         let config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), velodrome_ring::slot);
-        let engine = Engine::new(config, Deaf::default()).expect("the limits are possible");
+        let engine = Engine::new(config, Deaf::default()).expect("the limits are valid");
         let moment = Moment { now_ms: START_MS, databases: 16, ..Moment::default() };
         Self { engine, moment, db: 0, proto: Proto::Resp2 }
     }
@@ -69,13 +69,13 @@ impl Conversation {
     pub(crate) fn say(&mut self, request: &str) -> String {
         let mut words = ArgBuf::new();
         let line = format!("{request}\n");
-        // Some tests type long values, so the limit on inline requests is lifted.
+        // Some tests send long values, so the limit on inline requests is lifted.
         let limits = RequestLimits { inline_len_max: 1 << 26, ..RequestLimits::default() };
         let parsed = RequestParser::new().next(line.as_bytes(), &mut words, &limits);
         assert!(matches!(parsed, Parsed::Command { .. }), "{request}: {parsed:?}");
         let mut bytes = Vec::new();
         self.answer(words.args(line.as_bytes()), &mut bytes);
-        let reply = String::from_utf8(bytes).expect("tests speak text");
+        let reply = String::from_utf8(bytes).expect("test replies are UTF-8");
         reply.strip_suffix("\r\n").unwrap_or(&reply).replace("\r\n", " ")
     }
 
@@ -95,7 +95,7 @@ impl Conversation {
     }
 }
 
-/// Runs the exchanges in a new conversation.
+/// Runs the exchanges on a new engine.
 #[track_caller]
 pub(crate) fn check(exchanges: &[(&str, &str)]) {
     Conversation::new().check(exchanges);

@@ -1,6 +1,6 @@
-//! Numbers in values: INCR, DECR, INCRBYFLOAT.
+//! Counters: INCR, DECR, INCRBYFLOAT.
 //!
-//! These commands keep the key's deadline. If the sum is refused, the value stays as it was.
+//! These commands keep the key's TTL. On an error the value is unchanged.
 
 use velodrome_collections::Kind;
 use velodrome_engine::{Deadline, Engine, Key, Refused, Write};
@@ -27,7 +27,7 @@ pub(crate) fn add(
     }
 }
 
-/// A hash never looks like a number, so its type matters only here.
+/// A collection never parses as a number, so the type is checked only on this error path.
 #[cold]
 fn refuse_sum(
     engine: &Engine<impl Listener>,
@@ -76,7 +76,7 @@ mod tests {
     use crate::conversation::check;
 
     #[test]
-    fn integers_are_counted() {
+    fn integers_are_incremented() {
         check(&[
             ("INCR k", ":1"),
             ("INCRBY k 41", ":42"),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions_are_counted_in_decimal() {
+    fn floats_are_added_in_decimal() {
         check(&[
             ("INCRBYFLOAT k 1", "$1 1"),
             ("INCRBYFLOAT k 0.25", "$4 1.25"),

@@ -1,9 +1,9 @@
-//! What memcached counts, for `stats`.
+//! Counters for memcached's `stats` command.
 
-/// What happened to a request on a key, and its name in `stats`.
+/// Defines the counted events and their names in `stats`.
 macro_rules! events {
     ($($event:ident $name:literal,)+) => {
-        /// What happened to a request on a key.
+        /// The outcome of a memcached request.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Event {
             $(#[doc = concat!("`", $name, "`")] $event,)+
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_add_up() {
+    fn counts_of_shards_are_summed() {
         let mut counts = Counts::default();
         counts.add(Event::GetHit);
         counts.add(Event::AuthError);

@@ -1,6 +1,6 @@
-//! Deadlines of keys: EXPIRE, TTL, PERSIST and their relatives.
+//! Key expiration: EXPIRE, TTL, PERSIST and related commands.
 //!
-//! Setting a deadline in the past removes the key at once.
+//! Setting an expiry time in the past deletes the key immediately.
 
 use std::num::NonZeroU64;
 
@@ -44,8 +44,8 @@ fn name(expiry: Expiry) -> &'static str {
     }
 }
 
-/// Whether the condition allows the new deadline. A key without a deadline counts as infinitely
-/// far.
+/// Whether the condition allows the new expiry time. A key without a TTL counts as having an
+/// infinite one.
 pub(crate) fn holds(condition: ExpireCondition, current_ms: Option<i64>, new_ms: i64) -> bool {
     let later = current_ms.is_some_and(|current_ms| new_ms > current_ms);
     let earlier = current_ms.is_none_or(|current_ms| new_ms < current_ms);
@@ -79,7 +79,7 @@ pub(crate) fn ttl(
     });
 }
 
-/// Milliseconds until a deadline; -1 if there is none, as in PTTL.
+/// The remaining TTL in milliseconds; -1 if there is none, as in PTTL.
 pub(crate) fn left_ms(deadline_ms: Option<NonZeroU64>, now_ms: u64) -> i64 {
     deadline_ms.map_or(-1, |deadline_ms| deadline_ms.get().saturating_sub(now_ms) as i64)
 }
@@ -100,10 +100,10 @@ pub(crate) fn persist(
     }
 }
 
-/// Gives a newly created key the default time to live.
+/// Gives a newly created key the default TTL.
 ///
 /// # Errors
-/// If there is no room for the deadline. The key has been removed then.
+/// If there is no memory for the expiry time. The key is then deleted.
 pub(crate) fn date_created(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -122,7 +122,7 @@ mod tests {
     use crate::conversation::{Conversation, START_MS, check};
 
     #[test]
-    fn deadlines_are_set_and_told() {
+    fn ttls_are_set_and_reported() {
         let at = |ms: u64| format!(":{ms}");
         check(&[
             ("TTL k", ":-2"),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_of_the_wall_clock_changes_absolute_times_and_no_life() {
+    fn a_wall_clock_step_changes_absolute_times_but_not_ttls() {
         let mut conversation = Conversation::new();
         conversation.check(&[("SET before 1 PX 50000", "+OK")]);
         for (ahead_ms, ends) in [(3_600_000, ":1800003650000"), (-3_600_000, ":1799996450000")] {
@@ -170,14 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_in_the_past_removes() {
+    fn an_expiry_time_in_the_past_deletes_the_key() {
         for past in ["EXPIRE k -1", "EXPIRE k 0", "PEXPIREAT k -5", "EXPIREAT k 1"] {
             check(&[("SET k v", "+OK"), (past, ":1"), ("EXISTS k", ":0"), (past, ":0")]);
         }
     }
 
     #[test]
-    fn conditions_compare_with_the_current_deadline() {
+    fn conditions_compare_with_the_current_expiry_time() {
         check(&[
             ("SET k v", "+OK"),
             ("EXPIRE k 10 XX", ":0"),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_beyond_64_bits_is_refused_and_one_beyond_48_is_the_last() {
+    fn an_expiry_time_is_rejected_beyond_64_bits_and_clamped_to_48() {
         let refused = |name: &str| format!("-ERR invalid expire time in '{name}' command");
         check(&[
             ("SET k v", "+OK"),

@@ -1,4 +1,4 @@
-//! Sums of INCRBYFLOAT.
+//! Decimal arithmetic for INCRBYFLOAT.
 //!
 //! Redis adds 80-bit floating-point numbers and prints 17 decimal places. Here numbers are added as
 //! decimals down to 10^-17: results that Redis gets right are the same, and 200.1 + 0.1 is 200.2
@@ -15,12 +15,12 @@ const WHOLE_DIGITS_MAX: i64 = 4947;
 /// Beyond this exponent every number is either too large or zero.
 const EXPONENT_MAX: i64 = 1 << 16;
 
-/// Why there is no sum.
+/// Why an addition failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoSum {
-    /// One of the two is not a number.
+    /// An operand is not a number.
     NotANumber,
-    /// The sum or one of the two is infinite.
+    /// An operand or the sum is infinite.
     Infinite,
 }
 
@@ -60,7 +60,7 @@ fn parse(text: &[u8]) -> Result<Option<BigDecimal>, NoSum> {
     Ok(Some(if negative { -number } else { number }))
 }
 
-/// Digits before the decimal point; negative if the first digit comes later than the first place.
+/// Digits before the decimal point; negative if there are leading zeros after the point.
 fn whole_digits(number: &BigDecimal) -> i64 {
     if number.is_zero() { 0 } else { number.digits() as i64 - number.fractional_digit_count() }
 }
@@ -76,7 +76,7 @@ fn hexadecimal(text: &[u8]) -> Option<BigDecimal> {
     let (digits, places, exponent) = parts(text, b"pP", 16)?;
     let shift = exponent - 4 * places;
     let power = u32::try_from(shift.abs().min(EXPONENT_MAX)).ok()?;
-    // One half is five tenths.
+    // 2^-n = 5^n / 10^n.
     Some(match shift {
         0.. => BigDecimal::from(digits << power),
         _ => BigDecimal::new(digits * BigInt::from(5).pow(power), power.into()),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_seventeen_places_is_rounded() {
+    fn digits_beyond_seventeen_decimal_places_are_rounded() {
         check("1e-17", "0", "0.00000000000000001");
         check("1e-18", "0", "0");
         check("-4e-18", "0", "0");
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_or_too_large_has_no_sum() {
+    fn invalid_or_too_large_operands_are_errors() {
         let long = "1".repeat(FLOAT_LEN_BYTES_MAX + 1);
         let wrong = "|-|+|.|e5|1e|1e+|1e5.|--1|1 | 1|1,5|nan|infinit|0x|0x.|0xg|0x1p|1e5000|1e-5x";
         for text in wrong.split('|').chain([&*long, "0x1p16500", "1p5", "\u{663}"]) {

@@ -1,7 +1,6 @@
-//! GET and its relatives.
+//! GET and related commands.
 //!
-//! A large value is sent from where it is stored, without a copy, if it is the whole reply and the
-//! command runs outside of EXEC.
+//! A large value is sent zero-copy if it is the whole reply and the command runs outside of EXEC.
 
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ pub(crate) fn read<'e>(
     if moment.no_touch { engine.peek(key, moment.now_ms) } else { engine.get(key, moment.now_ms) }
 }
 
-/// Writes a value. A large one is left out, to be sent from where it is stored.
+/// Writes a value. A large one is returned instead, to be sent without copying.
 #[inline(always)]
 pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> {
     match value {
@@ -90,8 +89,8 @@ pub(crate) fn get_if_string(
     }
 }
 
-/// GETITEM: version, milliseconds to live (-1 without a deadline), client flags and value, which for
-/// a hash is a map. The value comes last, because a large one is sent from where it is stored.
+/// GETITEM: version, TTL in milliseconds (-1 for none), client flags and value, which for a hash is
+/// a map. The value comes last, because a large one is sent without copying.
 pub(crate) fn get_item(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -131,7 +130,7 @@ pub(crate) fn get_del(
     tail
 }
 
-/// GETEX changes the deadline before it writes the value, because the change can be refused.
+/// GETEX changes the TTL before it writes the value, because the change can fail.
 pub(crate) fn get_ex(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -201,7 +200,7 @@ pub(crate) fn bounds(start: i64, end: i64, len: usize) -> std::ops::Range<usize>
     between(start, end, len)
 }
 
-/// The same for BITPOS, which moves an end before the first byte to the first byte.
+/// Like `bounds`, for BITPOS, which clamps an end before the first byte to the first byte.
 pub(crate) fn between(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
     let len = len as i64;
     if len == 0 {
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_cut_as_redis_cuts_them() {
+    fn ranges_are_clamped_as_in_redis() {
         check(&[
             ("SET k \"Hello World\"", "+OK"),
             ("GETRANGE k 0 3", "$4 Hell"),
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_changes_the_deadline() {
+    fn getex_changes_the_ttl() {
         check(&[
             ("GETEX k EX 10", "$-1"),
             ("SET k v", "+OK"),
@@ -278,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_are_sent_from_their_place() {
+    fn large_values_are_sent_without_copying() {
         let long = "x".repeat(300_000);
         let reply = format!("$300000 {long}");
         check(&[

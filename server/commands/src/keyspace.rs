@@ -1,6 +1,6 @@
 //! Commands on a whole shard: DBSIZE, FLUSHALL, RANDOMKEY, the keys of a slot.
 //!
-//! Each answers for this shard only. The shard that received the command combines the parts.
+//! Each replies for this shard only. The shard that received the command merges the replies.
 
 use velodrome_engine::limits::SCAN_ITEMS_MAX as ENGINE_STEP_ITEMS_MAX;
 use velodrome_engine::{Cursor, Engine, Item};
@@ -44,8 +44,8 @@ pub fn on_shard(
     true
 }
 
-/// Writes a random key and its lot, by which the node chooses among the shards' keys, or that there
-/// is none.
+/// Writes a random key with a random ticket, by which the node picks among the shards' keys, or
+/// null.
 fn random_key(engine: &mut Engine<impl Listener>, db: u8, moment: &Moment, out: &mut Encoder<'_>) {
     let lot = engine.lot(db);
     match engine.random_key(db, moment.now_ms) {
@@ -83,7 +83,7 @@ pub struct Page {
     pub next: Option<Cursor>,
     /// The keys that passed the filters.
     pub keys: Vec<Vec<u8>>,
-    /// How many items the step looked at, including those filtered out.
+    /// How many items the step visited, including those filtered out.
     pub looked_at: usize,
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use crate::conversation::Conversation;
 
     #[test]
-    fn a_shard_is_counted_and_emptied() {
+    fn dbsize_randomkey_slot_keys_and_flush() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("DBSIZE", ":0"),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_apart() {
+    fn databases_are_isolated() {
         let mut conversation = Conversation::new();
         conversation.check(&[("SET k 0", "+OK")]);
         conversation.db = 3;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_every_key_once_and_filters_choose() {
+    fn pages_return_every_key_once_and_apply_filters() {
         let mut conversation = Conversation::new();
         for number in 0..3_000 {
             conversation.check(&[(&format!("SET key:{number} v"), "+OK")]);

@@ -1,4 +1,4 @@
-//! Large values as bytes, for other nodes.
+//! Serde adapter for sending large values to other nodes.
 
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 //! ```text
 //! b      a x b c y        Row i compares the first i bytes of `a` with `b`. It has one bit
 //! row 0  1 1 1 1 1        for each byte of `b`. A clear bit means that this byte makes the
-//! row 1  0 1 1 1 1   a    common text longer.
+//! row 1  0 1 1 1 1   a    subsequence longer.
 //! row 2  0 1 0 1 1   ab
 //! ```
 //!
 //! One addition and a few word operations compute the next row, 64 bytes of `b` at a time. If
-//! several common texts have the same length, the reply must be the one that Redis chooses.
+//! several common subsequences have the same length, the reply must be the one that Redis chooses.
 
 use velodrome_collections::Kind;
 use velodrome_engine::Engine;
@@ -24,7 +24,7 @@ const TOO_LONG: &str = "ERR String too long for LCS";
 const TOO_LARGE: &str =
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 
-/// LCS when this shard has both keys.
+/// LCS when both keys are on this shard.
 pub(crate) fn of_keys(
     engine: &mut Engine<impl Listener>,
     keys: &Keys<'_>,
@@ -39,7 +39,7 @@ pub(crate) fn of_keys(
         if item.is_some_and(|item| Kind::is_any(item.tag)) {
             return Err(WRONG_TYPE);
         }
-        // A value that is too long is refused, so it is not decompressed.
+        // A value that is too long is rejected, so it is not decompressed.
         let item = item.map(|item| (item.value.len() <= LCS_LEN_BYTES_MAX).then_some(item));
         let value = item.map_or(Some(Vec::new()), |item| item.map(|it| it.value.as_bytes().into()));
         value.ok_or(TOO_LONG)
@@ -50,7 +50,8 @@ pub(crate) fn of_keys(
     }
 }
 
-/// Answers LCS of two values. Of a value that is too long, only one byte beyond the limit was read.
+/// Replies with the LCS of two values. An oversized value has been read only to one byte beyond the
+/// limit.
 pub fn answer(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
     if a.len().max(b.len()) > LCS_LEN_BYTES_MAX {
         return out.error(TOO_LONG);
@@ -89,10 +90,10 @@ pub fn answer(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
     }
 }
 
-/// A stretch of bytes that is the same in both values.
+/// A run of bytes that is the same in both values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Match {
-    /// Where the stretch begins in each value.
+    /// Where the run begins in each value.
     a: usize,
     b: usize,
     len: usize,
@@ -121,7 +122,7 @@ impl Rows {
         Self { words, bits }
     }
 
-    /// The length of the common text.
+    /// The length of the common subsequence.
     fn common_len(&self) -> usize {
         let last = &self.bits[self.bits.len() - self.words..];
         last.iter().map(|word| word.count_zeros() as usize).sum()
@@ -131,14 +132,13 @@ impl Rows {
         &self.bits[i * self.words..][..self.words]
     }
 
-    /// Whether the common text of `a[..i]` and `b[..j]` is longer than that of `a[..i]` and `b[..j
-    /// - 1]`.
+    /// Whether the LCS of `a[..i]` and `b[..j]` is longer than that of `a[..i]` and `b[..j-1]`.
     fn grows_with_b(&self, i: usize, j: usize) -> bool {
         self.row(i)[(j - 1) / 64] >> ((j - 1) % 64) & 1 == 0
     }
 
     /// The same for the last byte of `a`. The last bit in which this row differs from the one
-    /// before it tells whether this row is ahead.
+    /// before it shows whether this row is ahead.
     fn grows_with_a(&self, i: usize, j: usize) -> bool {
         let (row, before) = (self.row(i), self.row(i - 1));
         let last = (j - 1) / 64;
@@ -153,7 +153,7 @@ impl Rows {
         false
     }
 
-    /// The stretches of the common text, last one first.
+    /// The matching runs of the subsequence, last one first.
     fn matches(&self, a: &[u8], b: &[u8]) -> Vec<Match> {
         let (mut i, mut j) = (a.len(), b.len());
         let mut matches = Vec::new();
@@ -222,7 +222,7 @@ mod tests {
     use crate::conversation::{Conversation, check};
 
     #[test]
-    fn what_is_common_is_told() {
+    fn lcs_returns_subsequence_length_and_matches() {
         let both = "*2 *2 :4 :7 *2 :5 :8";
         check(&[
             ("MSET a ohmytext b mynewtext", "+OK"),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_long_is_refused() {
+    fn oversized_inputs_are_rejected() {
         let mut conversation = Conversation::new();
         let (long, longer) = ("x".repeat(11_585), "y".repeat(LCS_LEN_BYTES_MAX + 1));
         conversation.check(&[
@@ -255,7 +255,7 @@ mod tests {
         ]);
     }
 
-    /// The textbook's table, walked back in the order that Redis uses.
+    /// The textbook dynamic programming table, backtracked in the order that Redis uses.
     fn naive(a: &[u8], b: &[u8]) -> (usize, Vec<Match>) {
         let mut lens = vec![vec![0; b.len() + 1]; a.len() + 1];
         for (i, of_a) in a.iter().enumerate() {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn any_two_texts_agree_with_the_textbook() {
+    fn random_inputs_match_the_textbook_algorithm() {
         let mut rng = SmallRng::seed_from_u64(5);
         for round in 0..3000 {
             let letters = [2, 4, 30][round % 3];

@@ -1,8 +1,8 @@
-//! What commands do to data: a request, an engine and the moment in, a reply out.
+//! The data commands: each takes a request, an engine and a context, and writes a reply.
 //!
-//! This crate knows no sessions, no other shards and no clock. The time and the caller's settings
-//! come in as a [`Moment`]. Every call appends exactly one reply; a returned [`Tail`] is part of
-//! it.
+//! This crate has no access to sessions, other shards or the clock. The time and the caller's
+//! settings are passed as an [`ExecContext`]. Every call appends exactly one reply; a returned
+//! [`ZeroCopyValue`] is part of it.
 
 mod bitfield;
 mod bits;
@@ -73,17 +73,17 @@ pub const IS_JSON: u32 = u32::from_be_bytes(*b"JSON");
 /// The same for text that is not JSON.
 pub const IS_TEXT: u32 = u32::from_be_bytes(*b"TEXT");
 
-/// Who hears of every change, and counts what memcached's clients ask for.
+/// The receiver of the engine's effects, which also keeps the memcached statistics.
 pub trait Listener: Effects {
-    /// What has been counted so far.
+    /// The memcached statistics.
     fn counts(&mut self) -> &mut Counts;
 
-    /// Whether WATCH does not notice what follows.
+    /// Sets whether the following changes are hidden from WATCH.
     fn spare_watchers(&mut self, _spares: bool) {}
 }
 
-/// Runs a command on this shard's data, whatever keys it has. `known` is its key if that has been hashed already.
-/// `None` if the command is about something else; nothing is written then.
+/// Runs a command on this shard's data, with any number of keys. `hashed_key` is its key if that is
+/// already hashed. Returns `None`, writing nothing, if it is not a data command.
 #[inline]
 pub fn run(
     engine: &mut Engine<impl Listener>,
@@ -196,13 +196,13 @@ fn rarer(
         Command::Del { .. } => out.integer(engine.delete(key, moment.now_ms).into()),
         Command::Exists { .. } => out.integer(engine.peek(key, moment.now_ms).is_some().into()),
         Command::Touch { .. } => out.integer(engine.touch(key, moment.now_ms).into()),
-        // It accepts many keys but was given one.
+        // A multi-key command that was given one key.
         _ => on_keys(engine, command, key.db, moment, out),
     }
     None
 }
 
-/// Whether a command refuses keys of another type. GET and SET check that themselves.
+/// Whether a command rejects keys of another type. GET and SET check that themselves.
 fn needs_string(command: &Command<'_>) -> bool {
     matches!(
         command,
@@ -222,11 +222,11 @@ fn needs_string(command: &Command<'_>) -> bool {
     )
 }
 
-/// A large value that is not copied into its reply, but sent from where it is stored.
+/// A large value that is sent directly from storage instead of being copied into its reply.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Tail {
     #[serde(with = "large")]
-    /// What is sent.
+    /// The value to send.
     pub value: Arc<LargeValue>,
     /// How many bytes of the reply follow the value.
     pub after: u8,
@@ -235,11 +235,11 @@ pub struct Tail {
 /// The time and the settings under which a command runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moment {
-    /// The node's own time in milliseconds since 1970. Lifetimes follow it, as nobody can set it.
+    /// The node's clock, in milliseconds since 1970. TTLs use it because it cannot be set.
     pub now_ms: u64,
-    /// By how much the system's wall clock is ahead of that.
+    /// How far the system's wall clock is ahead of the node's clock.
     pub ahead_ms: i64,
-    /// Time to live of items written without one; 0 means forever.
+    /// The TTL of items written without one; 0 means no expiry.
     pub default_ttl_ms: u64,
     /// CLIENT NO-TOUCH: reads do not update the recency of keys.
     pub no_touch: bool,
@@ -250,29 +250,29 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The time in milliseconds since 1970 that clients and people see.
+    /// The wall-clock time that clients see, as Unix time in milliseconds.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.wall_of(self.now_ms)
     }
 
-    /// The wall time at which the node's own time will be `at_ms`.
+    /// Converts a time on the node's clock to wall-clock time.
     #[inline]
     pub fn wall_of(&self, at_ms: u64) -> u64 {
         at_ms.saturating_add_signed(self.ahead_ms)
     }
 
-    /// The deadline that a request specifies, in the node's own time. It may have passed.
+    /// The expiry time that a request specifies, on the node's clock. It may be in the past.
     ///
     /// # Errors
-    /// If the deadline does not fit into 64 bits.
+    /// If it does not fit into 64 bits.
     #[inline]
     pub fn deadline_of(&self, expiry: Expiry) -> Result<Option<i64>, DeadlineOverflow> {
         let deadline_ms = expiry.deadline_ms(self.wall_ms())?;
         Ok(deadline_ms.map(|wall_ms| wall_ms.saturating_sub(self.ahead_ms)))
     }
 
-    /// The deadline of a write that does not specify one.
+    /// The expiry of a write that does not specify one.
     #[inline]
     pub(crate) fn default_deadline(&self) -> Deadline {
         match self.default_ttl_ms {
@@ -286,26 +286,26 @@ impl Moment {
         u8::try_from(db).ok().filter(|db| *db < self.databases)
     }
 
-    /// Whether a deadline from a request has passed.
+    /// Whether an expiry time from a request has passed.
     pub fn is_past(&self, deadline_ms: i64) -> bool {
         deadline_ms <= 0 || deadline_ms as u64 <= self.now_ms
     }
 }
 
-/// Limits a deadline to what items can store: 0 becomes the first millisecond, and anything after
-/// the year 10889 the last one.
+/// Clamps an expiry time to what items can store: 0 becomes the first millisecond, and anything
+/// after the year 10889 the last one.
 pub(crate) fn clamped(deadline_ms: u64) -> NonZeroU64 {
     NonZeroU64::new(deadline_ms.min(DEADLINE_MS_MAX)).unwrap_or(NonZeroU64::MIN)
 }
 
-/// The reply to a write for which there is no memory.
+/// The error for a write that exceeds the memory limit.
 pub const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// The reply to a write for which there are too many items.
+/// The error for a write that exceeds the item limit.
 const NO_PLACE: &str = "OOM command not allowed when there are 'max-items' items.";
 /// The reply when a value would be longer than the limit.
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// Writes the reply to a change that the engine refused.
+/// Writes the reply to a change that the engine rejected.
 #[cold]
 pub fn refuse(engine: &Engine<impl Listener>, refused: &Refused, out: &mut Encoder<'_>) {
     match refused {
@@ -329,7 +329,7 @@ pub(crate) fn too_long(out: &mut Encoder<'_>) {
     out.error(TOO_LONG);
 }
 
-/// Writes that a deadline does not fit into 64 bits.
+/// Writes the error for an expiry time that does not fit into 64 bits.
 #[cold]
 pub(crate) fn invalid_expire(command: &'static str, out: &mut Encoder<'_>) {
     out.error(&velodrome_protocol::command::Refused::InvalidExpire { command }.to_string());

@@ -4,7 +4,7 @@
 pub(crate) const RESULT_BYTES_MIN: u32 = 8 << 20;
 pub(crate) const RESULT_BYTES_MAX: u32 = 512 << 20;
 
-/// What an element of such a result costs beside its bytes: its framing, or its entry in an index.
+/// The per-element overhead of such a result: its framing, or its entry in an index.
 pub(crate) const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
 /// Keys that SORT looks up in one step. On several shards each is a request.
@@ -17,7 +17,7 @@ pub const LCS_LEN_BYTES_MAX: usize = 1 << 20;
 /// allows, and takes a few milliseconds and 40 MiB.
 pub(crate) const LCS_CELLS_MAX: usize = 1 << 27;
 
-/// Items that one SCAN looks at, whatever its COUNT.
+/// Items that one SCAN visits, whatever its COUNT.
 pub(crate) const SCAN_ITEMS_MAX: usize = 1024;
 
 /// A key is hot if it gets more than 1/100 of the node's accesses.
@@ -26,5 +26,5 @@ pub(crate) const HOT_SHARE_MIN: i64 = 100;
 /// Longest value that INCRBYFLOAT accepts; the same limit as in Redis.
 pub(crate) const FLOAT_LEN_BYTES_MAX: usize = (5 << 10) - 1;
 
-/// Latest deadline of a hash's field, in milliseconds since 1970; the same limit as in Redis.
+/// Latest expiry time of a hash field, as Unix time in milliseconds; the same limit as in Redis.
 pub(crate) const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;

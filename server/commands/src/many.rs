@@ -1,6 +1,6 @@
-//! Commands on many keys of one shard: MGET, MSET, DEL and their relatives.
+//! Multi-key commands within one shard: MGET, MSET, DEL and related commands.
 //!
-//! They run atomically. Keys are hashed and prefetched in groups, so that their cache misses
+//! They run atomically. Keys are hashed and prefetched in batches, so that their cache misses
 //! overlap. If one value of an MSET is too long, no key is written.
 
 use velodrome_collections::Kind;
@@ -170,14 +170,14 @@ pub fn existing(pairs: &Keys<'_>, condition: SetCondition<'_>) -> Option<i64> {
     }
 }
 
-/// Writes an error and returns true if no shard could ever hold one of these pairs.
+/// Writes an error and returns true if no shard could ever store one of these pairs.
 pub fn refuse_pairs(
     engine: &Engine<impl Listener>,
     command: &Command<'_>,
     out: &mut Encoder<'_>,
 ) -> bool {
     let (Command::MSet { pairs } | Command::MSetEx { pairs, .. }) = command else { return false };
-    // Only the shard that has a key knows how much memory is left for its value.
+    // Only the shard that owns a key knows how much memory is left for its value.
     let value_len_max = engine.limits().value_len_max;
     let refused = pairs.iter().find_map(|(key, value)| {
         let len = value.map_or(0, <[u8]>::len);
@@ -187,7 +187,7 @@ pub fn refuse_pairs(
     refused.inspect(|refused| refuse(engine, refused, out)).is_some()
 }
 
-/// Writes every pair, or none if one of them can never be held.
+/// Writes every pair, or none if one of them can never be stored.
 fn write_all(
     engine: &mut Engine<impl Listener>,
     pairs: &Keys<'_>,
@@ -247,7 +247,7 @@ mod tests {
     use crate::conversation::{Conversation, check};
 
     #[test]
-    fn many_keys_answer_together() {
+    fn multi_key_commands() {
         check(&[
             ("MSET a 1 b 2 c 3", "+OK"),
             ("MGET a none c", "*3 $1 1 $-1 $1 3"),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_would_be_too_long_is_refused() {
+    fn an_oversized_reply_is_rejected() {
         let long = "x".repeat(3 << 20);
         let mget = format!("MGET{}", " k".repeat(171));
         let mut conversation = Conversation::new();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_piece_runs() {
+    fn several_prefetch_batches_run() {
         let mut conversation = Conversation::new();
         let names: Vec<String> = (0..256).map(|number| format!("k{number}")).collect();
         let pairs: Vec<String> = names.iter().map(|name| format!("{name} {name}")).collect();

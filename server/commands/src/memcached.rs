@@ -1,7 +1,8 @@
-//! Requests of memcached's clients on one key.
+//! Single-key memcached requests.
 //!
-//! CAS tokens are short forms of the items' versions. The type tag notes what the meta commands need to know: whether an
-//! item is stale, and whether a client was asked to write it anew. Any other write clears these notes.
+//! CAS tokens are derived from the items' versions. The type tag stores the state that the meta
+//! commands need: whether an item is stale, and whether a client has won the right to recache it.
+//! Any other write clears these bits.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -19,17 +20,17 @@ use crate::counts::Event;
 use crate::object::tag_of_patched;
 use crate::{IS_JSON, IS_TEXT, Listener, Moment, Tail, clamped, refuse};
 
-/// The answer to Redis clients.
+/// The error for Redis clients.
 pub const ONLY_MEMCACHED: &str = "ERR only clients of memcached's protocols can call this command";
 
-/// Notes in an item's type tag: it should be written anew, a client was asked to do so, and it was read
-/// by a client that asks about earlier uses.
+/// Bits in an item's type tag: it is stale, a client has won the right to recache it, and it was
+/// fetched by a client that queries earlier hits.
 const STALE: u8 = 1 << 7;
 const AWAITED: u8 = 1 << 6;
 const READ: u8 = 1 << 5;
 const NOTES: u8 = STALE | AWAITED | READ;
 
-/// Longest value that may be a number with blanks behind it.
+/// Longest value that may be a number with trailing spaces.
 const NUMBER_LEN_MAX: usize = 1024;
 
 /// Runs a request on the shard of its key.
@@ -76,15 +77,15 @@ pub(crate) fn run(
     None
 }
 
-/// What a request has come to. If the engine has refused something, nothing has been answered yet.
+/// The result of a request. If the engine rejected it, no reply has been written yet.
 type Done = Result<Option<Tail>, Refused>;
 
-/// Whether an item only stands for a value: for one that is awaited, or that somebody has called stale.
+/// Whether an item is only a placeholder: marked stale, or empty and awaiting a recache.
 pub fn is_void(tag: u8, value: &[u8]) -> bool {
     tag & STALE != 0 || tag & AWAITED != 0 && value.is_empty()
 }
 
-/// Whether memcached's clients see an item. They do not know hashes.
+/// Whether memcached clients see an item. Collections are hidden from them.
 fn is_visible(tag: u8) -> bool {
     !Kind::is_any(tag)
 }
@@ -120,7 +121,7 @@ fn get(
     Ok(tail)
 }
 
-/// Answers with a value. A large one is left out, to be sent from where it is stored.
+/// Replies with a value. A large one is returned instead, to be sent without copying.
 #[inline]
 fn show(ask: &Ask<'_>, facts: &Facts, value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> {
     let mut large = None;
@@ -131,22 +132,23 @@ fn show(ask: &Ask<'_>, facts: &Facts, value: ValueRef<'_>, out: &mut Encoder<'_>
     large.map(|(value, at)| Tail { value, after: (out.bytes().len() - at) as u8 })
 }
 
-/// What clients know a version by. Some keep only 32 bits of it. Two versions of one key have the same
-/// token only if some four billion changes lie between them.
+/// The CAS token of a version. It has 32 bits, because some clients keep no more. Two versions of a
+/// key share a token only if they are about four billion changes apart.
 #[inline]
 fn token_of(version: Version) -> u64 {
     let epoch = (version.0 >> 32) as u32;
-    // The odd factor keeps epochs apart, and 0 says that there is no token.
+    // The odd factor separates epochs; 0 is reserved for "no token".
     u64::from((version.0 as u32).wrapping_add(epoch.wrapping_mul(0x9e37_79b1)).max(1))
 }
 
-/// The client flags that memcached's clients see. They would try to unpack what HTTP has marked as JSON.
+/// The client flags that memcached clients see. They would misread the HTTP type flags as their own
+/// serialisation flags.
 #[inline]
 fn shown(client_flags: u32) -> u32 {
     if matches!(client_flags, IS_JSON | IS_TEXT) { 0 } else { client_flags }
 }
 
-/// What answers tell about an item.
+/// The item metadata that replies can include.
 #[inline]
 fn facts_of(item: &Item<'_>, now_ms: u64) -> Facts {
     Facts {
@@ -162,7 +164,7 @@ fn facts_of(item: &Item<'_>, now_ms: u64) -> Facts {
     }
 }
 
-/// A read that also changes the item's expiry, or lets a client write it anew.
+/// A read that also changes the item's TTL or takes part in recaching.
 #[inline(never)]
 fn get_and_more(
     engine: &mut Engine<impl Listener>,
@@ -224,7 +226,7 @@ fn get_and_more(
     Ok(tail)
 }
 
-/// Answers with what the key holds now. `correct` changes what is told.
+/// Replies with the key's current item. `adjust` modifies the reported metadata.
 fn tell(
     engine: &Engine<impl Listener>,
     ask: &Ask<'_>,
@@ -244,12 +246,12 @@ fn tell(
     show(ask, &facts, item.value, out)
 }
 
-/// The deadline of a write. Items that may live forever get the default time to live.
+/// The expiry of a write. Items without one get the default TTL.
 fn deadline(expiry: Expiry, moment: &Moment) -> Deadline {
     end_of(expiry, moment).map_or_else(|| moment.default_deadline(), Deadline::At)
 }
 
-/// When an item expires, in the node's own time.
+/// An item's expiry time on the node's clock.
 pub fn end_of(expiry: Expiry, moment: &Moment) -> Option<NonZeroU64> {
     let wall_ms = expiry.deadline_ms(moment.wall_ms())?.get();
     Some(clamped(wall_ms.saturating_add_signed(-moment.ahead_ms)))
@@ -283,7 +285,7 @@ fn write(
     };
     let stored = match engine.set(key, write, moment.now_ms) {
         Err(refused) if store.mode == Mode::Set && store.cas.is_none() => {
-            // Nobody may take the old value for the new one.
+            // Delete the old value, so that readers do not mistake it for the new one.
             engine.delete(key, moment.now_ms);
             return Err(refused);
         }
@@ -319,8 +321,8 @@ fn stored_as(ask: &Ask<'_>, version: Version, value_len: usize, out: &mut Encode
     ask.done(&facts, out.bytes(), |_| {});
 }
 
-/// Stores a value that was computed from an earlier version. The next reader is asked for a better one,
-/// unless a client already is.
+/// Stores a value computed from an earlier version, marked as stale. The next reader wins the
+/// recache, unless a client already has.
 fn write_late(
     engine: &mut Engine<impl Listener>,
     ask: &Ask<'_>,
@@ -469,7 +471,7 @@ fn count(
         (None, Some(deadline_ms)) => Deadline::At(deadline_ms),
         (None, None) => Deadline::Never,
     };
-    // Nor does it stay stale when it gets longer.
+    // Also as in memcached, a value that grows is no longer stale.
     let tag = if text.len() == len { item.tag & NOTES } else { 0 };
     let client_flags = item.client_flags;
     let write = Write { deadline, client_flags, tag, ..Write::plain(text.as_bytes()) };
@@ -479,7 +481,7 @@ fn count(
     Ok(None)
 }
 
-/// What is known of an item after a write without a condition. Its time may be over already.
+/// An item's metadata after an unconditional write. It may already have expired.
 fn written(stored: Stored, deadline: Deadline, now_ms: u64) -> Facts {
     let deadline_ms =
         if let Deadline::At(deadline_ms) = deadline { Some(deadline_ms) } else { None };
@@ -490,7 +492,7 @@ fn written(stored: Stored, deadline: Deadline, now_ms: u64) -> Facts {
     Facts { version: token_of(version), deadline_ms, now_ms, ..Facts::default() }
 }
 
-/// The number that a value begins with. A blank must follow, or nothing.
+/// Parses the number at the start of a value. Only whitespace or the end may follow it.
 fn number(text: &[u8]) -> Option<u64> {
     let mut words = text.trim_ascii_start().split(u8::is_ascii_whitespace);
     std::str::from_utf8(words.next()?).ok()?.parse().ok()
@@ -526,8 +528,8 @@ mod tests {
     use super::IS_JSON;
     use crate::conversation::Conversation;
 
-    /// Talks to an engine as a memcached client. `@ n` advances the time by n milliseconds, and a request
-    /// in capitals is one of a Redis client.
+    /// Runs exchanges as a memcached client. `@ n` advances the time by n milliseconds, and an
+    /// upper-case request is sent as a Redis command.
     #[track_caller]
     fn check(exchanges: &[(&str, &str)]) {
         let mut conversation = Conversation::new();
@@ -553,7 +555,7 @@ mod tests {
             at += consumed;
         }
         conversation.proto = Proto::Resp2;
-        String::from_utf8(reply).expect("tests speak text")
+        String::from_utf8(reply).expect("test replies are UTF-8")
     }
 
     /// The CAS token of a key.
@@ -562,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn items_are_those_of_redis_clients() {
+    fn items_are_shared_with_redis_clients() {
         check(&[
             ("get k", "END"),
             ("set k 5 0 3|abc", "STORED"),
@@ -631,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_changes_only_from_the_version_that_was_read() {
+    fn cas_requires_the_current_token() {
         let mut conversation = Conversation::new();
         let mut expect = |request: &str, expected: &str| {
             let version = version(&mut conversation, "k");
@@ -652,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_value_gets_no_other_copy() {
+    fn a_matching_cas_token_omits_the_value() {
         let mut conversation = Conversation::new();
         say(&mut conversation, "set k 0 0 1\r\nx\r\n");
         let token: u64 = version(&mut conversation, "k").parse().unwrap();
@@ -662,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_of_http_are_no_flags_of_clients() {
+    fn http_type_flags_are_hidden_from_memcached_clients() {
         let flags = IS_JSON.to_string();
         check(&[
             (&format!("SET k {{}} FLAGS {flags}"), "+OK"),
@@ -672,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_is_asked_to_renew_a_stale_item() {
+    fn one_client_wins_the_recache_of_a_stale_item() {
         check(&[
             ("set k 3 0 3|old", "STORED"),
             ("md k I T30", "HD"),
@@ -693,7 +695,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_value_is_stored_as_a_stale_one() {
+    fn a_write_with_an_old_token_is_stored_as_stale() {
         let mut conversation = Conversation::new();
         say(&mut conversation, "ms k 1\r\na\r\n");
         let early = version(&mut conversation, "k");
@@ -706,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn meta_flags_are_checked_and_repeated() {
+    fn meta_flags_are_validated_and_echoed() {
         check(&[
             ("mg k k O12", "EN kk O12"),
             ("mg k q", ""),

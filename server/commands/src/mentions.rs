@@ -1,4 +1,4 @@
-//! Keys that a command names more than once.
+//! Deduplicates the keys that a command names more than once.
 
 use std::collections::HashMap;
 
@@ -25,13 +25,13 @@ impl<'a> Mentions<'a> {
         Self { distinct, order }
     }
 
-    /// Each key, in the order of first mentions, and how often it is named.
+    /// Each key, in order of first occurrence, and its count.
     #[must_use]
     pub fn distinct(&self) -> &[(&'a [u8], usize)] {
         &self.distinct
     }
 
-    /// For each mention, the index of its key in [`Mentions::distinct`].
+    /// For each occurrence, the index of its key in [`Mentions::distinct`].
     #[must_use]
     pub fn order(&self) -> &[usize] {
         &self.order

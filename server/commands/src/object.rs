@@ -1,4 +1,4 @@
-//! Facts about a key: TYPE, OBJECT, MEMORY USAGE.
+//! Key introspection: TYPE, OBJECT, MEMORY USAGE.
 //!
 //! These commands must not update the key's recency.
 
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_tells_how_a_value_came_about() {
+    fn the_encoding_depends_on_how_a_value_was_written() {
         check(&[
             ("APPEND k 5", ":1"),
             ("OBJECT ENCODING k", "$3 int"),

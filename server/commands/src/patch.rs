@@ -44,16 +44,16 @@ pub(crate) fn set_range(
     answer(engine, len, out);
 }
 
-/// Runs a change that may create its key, which then gets the default time to live.
+/// Runs a change that may create its key, which then gets the default TTL.
 #[inline]
 pub(crate) fn change<T, L: Listener>(
     engine: &mut Engine<L>,
     key: &Key<'_>,
     moment: &Moment,
-    change: impl FnOnce(&mut Engine<L>) -> Result<T, Refused>,
+    apply: impl FnOnce(&mut Engine<L>) -> Result<T, Refused>,
 ) -> Result<T, Refused> {
     let creates = moment.default_ttl_ms > 0 && engine.peek(key, moment.now_ms).is_none();
-    let changed = change(engine)?;
+    let changed = apply(engine)?;
     if creates {
         date_created(engine, key, moment)?;
     }

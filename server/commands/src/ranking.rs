@@ -1,7 +1,7 @@
 //! HOTKEYS and BIGKEYS.
 //!
-//! Each shard writes its own figures as a flat array. The shard that received the command ranks the
-//! keys of all parts. A key is on one shard only, so it never appears in two parts.
+//! Each shard writes its own candidates as a flat array. The shard that received the command ranks
+//! the keys of all replies. A key is on one shard only, so it never appears in two replies.
 
 use velodrome_engine::{BigKey, Engine, HotKey, HotKeys};
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Reply};
@@ -65,7 +65,7 @@ pub fn combine_big(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     });
 }
 
-/// The keys of a part, each with its database and its figure.
+/// The keys in a shard's reply, each with its database and its access count or size.
 fn keys_of(mut figures: Elements<'_>) -> impl Iterator<Item = Ranked<'_>> {
     std::iter::from_fn(move || {
         let [key, db, amount] = [figures.next()?, figures.next()?, figures.next()?];
@@ -73,7 +73,7 @@ fn keys_of(mut figures: Elements<'_>) -> impl Iterator<Item = Ranked<'_>> {
     })
 }
 
-/// One key of a part.
+/// One key in a shard's reply.
 #[derive(Debug)]
 struct Ranked<'a> {
     key: &'a [u8],
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_of_all_shards_are_named() {
+    fn bigkeys_returns_the_largest_of_all_shards() {
         let parts = [part(None, &[("a", 7), ("b", 5)]), part(None, &[("c", 6)]), part(None, &[])];
         let parts = parts.each_ref().map(|part| Encoded(part));
         assert_eq!(

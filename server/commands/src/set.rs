@@ -1,6 +1,6 @@
-//! SET and its relatives, DELEX, DELIFEQ and DIGEST.
+//! SET and related commands, DELEX, DELIFEQ and DIGEST.
 //!
-//! A command that answers the old value must answer exactly the one that it replaced.
+//! A command that returns the old value must return exactly the one that it replaced.
 
 use velodrome_collections::Kind;
 use velodrome_engine::{Condition, Deadline, Engine, Item, Key, Stored, ValueRef, Version, Write};
@@ -49,7 +49,7 @@ pub(crate) fn set(
     None
 }
 
-/// The deadline after a write; `None` if it does not fit into 64 bits.
+/// The item's expiry after a write; `None` if it does not fit into 64 bits.
 #[inline]
 pub(crate) fn deadline(expiry: Expiry, moment: &Moment) -> Option<Deadline> {
     match expiry {
@@ -79,8 +79,8 @@ fn condition(
     }
 }
 
-/// Compares the present value. Nothing changes before the write, so the result can be said by
-/// whether the key exists.
+/// Evaluates a comparison against the current value. Nothing changes before the write, so the
+/// result can be expressed as a condition on the key's existence.
 #[cold]
 #[inline(never)]
 fn compare(
@@ -141,7 +141,7 @@ enum Old {
     Large(std::sync::Arc<velodrome_engine::LargeValue>),
 }
 
-/// Runs a write that answers the previous value, whether or not its condition holds.
+/// Runs a write that returns the previous value, whether or not its condition holds.
 fn swap(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -207,10 +207,10 @@ mod tests {
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
-    fn a_full_node_says_which_limit_it_was() {
+    fn the_oom_error_names_the_limit() {
         let mut conversation = Conversation::new();
         let limits = Limits { items_max: Some(1), ..*conversation.engine.limits() };
-        conversation.engine.set_limits(limits).expect("they are possible");
+        conversation.engine.set_limits(limits).expect("the limits are valid");
         conversation.engine.set_policy(Policy::NoEviction);
         conversation.check(&[
             ("SET a 1", "+OK"),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_decide() {
+    fn conditional_writes_and_deletes() {
         check(&[
             ("SET k 1 XX", "$-1"),
             ("SET k 1 NX", "+OK"),
@@ -246,7 +246,7 @@ mod tests {
 
     /// The digests are those that the reference implementation of XXH3 gives.
     #[test]
-    fn a_digest_stands_for_a_value() {
+    fn conditions_on_digests() {
         check(&[
             ("DIGEST k", "$-1"),
             ("SET k \"\"", "+OK"),
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_changes_only_from_the_version_that_was_read() {
+    fn ifversion_is_a_compare_and_set() {
         let mut conversation = Conversation::new();
         let mut version = |request: &str, before: &str| {
             let reply = conversation.say(request);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_value_is_answered() {
+    fn the_old_value_is_returned() {
         check(&[
             ("GETSET k 1", "$-1"),
             ("GETSET k 2", "$1 1"),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_set_kept_and_dropped() {
+    fn ttls_are_set_kept_and_cleared() {
         check(&[
             ("SET k v EX 10", "+OK"),
             ("TTL k", ":10"),
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_without_a_deadline_gets_the_default_one() {
+    fn writes_without_a_ttl_get_the_default() {
         let mut conversation = Conversation::new();
         conversation.moment.default_ttl_ms = 5_000;
         conversation.check(&[
@@ -375,12 +375,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_refused() {
+    fn oversized_values_are_rejected() {
         let mut conversation = Conversation::new();
         let long = "x".repeat(100_001);
         let too_long = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
         let limits = Limits { value_len_max: 100_000, ..*conversation.engine.limits() };
-        conversation.engine.set_limits(limits).expect("they are possible");
+        conversation.engine.set_limits(limits).expect("the limits are valid");
         conversation.check(&[
             (&format!("SET k {long}"), too_long),
             (&format!("MSET j 1 k {long}"), too_long),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_that_could_not_all_be_held_none_is_written() {
+    fn mset_writes_nothing_if_one_pair_is_oversized() {
         let mut conversation = Conversation::new();
         let too_long = conversation.say(&format!("MSET j 1 k {}", "x".repeat(32 << 20)));
         assert!(too_long.starts_with("-ERR value of 33554432 bytes is longer"), "{too_long}");

@@ -1,21 +1,21 @@
-//! Bytes that several owners share, for other nodes.
+//! Serde adapter for sending `Arc<[u8]>` to other nodes.
 
 use std::sync::Arc;
 
 use serde::{Deserializer, Serializer};
 
-/// Writes the bytes.
+/// Serialises the bytes.
 ///
 /// # Errors
-/// Those of `to`.
+/// Those of the serialiser.
 pub fn serialize<S: Serializer>(bytes: &Arc<[u8]>, to: S) -> Result<S::Ok, S::Error> {
     serde_bytes::serialize(&bytes[..], to)
 }
 
-/// Reads them back.
+/// Deserialises the bytes.
 ///
 /// # Errors
-/// Those of `from`.
+/// Those of the deserialiser.
 pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<[u8]>, D::Error> {
     let bytes: &[u8] = serde_bytes::deserialize(from)?;
     Ok(bytes.into())

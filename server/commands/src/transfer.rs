@@ -1,7 +1,7 @@
 //! Commands that move or copy items to other keys: RENAME, COPY, MOVE, and the result of BITOP.
 //!
-//! An item keeps its deadline, client flags and type tag. If there is no room at the new key, the
-//! item stays where it was.
+//! An item keeps its TTL, client flags and type tag. If the write to the new key fails, the source
+//! is unchanged.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ pub const NO_KEY: &str = "ERR no such key";
 pub const NO_DATABASE: &str = "ERR DB index is out of range";
 const SAME: &str = "ERR source and destination objects are the same";
 
-/// An item on its way to a key, which may be on another shard.
+/// An item in transit to another key, possibly on another shard.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Carried {
-    #[serde(serialize_with = "in_one_piece")]
+    #[serde(serialize_with = "serialize_flat")]
     value: Value,
     deadline_ms: Option<NonZeroU64>,
     client_flags: u32,
@@ -44,7 +44,7 @@ enum Value {
 }
 
 /// Other nodes get a collection in its flat form.
-fn in_one_piece<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_flat<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error> {
     let Value::Collection(collection) = value else { return value.serialize(to) };
     let mut flat = Vec::new();
     collection.append_to(&mut flat);
@@ -52,12 +52,12 @@ fn in_one_piece<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error> 
 }
 
 impl Carried {
-    /// Reads the item of a key; the key keeps it.
+    /// Reads a key's item without removing it.
     pub fn of(engine: &mut Engine<impl Listener>, key: &Key<'_>, moment: &Moment) -> Option<Self> {
         read(engine, key, moment).map(Self::of_item)
     }
 
-    /// The same for an item that was found.
+    /// Captures an item that has already been looked up.
     #[must_use]
     pub fn of_item(item: Item<'_>) -> Self {
         let value = match item.value {
@@ -69,12 +69,12 @@ impl Carried {
         Self { value, deadline_ms, client_flags, tag }
     }
 
-    /// Translates the deadline for a node whose own time is `by_ms` ahead.
+    /// Translates the expiry time for a node whose clock is `by_ms` ahead.
     pub fn shift_deadline(&mut self, by_ms: i64) {
         self.deadline_ms = shifted(self.deadline_ms, by_ms);
     }
 
-    /// Makes a new item.
+    /// Creates a string item with the default TTL.
     pub fn made(value: Vec<u8>, moment: &Moment) -> Self {
         let deadline_ms = match moment.default_deadline() {
             Deadline::At(deadline_ms) => Some(deadline_ms),
@@ -93,7 +93,7 @@ impl Carried {
         Self { tag: kind.tag(), ..Self::made(flat, moment) }
     }
 
-    /// Whether it is a list, a set or the like.
+    /// Whether it is a collection rather than a string.
     #[must_use]
     pub fn is_collection(&self) -> bool {
         self.kind().is_some()
@@ -103,8 +103,8 @@ impl Carried {
         Kind::of(self.tag)
     }
 
-    /// The collection of an item, which is empty if there is none; `None` if it is neither a set nor, where that is
-    /// allowed, a sorted set.
+    /// An item as a set or, if `or_sorted`, a sorted set. Empty for a missing item; `None` for any
+    /// other type.
     pub(crate) fn members(item: Option<&Self>, or_sorted: bool, seed: u64) -> Option<Collection> {
         let Some(item) = item else { return Some(Collection::read(Kind::Set, seed, b"")) };
         let kind = item.kind()?;
@@ -121,7 +121,7 @@ impl Carried {
         })
     }
 
-    /// Its bytes. Those of a long collection are in many places, so it seems to have none.
+    /// Its bytes. Empty for a long collection, which is not contiguous.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.value.bytes()
@@ -136,7 +136,7 @@ impl Carried {
         }
     }
 
-    /// The memory that it takes beside the item that it was read from.
+    /// The memory that it uses in addition to the source item.
     #[must_use]
     pub fn copied_len(&self) -> usize {
         match &self.value {
@@ -177,7 +177,7 @@ impl Value {
     }
 }
 
-/// Why COPY may not use this target; `None` if it may.
+/// The error if COPY's destination is invalid.
 pub fn refuse_copy(
     keys: &Keys<'_>,
     db: u8,
@@ -269,7 +269,7 @@ mod tests {
     use crate::conversation::{Conversation, check};
 
     #[test]
-    fn items_get_other_names() {
+    fn items_are_renamed() {
         check(&[
             ("RENAME a b", "-ERR no such key"),
             ("RENAMENX a b", "-ERR no such key"),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn items_go_to_other_databases() {
+    fn items_move_to_other_databases() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("MOVE a 1", ":0"),
@@ -335,24 +335,24 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_tag_stay() {
+    fn flags_and_tag_are_preserved() {
         let mut conversation = Conversation::new();
         let engine = &mut conversation.engine;
         let moment = conversation.moment;
         let [from, copied, renamed] = [&b"a"[..], b"b", b"c"].map(|it| hashed(engine, 0, it));
         let write = Write { client_flags: 7, tag: 2, ..Write::plain(b"1") };
-        engine.set(&from, write, moment.now_ms).expect("there is room");
-        let item = Carried::of(engine, &from, &moment).expect("it is there");
-        item.put(engine, &copied, moment.now_ms).expect("there is room");
-        engine.rename(&from, &renamed, moment.now_ms).expect("there is room");
+        engine.set(&from, write, moment.now_ms).expect("enough memory");
+        let item = Carried::of(engine, &from, &moment).expect("the key exists");
+        item.put(engine, &copied, moment.now_ms).expect("enough memory");
+        engine.rename(&from, &renamed, moment.now_ms).expect("enough memory");
         for key in [copied, renamed] {
-            let item = engine.peek(&key, moment.now_ms).expect("it is there");
+            let item = engine.peek(&key, moment.now_ms).expect("the key exists");
             assert_eq!((item.client_flags, item.tag), (7, 2));
         }
     }
 
     #[test]
-    fn large_values_go_too() {
+    fn large_values_are_renamed_and_copied() {
         let long = "x".repeat(300_000);
         let reply = format!("$300000 {long}");
         check(&[
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_finds_no_room_stays() {
+    fn the_source_stays_if_the_destination_is_rejected() {
         let mut conversation = Conversation::new();
         let key = "x".repeat(40_000);
         let refused = "-ERR key of 40000 bytes is longer than the 32768 bytes allowed; shorten it";

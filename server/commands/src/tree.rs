@@ -1,21 +1,20 @@
-//! KEYTREE: the keys below a prefix, summed up by folder.
+//! KEYTREE: the keys below a prefix, aggregated by directory.
 //!
-//! A folder is what keys have in common up to the next separator: with `PREFIX user:`, the key
-//! `user:7:name` is in the folder `7`. The reply has four elements:
+//! A directory is the part of a key up to the next separator: with `PREFIX user:`, the key
+//! `user:7:name` is in the directory `7`. The reply has four elements:
 //!
-//! 1. the folders, each `[name, keys, bytes, expiring, next]`: how many keys it has, the memory they
-//!    take, how many of them have a deadline, and milliseconds until the first of these, or -1
-//! 2. the keys outside of folders, in the same form
-//! 3. what was left out of the first list: the sums `[keys, bytes, expiring, next]`
-//! 4. what was left out of the second list
+//! 1. the directories, each `[name, keys, bytes, expiring, next]`: the number of keys, their
+//!    memory, how many have a TTL, and the shortest TTL in milliseconds, or -1
+//! 2. the keys outside any directory, in the same form
+//! 3. the totals `[keys, bytes, expiring, next]` of what the first list omits
+//! 4. the totals of what the second list omits
 //!
-//! Names are told without the prefix. Each list has those that take most memory, the largest first, up to
-//! COUNT.
+//! Names exclude the prefix. Each list has up to COUNT entries, by descending memory use.
 //!
-//! All shards have keys of a folder, and none knows how large it is as a whole. So each tells the first
-//! `FOLDERS_KEPT` folders in the order of their names. A name that is among the first of all shards is
-//! also among the first of each shard that has it, so its sums are exact. With more folders than that, the
-//! largest of them are told.
+//! A directory's keys are spread over all shards, so no shard knows its total size. Each therefore
+//! reports its first `DIRECTORIES_MAX` directories in name order. A name that is among the first
+//! overall is also among the first on each shard that has it, so its totals are exact. If there are
+//! more directories, the reply has the largest of those first ones.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,9 +27,9 @@ use velodrome_protocol::resp::{Encoded, Encoder, Value};
 
 use crate::deadline::left_ms;
 
-/// Folders that a shard tells one by one.
+/// Maximum directories that a shard reports individually.
 const FOLDERS_KEPT: u64 = 10_000;
-/// Memory of a name in a list beside its bytes, about.
+/// Approximate memory overhead of a name in a list.
 const ENTRY_BYTES: usize = 80;
 
 /// One shard's part of the level below a prefix.
@@ -43,7 +42,7 @@ pub struct TreeLevel {
 }
 
 impl TreeLevel {
-    /// A level that holds nothing yet.
+    /// An empty level.
     #[must_use]
     pub fn new(tree: &KeyTree<'_>) -> Self {
         let separator = Finder::new(tree.separator).into_owned();
@@ -66,7 +65,7 @@ impl TreeLevel {
         }
     }
 
-    /// About how much memory the names take.
+    /// Approximate memory used by the names.
     pub fn held_bytes(&self) -> usize {
         self.folders.held_bytes + self.keys.held_bytes
     }
@@ -78,7 +77,7 @@ impl TreeLevel {
     }
 }
 
-/// Combines the shards' answers into one of the same form.
+/// Combines the shards' replies into one of the same form.
 pub fn combine(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let (mut folders, mut keys) = (Folders::new(count), Largest::new(count));
     for part in parts {
@@ -92,7 +91,7 @@ pub fn combine(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let mut largest = Largest::new(count);
     folders.first.iter().for_each(|(name, sum)| largest.add(name, sum));
     largest.left_out.add(&folders.left_out);
-    // Times are already told from now on.
+    // The shards have already converted expiry times to TTLs.
     write((largest.iter(), &largest.left_out), &keys, 0, out);
 }
 
@@ -133,7 +132,7 @@ fn read<'v>(list: &'v Value<'_>) -> impl Iterator<Item = (&'v [u8], Sum)> {
     })
 }
 
-/// The first folders in the order of their names.
+/// The first directories in name order.
 #[derive(Debug)]
 struct Folders {
     first: BTreeMap<Vec<u8>, Sum>,
@@ -204,12 +203,12 @@ impl Largest {
     }
 }
 
-/// The figures of some keys.
+/// Aggregate statistics of a set of keys.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     keys: i64,
     bytes: i64,
-    /// Keys with a deadline, and the first deadline.
+    /// The number of keys with a TTL, and the earliest expiry time.
     expiring: i64,
     next_ms: Option<NonZeroU64>,
 }
@@ -227,7 +226,7 @@ impl Sum {
         figures.into_iter().for_each(|figure| out.integer(figure));
     }
 
-    /// The sum of what was left out of a list.
+    /// Parses the totals of what a list omits.
     fn of(figures: &Value<'_>) -> Self {
         if let Value::Array(figures) = figures { Self::read(figures) } else { Self::default() }
     }
@@ -242,7 +241,7 @@ impl Sum {
         else {
             return Self::default();
         };
-        // A deadline that has just passed is told as 0.
+        // An expiry time that has just passed is reported as 0.
         let next_ms = u64::try_from(next).ok().and_then(|ms| NonZeroU64::new(ms.max(1)));
         Self { keys, bytes, expiring, next_ms }
     }
@@ -262,7 +261,7 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
-    /// What a shard with these keys answers.
+    /// The reply of a shard with these keys.
     fn part(count: u64, requests: &[String]) -> String {
         let mut conversation = Conversation::new();
         for request in requests {
@@ -283,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_told_from_now_on() {
+    fn expiry_is_reported_as_a_remaining_ttl() {
         let parts = [
             part(9, &["SET a::1 v PX 500".into(), "SET a::2 v".into(), "SET k v".into()]),
             part(9, &["SET a::3 v PX 300".into()]),
@@ -295,8 +294,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_exact_and_nothing_is_lost() {
-        // Folder n has n keys, spread over three shards.
+    fn sums_are_exact_and_omitted_keys_are_counted() {
+        // Directory n has n keys, spread over three shards.
         let keys: Vec<String> = (1..=30)
             .flat_map(|folder| (0..folder).map(move |key| format!("SET {folder:02}::{key:02} v")))
             .collect();
@@ -311,7 +310,7 @@ mod tests {
         assert_eq!(reply, format!("*4 *10 {folders}*0 {left_out}*4 :0 :0 :0 :-1 "));
     }
     #[test]
-    fn the_largest_keys_are_told() {
+    fn the_largest_keys_are_returned() {
         let keys =
             |from| (from..30).step_by(3).map(|n| format!("SET {n} {}", "v".repeat(2 * n + 1)));
         let parts = [0, 1, 2].map(|shard| part(2, &keys(shard).collect::<Vec<_>>()));

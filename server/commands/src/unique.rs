@@ -1,11 +1,12 @@
-//! Estimates of how many different elements there are, as Redis stores and computes them.
+//! HyperLogLog: PFADD, PFCOUNT and PFMERGE, with the encoding and the estimator of Redis.
 //!
-//! An element is hashed. Some bits choose one of 16,384 registers, and the register keeps how many zeroes the others
-//! ended with at most.
+//! The low bits of an element's hash select one of 16,384 registers, which stores the maximum count
+//! of trailing zeros in the remaining bits, plus one.
 //!
 //! ```text
-//! "HYLL" │ 0: six bits a register, 1: runs │ 0 0 0 │ 8 bytes for a stored count, unused here │ registers
-//! runs:  00 6 bits: zeroes    01 14 bits: zeroes    1 5 bits │ 2 bits: a value and how often it comes
+//! "HYLL" │ 0: dense, 1: sparse │ 0 0 0 │ 8 bytes of cached cardinality, unused here │ registers
+//! dense:   6 bits per register
+//! sparse:  00 6 bits: zero run    01 14 bits: zero run    1 5 bits │ 2 bits: value, run length
 //! ```
 
 use velodrome_engine::{Condition, Deadline, Engine, Key, Refused, Write};
@@ -19,13 +20,13 @@ use crate::{Listener, Mentions, Moment, collections, refuse};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// Most zeroes that a hash can end with behind its index, and one more.
+/// The highest register value: the number of hash bits above the index, plus one.
 const VALUE_MAX: usize = 64 - INDEX_BITS as usize + 1;
 const HEADER_LEN: usize = 16;
 const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
-/// Most bytes of runs.
+/// Maximum length of the sparse encoding.
 const RUNS_LEN_MAX: usize = 3000;
-/// Highest value in a run.
+/// Highest register value in the sparse encoding.
 const RUN_VALUE_MAX: u8 = 32;
 const HASH_SEED: u64 = 0xadc8_3b19;
 
@@ -34,7 +35,7 @@ const DAMAGED: &str = "INVALIDOBJ Corrupted HLL object detected";
 
 struct Registers {
     values: Vec<u8>,
-    /// They were too many for runs once.
+    /// Whether it was promoted to the dense encoding, which is permanent.
     is_dense: bool,
 }
 
@@ -81,7 +82,7 @@ impl Registers {
     }
 
     fn write(&self) -> Vec<u8> {
-        // The highest bit of the stored count says that it does not count.
+        // The highest bit marks the cached cardinality as invalid.
         let mut bytes = [&b"HYLL"[..], &[1, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, 0x80]].concat();
         let fits = !self.is_dense && self.values.iter().all(|value| *value <= RUN_VALUE_MAX);
         if fits {
@@ -108,7 +109,7 @@ impl Registers {
         bytes
     }
 
-    /// Returns whether this is news.
+    /// Adds an element. Returns whether a register changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let (index, value) = register_of(element);
         let register = &mut self.values[index];
@@ -137,14 +138,14 @@ impl Registers {
     }
 }
 
-/// The register that keeps an element, and what it keeps.
+/// An element's register index and value.
 fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let zeroes = (hash >> INDEX_BITS | 1 << (64 - INDEX_BITS)).trailing_zeros();
     (hash as usize % REGISTERS, zeroes as u8 + 1)
 }
 
-/// Adds elements to a value without runs. Returns the new value if it is another one.
+/// Adds elements to a dense HyperLogLog. Returns the new value if it changed.
 fn added(bytes: &[u8], elements: Args<'_>) -> Option<Vec<u8>> {
     let mut changed: Option<Vec<u8>> = None;
     for element in elements.iter() {
@@ -157,7 +158,7 @@ fn added(bytes: &[u8], elements: Args<'_>) -> Option<Vec<u8>> {
             let bytes = changed.get_or_insert_with(|| bytes.to_vec());
             bytes[at] = first;
             bytes.get_mut(at + 1).into_iter().for_each(|byte| *byte = second);
-            // A count that Redis has stored no longer holds.
+            // Invalidate a cardinality cached by Redis.
             bytes[HEADER_LEN - 1] |= 0x80;
         }
     }
@@ -217,7 +218,7 @@ fn hash(text: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// The registers of a key, and whether it exists; none if it is something else.
+/// A key's registers, and whether it exists. Fails if the value is not a HyperLogLog.
 fn found(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -269,7 +270,7 @@ pub(crate) fn add(
     }
 }
 
-/// PFCOUNT and PFMERGE, whose keys are all on this shard.
+/// PFCOUNT and PFMERGE when all keys are on this shard.
 pub(crate) fn merge(
     engine: &mut Engine<impl Listener>,
     keys: &Keys<'_>,
@@ -294,8 +295,8 @@ pub(crate) fn merge(
     }
 }
 
-/// The same with values that were fetched from other shards. Writes the answer, or returns what is to be stored at the
-/// first key.
+/// PFCOUNT and PFMERGE of values fetched from other shards. Writes the reply, or returns the item
+/// to store at the first key.
 pub fn unique_fetched(
     fetched: Vec<Option<Carried>>,
     stores: bool,

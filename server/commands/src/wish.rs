@@ -1,4 +1,4 @@
-//! What clients wait for at keys: BLPOP, XREAD and their relatives.
+//! The conditions that blocked clients wait for: BLPOP, XREAD and related commands.
 
 use serde::{Deserialize, Serialize};
 use velodrome_collections::Kind;
@@ -8,25 +8,25 @@ use velodrome_protocol::command::{Command, Keys};
 use crate::collections::{streams, to_change};
 use crate::{Listener, Moment};
 
-/// What somebody waits for at a key.
+/// What a blocked client waits for on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Wish {
     /// An element of a collection with this type tag.
     Element(u8),
-    /// Entries of a stream behind this id.
+    /// Stream entries after this ID.
     After(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Entries that this group of a stream has not had.
+    /// Stream entries not yet delivered to this consumer group.
     News(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 impl Wish {
-    /// Whether one client gets what another one does not.
+    /// Whether serving one client consumes the data, so that another cannot get it.
     #[must_use]
     pub fn is_shared_out(&self) -> bool {
         !matches!(self, Self::After(_))
     }
 
-    /// For how many clients that wait for this there is something.
+    /// How many clients blocked on this condition can be served.
     pub fn available(&self, engine: &Engine<impl Listener>, key: &Key<'_>, moment: &Moment) -> u64 {
         match self {
             Self::Element(tag) => {
@@ -40,7 +40,7 @@ impl Wish {
     }
 }
 
-/// The keys of a command that may wait; `None` if it never does.
+/// The keys of a command that may block; `None` if it never does.
 #[must_use]
 pub fn keys_to_await<'a>(command: &Command<'a>) -> Option<Keys<'a>> {
     match command {
@@ -50,7 +50,7 @@ pub fn keys_to_await<'a>(command: &Command<'a>) -> Option<Keys<'a>> {
     }
 }
 
-/// What such a command waits for.
+/// The conditions that a blocking command waits for, by key.
 #[must_use]
 pub fn wishes<'a>(command: &Command<'a>) -> Vec<(&'a [u8], Wish)> {
     let element = |keys: &Keys<'a>, kind: Kind| {

@@ -1,6 +1,6 @@
-//! Fields of hashes that expire: HEXPIRE, HGETEX and their relatives.
+//! Hash field expiration: HEXPIRE, HGETEX and related commands.
 //!
-//! Their deadlines are wall time, as clients give them.
+//! Field expiry times are stored in wall-clock time, as clients give them.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,18 @@ use crate::deadline::holds;
 use crate::limits::FIELD_DEADLINE_MS_MAX;
 use crate::{Listener, Moment, invalid_expire, refuse};
 
-/// The reply while nodes of the release before would misread such fields.
-pub(crate) const OLDER_NODES: &str =
-    "ERR some nodes of the cluster do not know fields that expire yet: update all of them first";
+/// The error while the cluster has nodes of the previous release, which would misread expiring
+/// fields.
+pub(crate) const OLDER_NODES: &str = "ERR some nodes of the cluster do not support hash field \
+                                      expiration yet: upgrade all of them first";
 
-/// What becomes of a field's deadline.
+/// How a command changes a field's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Until {
     Kept,
-    /// Milliseconds since 1970, or 0 for ever.
+    /// Unix time in milliseconds, or 0 for no expiry.
     At(u64),
-    /// The time has passed, so the field goes at once.
+    /// The time has passed, so the field is deleted immediately.
     Past,
 }
 
@@ -39,7 +40,7 @@ pub(super) fn run(
     let (expiry, name) = match command {
         FieldCommand::Expire { expiry, .. } => (*expiry, name(*expiry)),
         FieldCommand::GetEx { expiry, .. } => (*expiry, "hgetex"),
-        // Whoever writes a field without saying more ends its deadline.
+        // Writing a field without an expiry option clears its TTL.
         FieldCommand::SetEx { expiry: Expiry::None, .. } => (Expiry::Persist, ""),
         FieldCommand::SetEx { expiry, .. } => (*expiry, "hsetex"),
         FieldCommand::Persist { .. } => (Expiry::Persist, ""),
@@ -92,7 +93,8 @@ pub(super) fn run(
     engine.effects_mut().tell_as(&[]);
 }
 
-/// Makes the changes of HSETEX. Fields whose time has passed are there for a moment, as notifications tell.
+/// Applies the edits of HSETEX. Already expired fields are written and then deleted, so that both
+/// keyspace notifications fire.
 fn set(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -127,7 +129,7 @@ fn name(expiry: Expiry) -> &'static str {
     }
 }
 
-/// What an expiry means now; `None` if it is too far ahead.
+/// Resolves an expiry option against the current time; `None` if it is too far ahead.
 fn until(expiry: Expiry, moment: &Moment) -> Option<Until> {
     let now_ms = moment.wall_ms();
     Some(match expiry.deadline_ms(now_ms).ok()? {
@@ -141,10 +143,10 @@ fn until(expiry: Expiry, moment: &Moment) -> Option<Until> {
     })
 }
 
-/// The fields of a hash with the changes that a command has made so far. It may name a field twice.
+/// A hash overlaid with the command's changes so far, since a command may name a field twice.
 struct Fields<'a> {
     hash: View<'a>,
-    /// The deadlines of fields that were changed; `None` for those that are gone.
+    /// The new expiry times of changed fields; `None` for deleted ones.
     changed: BTreeMap<&'a [u8], Option<u64>>,
     edits: Edits,
 }
@@ -162,7 +164,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Gives a field another deadline, or removes it.
+    /// Sets or clears a field's expiry time, or deletes the field if that time has passed.
     fn redate(&mut self, name: &[u8], until: Until) {
         let Some(row) = self.get(name) else { return };
         let deadline_ms = match until {
@@ -180,7 +182,7 @@ impl<'a> Fields<'a> {
         self.changed.insert(row.name, deadline_ms);
     }
 
-    /// What HEXPIRE answers for a field.
+    /// Applies HEXPIRE to a field and returns its result code.
     fn expire(&mut self, name: &[u8], until: Until, condition: ExpireCondition) -> i64 {
         let Some(row) = self.get(name) else { return -2 };
         let before_ms = Some(row.deadline_ms() as i64).filter(|ms| *ms > 0);
@@ -192,7 +194,7 @@ impl<'a> Fields<'a> {
         if until == Until::Past { 2 } else { 1 }
     }
 
-    /// What HPERSIST answers for a field.
+    /// Applies HPERSIST to a field and returns its result code.
     fn persist(&mut self, name: &[u8]) -> i64 {
         match self.get(name).map(|row| row.deadline_ms()) {
             None => -2,
@@ -204,7 +206,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// What writes these fields.
+    /// The edits that write these fields.
     fn written(&self, pairs: &Keys<'_>, until: Until) -> Edits {
         let mut edits = Edits::new(Kind::Hash);
         for (name, value) in pairs.iter() {
@@ -219,7 +221,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Answers HTTL and its relatives.
+/// Replies to HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
 pub(super) fn deadlines(
     hash: &View<'_>,
     names: Args<'_>,
@@ -250,7 +252,7 @@ mod tests {
     use crate::conversation::{Conversation, START_MS, check};
 
     #[test]
-    fn fields_get_deadlines_and_lose_them() {
+    fn field_ttls_are_set_and_removed() {
         let mut conversation = Conversation::new();
         let at = |ms: u64| format!("*2 :{ms} :-1");
         conversation.check(&[
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_end_deadlines_and_sums_keep_them() {
+    fn writes_clear_ttls_and_increments_keep_them() {
         check(&[
             ("HSETEX h EX 10 FIELDS 2 a 1 b 1", ":1"),
             ("HINCRBY h a 1", ":2"),
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_read_and_dated_deleted_or_written_at_once() {
+    fn hgetex_hgetdel_and_hsetex() {
         check(&[
             ("HSETEX h FXX FIELDS 1 a 1", ":0"),
             ("HSETEX h FNX EX 10 FIELDS 2 a 1 b 2", ":1"),
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_refused_as_redis_refuses_them() {
+    fn errors_match_redis() {
         let late = "-ERR invalid expire time in 'hpexpireat' command";
         check(&[
             ("SET s 1", "+OK"),
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_get_no_deadlines_while_older_nodes_are_there() {
+    fn field_ttls_are_rejected_while_older_nodes_are_present() {
         let mut conversation = Conversation::new();
         let refused = format!("-{OLDER_NODES}");
         conversation.engine.effects_mut().has_older = true;
@@ -389,11 +391,11 @@ mod tests {
         ]);
     }
 
-    /// The value and the deadline of each field, if it has one.
+    /// The value and optional expiry time of each field.
     type Model = BTreeMap<u32, (i64, Option<u64>)>;
 
     #[test]
-    fn hashes_are_those_of_a_model() {
+    fn hashes_match_a_model() {
         let mut rng = SmallRng::seed_from_u64(4);
         for fields in [12, 300] {
             let (mut conversation, mut model) = (Conversation::new(), Model::new());

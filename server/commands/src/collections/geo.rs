@@ -1,7 +1,7 @@
-//! Places on the earth: GEOADD, GEOSEARCH and their relatives.
+//! Geospatial indexes: GEOADD, GEOSEARCH and related commands.
 //!
-//! A place is a member of a sorted set. Its score has 52 bits, in which those of latitude and longitude take turns:
-//! places whose scores begin alike are in the same cell of a grid.
+//! A point is a member of a sorted set. Its score is a 52-bit geohash, which interleaves the bits
+//! of latitude and longitude, so points whose scores share a prefix are in the same grid cell.
 
 use std::ops::Range;
 
@@ -16,17 +16,17 @@ use super::{look_up, replace, settle, sorted, to_change, wrong_type};
 use crate::transfer::{Carried, hashed};
 use crate::{Listener, Moment};
 
-/// Bits of each of the two numbers in a score.
+/// Bits per coordinate in a score.
 const BITS: u32 = 26;
 const RADIUS_M: f64 = 6_372_797.560_856;
-/// Most cells in which a search looks.
+/// Maximum cells that a search scans.
 const CELLS_MAX: u64 = 12;
 const NO_MEMBER: &str = "ERR could not decode requested zset member";
 
 /// Longitude and latitude in degrees.
 type Place = (f64, f64);
 
-/// Puts the bits of a number apart, with a gap behind each.
+/// Spreads the bits of a number to the even bit positions.
 fn spread(number: u32) -> u64 {
     (0..BITS).fold(0, |sum, bit| sum | u64::from(number >> bit & 1) << (2 * bit))
 }
@@ -35,7 +35,7 @@ fn gather(bits: u64) -> u32 {
     (0..BITS).fold(0, |sum, bit| sum | ((bits >> (2 * bit) & 1) as u32) << bit)
 }
 
-/// The number of the cell in which a value between these limits lies, of `1 << BITS` cells.
+/// The index of the cell, out of `1 << BITS`, that contains a value in `-limit..=limit`.
 fn cell(value: f64, limit: f64) -> u32 {
     (((value + limit) / (2.0 * limit) * f64::from(1 << BITS)) as u32).min((1 << BITS) - 1)
 }
@@ -44,7 +44,7 @@ fn score_of((longitude, latitude): Place, latitude_max: f64) -> u64 {
     spread(cell(latitude, latitude_max)) | spread(cell(longitude, 180.0)) << 1
 }
 
-/// The middle of the cell of a score.
+/// The centre of a score's cell.
 fn place_of(score: f64) -> Place {
     let middle = |bits: u64, limit: f64| {
         let (cell, width) = (f64::from(gather(bits)), 2.0 * limit);
@@ -58,7 +58,7 @@ fn latitude_distance(one: f64, other: f64) -> f64 {
     RADIUS_M * (other.to_radians() - one.to_radians()).abs()
 }
 
-/// The distance in metres.
+/// The haversine distance in metres.
 fn distance((longitude, latitude): Place, other: Place) -> f64 {
     let half = |one: f64, other: f64| ((other.to_radians() - one.to_radians()) / 2.0).sin();
     let (across, along) = (half(longitude, other.0), half(latitude, other.1));
@@ -69,7 +69,7 @@ fn distance((longitude, latitude): Place, other: Place) -> f64 {
     2.0 * RADIUS_M * (along * along + cosines * across * across).sqrt().asin()
 }
 
-/// The distance of a place inside of a shape around `middle`; `None` if it is outside.
+/// The distance of a point from `centre` if it is inside the shape; `None` if it is outside.
 fn inside(shape: GeoShape, middle: Place, place: Place) -> Option<f64> {
     let is_inside = match shape {
         GeoShape::Circle(radius) => distance(middle, place) <= radius,
@@ -81,7 +81,7 @@ fn inside(shape: GeoShape, middle: Place, place: Place) -> Option<f64> {
     is_inside.then(|| distance(middle, place))
 }
 
-/// The scores of cells that contain a shape around `middle`.
+/// The score ranges of the cells that cover a shape with this centre.
 fn cells_around(shape: GeoShape, (longitude, latitude): Place) -> Vec<Range<f64>> {
     let (width, height) = match shape {
         GeoShape::Circle(radius) => (2.0 * radius, 2.0 * radius),
@@ -94,7 +94,7 @@ fn cells_around(shape: GeoShape, (longitude, latitude): Place) -> Vec<Range<f64>
     let aside = (width / 2.0 / RADIUS_M / narrowest).to_degrees();
     let aside = if aside < 180.0 { aside } else { 180.0 };
     let rows = [south, north].map(|it| cell(it.clamp(-LATITUDE_MAX, LATITUDE_MAX), LATITUDE_MAX));
-    // Behind the last column comes the first again.
+    // Columns wrap around at the antimeridian.
     let column =
         |longitude: f64| ((longitude + 180.0) / 360.0 * f64::from(1 << BITS)).floor() as i64;
     let columns = [column(longitude - aside), column(longitude + aside)];
@@ -111,7 +111,7 @@ fn cells_around(shape: GeoShape, (longitude, latitude): Place) -> Vec<Range<f64>
             cells.push(start as f64..(start + (1 << (2 * level))) as f64);
         }
     }
-    // Around the whole earth, a column may come twice.
+    // A column may appear twice if the shape spans all longitudes.
     cells.sort_by(|one, other| one.start.total_cmp(&other.start));
     cells.dedup();
     cells
@@ -168,7 +168,7 @@ pub(crate) fn run(
     }
 }
 
-/// The scores of new places, and their names.
+/// Parses the arguments of GEOADD into scores and members.
 fn scored(places: Args<'_>) -> Result<Vec<(f64, &[u8])>, Refused> {
     let score = |at| {
         let place = place(places.get(at), places.get(at + 1))?;
@@ -245,16 +245,16 @@ fn show_place((longitude, latitude): Place, out: &mut Encoder<'_>) {
     }
 }
 
-/// The usual text for a place, in which latitudes go up to the poles.
+/// The standard geohash string, whose latitude range is ±90°.
 fn geohash(place: Place) -> String {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = score_of(place, 90.0);
-    // The last of eleven letters would need more bits than there are.
+    // The eleventh character would need more bits than a score has.
     let letter = |at: u32| if at < 10 { bits >> (2 * BITS - 5 * (at + 1)) & 31 } else { 0 };
     (0..11).map(|at| char::from(LETTERS[letter(at) as usize])).collect()
 }
 
-/// What GEOSEARCHSTORE stores, and how many members that are.
+/// The sorted set that GEOSEARCHSTORE stores, and its cardinality.
 fn stored(
     view: &View<'_>,
     search: &GeoSearch<'_>,
@@ -272,7 +272,7 @@ fn stored(
     Ok((flat(Kind::Sorted, found.into_iter().map(|(row, _)| row)), count))
 }
 
-/// GEOSEARCHSTORE, whose keys are both on this shard.
+/// GEOSEARCHSTORE when both keys are on this shard.
 pub(crate) fn store(
     engine: &mut Engine<impl Listener>,
     keys: &Keys<'_>,
@@ -291,8 +291,8 @@ pub(crate) fn store(
     replace(engine, &to, (Kind::Sorted, &rows, count), moment, out);
 }
 
-/// The same with a sorted set that was fetched from another shard. Returns what is to be stored and how many members it
-/// has, or writes an error.
+/// GEOSEARCHSTORE of a sorted set fetched from another shard. Returns the item to store and its
+/// cardinality, or writes an error.
 pub fn places_fetched(
     (search, distances): (&GeoSearch<'_>, bool),
     fetched: Option<&Carried>,
@@ -321,7 +321,7 @@ mod tests {
     use crate::conversation::check;
 
     #[test]
-    fn places_are_told_as_redis_tells_them() {
+    fn replies_match_redis() {
         check(&[
             ("GEOADD s 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", ":2"),
             ("GEOADD s 13.361389 38.115556 Palermo", ":0"),
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_contain_whatever_is_inside() {
+    fn cells_cover_every_point_in_the_shape() {
         let places = (0..36).flat_map(|x| (0..18).map(move |y| (x, y)));
         let places: Vec<Place> = places
             .map(|(x, y)| (f64::from(x) * 10.0 - 179.0, f64::from(y) * 10.0 - 84.5))

@@ -1,4 +1,4 @@
-//! Hashes: HSET, HGET and their relatives.
+//! Hashes: HSET, HGET and related commands.
 
 use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
@@ -52,7 +52,7 @@ enum Reply {
     Text(String),
 }
 
-/// What a command makes of a hash, and its reply.
+/// The edits that a command makes to a hash, and its reply.
 fn changed(hash: &View<'_>, command: &HashChange<'_>) -> Result<(Edits, Reply), &'static str> {
     let mut edits = Edits::new(Kind::Hash);
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
@@ -87,7 +87,7 @@ fn changed(hash: &View<'_>, command: &HashChange<'_>) -> Result<(Edits, Reply), 
             Reply::Number(sum)
         }
         HashChange::IncrByFloat { field, delta } => {
-            // The increment is checked first, whatever the field holds.
+            // Validate the increment first, whatever the field contains.
             decimal::sum(b"0", delta).map_err(|no_sum| match no_sum {
                 NoSum::NotANumber => "ERR value is not a valid float",
                 NoSum::Infinite => "ERR value is NaN or Infinity",
@@ -125,7 +125,7 @@ fn answer(hash: &View<'_>, command: &HashRead<'_>, moment: &Moment, out: &mut En
         HashRead::Exists { field } => out.integer(hash.get(field).is_some().into()),
         HashRead::Len => out.integer(len() as i64),
         HashRead::StrLen { field } => out.integer(value_of(field).map_or(0, <[u8]>::len) as i64),
-        HashRead::Random { .. } => unreachable!("`run` answers it"),
+        HashRead::Random { .. } => unreachable!("handled by `run`"),
         HashRead::Scan { scan: options, names_only } => scan(hash, options, out, |row, out| {
             out.bulk(row.name);
             if *names_only {
@@ -137,16 +137,16 @@ fn answer(hash: &View<'_>, command: &HashRead<'_>, moment: &Moment, out: &mut En
     }
 }
 
-/// Answers with values, of which some may be missing. Returns false if they are too long.
-pub(super) fn values(values: Vec<Option<&[u8]>>, moment: &Moment, out: &mut Encoder<'_>) -> bool {
-    // The same long value may be asked for many times.
-    let len: usize = values.iter().flatten().map(|value| value.len()).sum();
+/// Replies with values, some of which may be missing. Returns false if they exceed the budget.
+pub(super) fn values(found: Vec<Option<&[u8]>>, moment: &Moment, out: &mut Encoder<'_>) -> bool {
+    // The same long value may be requested many times.
+    let len: usize = found.iter().flatten().map(|value| value.len()).sum();
     if let Err(over) = moment.result_limit.budget().check(len) {
         over.write(out);
         return false;
     }
-    out.array(values.len());
-    values.into_iter().for_each(|value| bulk_or_null(value, out));
+    out.array(found.len());
+    found.into_iter().for_each(|value| bulk_or_null(value, out));
     true
 }
 
@@ -186,8 +186,8 @@ fn random(
     }
 }
 
-/// The places of a hash's fields while some others have expired and cannot be removed at once; `None` once there are
-/// no others.
+/// The ranks of a hash's live fields, if expired ones remain that cannot be removed right now;
+/// otherwise `None`.
 #[cold]
 fn places_without_expired(
     engine: &mut Engine<impl Listener>,
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_counted() {
+    fn fields_are_incremented() {
         check(&[
             ("HINCRBY h n 5", ":5"),
             ("HINCRBY h n -7", ":-2"),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_keeps_its_deadline_wherever_it_goes() {
+    fn a_hash_keeps_its_ttl_across_writes_rename_and_copy() {
         let mut conversation = Conversation::new();
         conversation.moment.default_ttl_ms = 5_000;
         conversation.check(&[
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_are_refused() {
+    fn other_types_are_rejected() {
         const WRONG: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         let mut conversation = Conversation::new();
         conversation.check(&[("SET s 1", "+OK"), ("HSET h a 1", ":1")]);
@@ -303,8 +303,8 @@ mod tests {
         ]);
     }
 
-    /// One with 9 fields is as short as a number, and one with 48 begins with what would be a digit
-    /// if the value began with their count.
+    /// A hash with 9 fields is as short as a number, and one with 48 would start with an ASCII
+    /// digit if the encoding began with the field count.
     #[test]
     fn no_hash_is_a_number() {
         let mut conversation = Conversation::new();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_is_that_of_redis() {
+    fn the_encoding_matches_redis() {
         let fields: String = (0..129).map(|n| format!(" {n} v")).collect();
         check(&[
             ("HSET h a 1", ":1"),
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn random_fields_are_told() {
+    fn random_fields_are_returned() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("HRANDFIELD h", "$-1"),

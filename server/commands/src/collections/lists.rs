@@ -1,4 +1,4 @@
-//! Lists: LPUSH, LRANGE and their relatives.
+//! Lists: LPUSH, LRANGE and related commands.
 
 use velodrome_collections::{Edits, Kind, View};
 use velodrome_engine::{Engine, Key};
@@ -37,7 +37,8 @@ pub(crate) fn run(
             }
             let count = elements.len() as i64;
             drop(found);
-            // The length is told only once it is true, as blocked clients may take some of it.
+            // Reply with the length only once the push has succeeded; blocked clients may then pop
+            // from it.
             return match change(engine, key, &edits, moment) {
                 Ok(()) => out.integer(len as i64 + count),
                 Err(refused) => refuse(engine, &refused, out),
@@ -130,14 +131,14 @@ fn answer(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
     }
 }
 
-/// The place that an index means, of which negative ones count from the end.
+/// Resolves an index to a position. Negative indexes count from the end.
 fn place_of(index: &[u8], len: u64) -> Result<Option<u64>, Refused> {
     let index = parse_i64(index).ok_or(Refused::NotInteger)?;
     let place = if index < 0 { len as i64 + index } else { index };
     Ok(u64::try_from(place).ok().filter(|place| *place < len))
 }
 
-/// Writes the elements at one end of a list. Returns their removal.
+/// Writes the elements at one end of a list. Returns the edits that remove them.
 fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> Edits {
     let (len, mut edits) = (list.len(), Edits::new(Kind::List));
     let taken = count.unwrap_or(1).min(len);
@@ -154,7 +155,7 @@ fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> 
     edits
 }
 
-/// Writes elements from one end of a list on.
+/// Writes `count` elements, starting at one end of a list.
 pub(crate) fn show_end(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) {
     match end {
         End::First => list.rows().take(count as usize).for_each(|row| out.bulk(row.name)),
@@ -172,7 +173,7 @@ fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> 
         Err(refused) => out.error(&refused.to_string()),
         Ok(None) => out.error(OUT_OF_RANGE),
         Ok(Some(place)) => {
-            // The list must not be empty in between.
+            // Insert first, so that the list is never empty in between.
             edits.insert(place, element);
             edits.cut(place + 1, 1);
             out.ok();
@@ -192,7 +193,7 @@ fn remove(list: &View<'_>, count: i64, element: &[u8], out: &mut Encoder<'_>) ->
         let rows = (0..len).rev().zip(list.rows_before(len));
         rows.filter(|(_, row)| is(row.name)).take(wanted).map(|(at, _)| at).collect()
     };
-    // From the end, so that places stay what they are.
+    // Remove from the end, so that the remaining positions stay valid.
     found.sort_unstable();
     let mut edits = Edits::new(Kind::List);
     found.iter().rev().for_each(|place| edits.cut(*place, 1));
@@ -205,7 +206,7 @@ mod tests {
     use crate::conversation::{Conversation, check};
 
     #[test]
-    fn elements_come_and_go_at_both_ends() {
+    fn push_and_pop_at_both_ends() {
         check(&[
             ("LLEN l", ":0"),
             ("LPUSHX l a", ":0"),
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_changed_inside() {
+    fn lset_linsert_lrem_and_ltrim() {
         check(&[
             ("LSET l 0 x", "-ERR no such key"),
             ("RPUSH l a b a c a", ":5"),
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_found() {
+    fn lpos_finds_positions() {
         check(&[
             ("RPUSH l a b c 1 2 3 c c", ":8"),
             ("LPOS l c", ":2"),

@@ -1,4 +1,4 @@
-//! One set made of several: SINTER, ZUNIONSTORE and their relatives.
+//! Set algebra: SINTER, ZUNIONSTORE and related commands.
 
 use std::collections::{HashMap, HashSet};
 
@@ -58,8 +58,8 @@ pub(crate) fn run(
     replace(engine, &target, (kind, &flat, count as i64), moment, out);
 }
 
-/// Merges sets that were fetched from other shards, each key once, `None` standing for one that is missing. Writes the answer, or
-/// returns what is to be stored and how many members it has.
+/// Merges sets fetched from other shards: one per distinct key, `None` if it is missing. Writes the
+/// reply, or returns the item to store and its cardinality.
 pub fn merge_fetched(
     merge: &Merge<'_>,
     fetched: &[Option<Carried>],
@@ -94,8 +94,8 @@ fn sources_of<'a>(merge: &Merge<'a>) -> Mentions<'a> {
     Mentions::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key))
 }
 
-/// The sets to merge, given one for each distinct key. A key that is named again is only read again if it adds to the
-/// scores, and that work is charged.
+/// The operands, given one set per distinct key. A repeated key is read again only if it
+/// contributes to the scores, and that work is charged to the budget.
 fn operands<'a>(
     distinct: &[View<'a>],
     mentions: &Mentions<'_>,
@@ -120,7 +120,8 @@ fn result_kind(merge: &Merge<'_>) -> Kind {
     if merge.sorted { Kind::Sorted } else { Kind::Set }
 }
 
-/// What an item must be to take part. Commands on sorted sets also take sets, whose members have a score of 1.
+/// The type that an operand must have. Sorted set commands also accept sets, whose members have a
+/// score of 1.
 fn kind_of(item: Option<Item<'_>>, merge: &Merge<'_>) -> Kind {
     let is_set = item.is_some_and(|item| item.tag == Kind::Set.tag());
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
@@ -171,7 +172,7 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
             views[smallest].rows().filter_map(in_all).take(limit).collect()
         }
         MergeHow::Diff => {
-            // Probing every small set for every member would take the product of their numbers.
+            // Probing every small set for every member would be quadratic.
             let (small, large): (Vec<&View<'a>>, Vec<_>) =
                 views[1..].iter().partition(|it| it.len() < views[0].len());
             let removed: HashSet<&[u8]> =
@@ -191,7 +192,7 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
     rows
 }
 
-/// Where infinities cancel each other out, Redis has 0.
+/// Maps NaN (opposite infinities) to 0 as Redis does, and -0 to 0.
 fn number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }

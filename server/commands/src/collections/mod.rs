@@ -1,7 +1,7 @@
-//! Commands on hashes, lists, sets and sorted sets.
+//! Commands on hashes, lists, sets, sorted sets and streams.
 //!
-//! A command reads the collection through a view, decides what to change, and has the engine make these edits.
-//! Copies and the log repeat the edits, so random choices are made here.
+//! A command reads the collection through a view, decides what to change, and has the engine apply
+//! these edits. Replicas and the append-only log replay the edits, so random choices are made here.
 
 pub(crate) mod fields;
 pub(crate) mod geo;
@@ -27,7 +27,7 @@ use crate::get::read;
 use crate::limits::SCAN_ITEMS_MAX;
 use crate::{Listener, Moment, refuse};
 
-/// The reply to a command for another type than the key has.
+/// The error for a key of the wrong type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[cold]
@@ -35,7 +35,8 @@ pub(crate) fn wrong_type(out: &mut Encoder<'_>) {
     out.error(WRONG_TYPE);
 }
 
-/// Client flags that GETITEM tells for a collection. Hashes have none; the others would look like them.
+/// The client flags that GETITEM returns for a collection, to distinguish the types. They are 0 for
+/// hashes.
 #[must_use]
 pub fn flags_of(kind: Kind) -> u32 {
     match kind {
@@ -47,10 +48,10 @@ pub fn flags_of(kind: Kind) -> u32 {
     }
 }
 
-/// Client flags that GETITEM tells for a hash of which some fields expire.
+/// The client flags that GETITEM returns for a hash with expiring fields.
 pub const FIELDS_EXPIRE: u32 = u32::from_be_bytes(*b"HTTL");
 
-/// What an array in the reply to GETITEM is.
+/// The collection type that the client flags in a GETITEM reply indicate.
 #[must_use]
 pub fn kind_of_flags(flags: u32) -> Kind {
     Kind::ALL.into_iter().find(|kind| flags_of(*kind) == flags).unwrap_or(Kind::Hash)
@@ -60,7 +61,7 @@ pub fn kind_of_flags(flags: u32) -> Kind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WrongType;
 
-/// A collection that was found, or an empty one.
+/// A key's collection; empty if the key does not exist.
 pub(crate) struct Found<'e> {
     kind: Kind,
     seed: u64,
@@ -85,7 +86,7 @@ impl<'e> Found<'e> {
         Ok(Self { kind, seed, wall_ms: 0, value })
     }
 
-    /// The same without the fields of a hash that have expired.
+    /// Hides the hash fields that have expired by now.
     pub(crate) fn at(self, moment: &Moment) -> Self {
         Self { wall_ms: moment.wall_ms(), ..self }
     }
@@ -121,7 +122,7 @@ pub(crate) fn to_change<'e>(
     Ok(Found::of(item, kind, engine.collection_seed())?.at(moment))
 }
 
-/// Makes the changes.
+/// Applies the edits, if there are any.
 pub(crate) fn change(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -134,7 +135,7 @@ pub(crate) fn change(
     }
 }
 
-/// Makes changes whose keyspace events are not named after their command.
+/// Applies edits whose keyspace events are not named after their command.
 fn change_as(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -148,7 +149,8 @@ fn change_as(
     changed
 }
 
-/// Makes the changes whose reply has already been written from `start` on. If they are refused, that is the reply.
+/// Applies edits whose reply has already been written from `start` on. If the engine rejects them,
+/// replaces that reply with the error.
 pub(crate) fn settle(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -163,8 +165,8 @@ pub(crate) fn settle(
     }
 }
 
-/// Stores a collection with so many rows in place of what the key had, and answers their number. An empty one removes
-/// the key.
+/// Replaces the key's value with a collection of `count` rows, and replies with `count`. An empty
+/// collection deletes the key.
 pub(crate) fn replace(
     engine: &mut Engine<impl Listener>,
     key: &Key<'_>,
@@ -182,15 +184,15 @@ pub(crate) fn replace(
     }
 }
 
-/// How many different names there are.
+/// The number of distinct names.
 pub(crate) fn distinct(mut names: Vec<&[u8]>) -> i64 {
     names.sort_unstable();
     names.dedup();
     names.len() as i64
 }
 
-/// The places that a command means with these two, of which negative ones count from the end; none if `start` is
-/// behind `stop`.
+/// Resolves inclusive indexes to a range. Negative indexes count from the end; the range is empty
+/// if `start` is after `stop`.
 pub(crate) fn places(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     let len = len as i64;
     let place = |at: i64| if at < 0 { len + at } else { at };
@@ -198,12 +200,13 @@ pub(crate) fn places(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     if start > stop { 0..0 } else { start as u64..stop as u64 + 1 }
 }
 
-/// The row at this place.
+/// The row at this position.
 pub(crate) fn row_at<'a>(view: &View<'a>, place: u64) -> Row<'a> {
     view.rows_from(place).next().unwrap_or_default()
 }
 
-/// Answers a scan of one key. `show` writes a row and returns how many replies that were.
+/// Replies to HSCAN, SSCAN or ZSCAN. `write_row` returns the number of reply elements that it
+/// wrote.
 pub(crate) fn scan(
     view: &View<'_>,
     scan: &MemberScan<'_>,
@@ -212,7 +215,7 @@ pub(crate) fn scan(
 ) {
     let (mut rows, mut replies, proto) = (Vec::new(), 0, out.proto());
     let mut part = Encoder::new(&mut rows, proto);
-    // Redis shows short collections whole.
+    // Redis returns a compactly encoded collection in one call.
     let count = match view.encoding() {
         "listpack" | "listpackex" | "intset" => SCAN_ITEMS_MAX,
         _ => scan.count.min(SCAN_ITEMS_MAX as u64) as usize,
@@ -228,7 +231,7 @@ pub(crate) fn scan(
     out.encoded(&rows);
 }
 
-/// Writes all rows of a collection, as its type is usually answered.
+/// Writes all rows of a collection, in the usual reply form of its type.
 pub(crate) fn all(view: &View<'_>, out: &mut Encoder<'_>) {
     let len = view.len() as usize;
     match view.kind() {

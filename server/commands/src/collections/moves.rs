@@ -1,5 +1,5 @@
-//! Elements that go from one collection to another, or to the client from the first that has any: LMOVE, SMOVE, LMPOP
-//! and their relatives, when all keys are on this shard.
+//! Commands that move elements between collections or pop from the first non-empty one, when all
+//! keys are on this shard: LMOVE, SMOVE, LMPOP and related commands.
 
 use velodrome_collections::{Edits, Kind, Row, View, flat};
 use velodrome_engine::{Engine, Key};
@@ -35,7 +35,7 @@ pub(crate) fn element(
         (End::Last, End::Last) => &["rpush", "rpop"],
     };
     if from.bytes == to.bytes {
-        // In one step, as the list must not be empty in between.
+        // Rotate in one edit, so that the list is never empty in between.
         let mut turned = Edits::new(Kind::List);
         turned.insert(if to_end == End::First { 0 } else { len }, &element);
         turned.cut(place + u64::from(to_end == End::First), 1);
@@ -47,7 +47,7 @@ pub(crate) fn element(
     let Ok(found) = to_change(engine, &to, Kind::List, moment) else { return wrong_type(out) };
     added.insert(if to_end == End::First { 0 } else { found.view().len() }, &element);
     drop(found);
-    // Nothing is taken unless it has found room.
+    // Push first, so that nothing is popped if the push is rejected.
     let done = change_as(engine, &to, &added, &events[..1], moment);
     match done.and_then(|()| change_as(engine, &from, &taken, &events[1..], moment)) {
         Ok(()) => out.bulk(&element),
@@ -88,7 +88,7 @@ pub(crate) fn member(
     }
 }
 
-/// LMPOP, ZMPOP, and BLPOP and its relatives as far as they find something.
+/// LMPOP, ZMPOP, and the non-blocking part of BLPOP and related commands.
 pub(crate) fn first(
     engine: &mut Engine<impl Listener>,
     keys: &Keys<'_>,
@@ -125,15 +125,15 @@ pub(crate) fn first(
     out.null_array();
 }
 
-/// A range of a sorted set as one of its own, and how many members it has.
+/// A range of a sorted set as a new sorted set, and its cardinality.
 fn range_of(view: &View<'_>, range: &SortedRange<'_>) -> Result<(Vec<u8>, i64), Refused> {
     let ranks = sorted::ranks(view, range)?;
     let count = ranks.end - ranks.start;
     Ok((flat(Kind::Sorted, view.rows_from(ranks.start).take(count as usize)), count as i64))
 }
 
-/// ZRANGESTORE of a sorted set that was fetched from another shard. Returns what is to be stored and how many members
-/// it has, or writes an error.
+/// ZRANGESTORE of a sorted set that was fetched from another shard. Returns the item to store and
+/// its cardinality, or writes an error.
 pub fn range_fetched(
     range: &SortedRange<'_>,
     fetched: Option<&Carried>,

@@ -21,7 +21,8 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Draws up to `count` different ones of `len` rows, or exactly `-count`, which may repeat.
+    /// Draws up to `count` distinct positions out of `len` rows, or exactly `-count`, which may
+    /// repeat.
     pub(super) fn draw(
         engine: &mut Engine<impl Listener>,
         len: u64,
@@ -52,13 +53,14 @@ impl Sample {
         Ok(Self { places, may_repeat: count < -1 })
     }
 
-    /// For a sample of only those rows that are at these positions.
+    /// Maps a sample drawn from a subset of the rows to their actual positions.
     pub(super) fn among(mut self, places: &[u64]) -> Self {
         self.places.iter_mut().for_each(|place| *place = places[*place as usize]);
         self
     }
 
-    /// The rows, if a reply may have their names and, `with_values`, their values or scores.
+    /// The sampled rows, if their names and, `with_values`, their values or scores fit into the
+    /// budget.
     pub(super) fn rows<'a>(
         self,
         view: View<'a>,

@@ -1,4 +1,4 @@
-//! Sets: SADD, SMEMBERS and their relatives.
+//! Sets: SADD, SMEMBERS and related commands.
 
 use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
@@ -66,7 +66,7 @@ pub(crate) fn run(
     settle(engine, key, &edits, moment, start, out);
 }
 
-/// Writes random members. Returns their removal.
+/// Writes random members. Returns the edits that remove them if `pops`.
 fn show_drawn<'a>(
     rows: impl ExactSizeIterator<Item = Row<'a>>,
     count: Option<i64>,
@@ -111,7 +111,7 @@ mod tests {
     use crate::conversation::{Conversation, check};
 
     #[test]
-    fn members_are_there_once() {
+    fn members_are_unique() {
         check(&[
             ("SMEMBERS s", "*0"),
             ("SADD s a b a", ":2"),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_is_that_of_redis() {
+    fn the_encoding_matches_redis() {
         let members: String = (0..129).map(|n| format!(" m{n}")).collect();
         let integers: String = (0..513).map(|n| format!(" {n}")).collect();
         check(&[
@@ -214,9 +214,9 @@ mod tests {
         ]);
     }
 
-    /// Draws until each member has come, which takes as long as expected if all are equally likely.
+    /// Every member must be drawn about as often as a uniform distribution predicts.
     #[test]
-    fn random_members_are_fair_and_different() {
+    fn random_members_are_uniform_and_distinct() {
         let mut conversation = Conversation::new();
         let members: String = (0..2_000).map(|n| format!(" {n}")).collect();
         conversation.check(&[(&format!("SADD s{members}"), ":2000")]);

@@ -1,8 +1,9 @@
 //! SORT.
 //!
-//! Its patterns name keys that follow from the elements, and any shard may have them. So it runs in steps:
-//! [`Sorting::advance`] returns the next keys to look up, and [`Sorting::receive`] takes their values. The index of the
-//! elements, the values of BY and the values of GET each have a [`Budget`].
+//! BY and GET patterns derive keys from the elements, and these keys may be on any shard. So it
+//! runs in steps: [`Sorting::advance`] returns the next keys to look up, and [`Sorting::receive`]
+//! takes their values. The index of the elements, the values of BY and the values of GET each have
+//! a [`Budget`].
 
 use std::cmp::Ordering;
 
@@ -18,7 +19,7 @@ use crate::transfer::{Carried, hashed};
 use crate::{Budget, Listener, Moment, OverBudget, ResultLimit};
 
 const NO_NUMBER: &str = "ERR One or more scores can't be converted into double";
-/// What an element needs while it is sorted: its span, its sort key, and scratch space of the merge sort.
+/// Memory per element during the sort: its span, its sort key, and the merge sort's scratch space.
 const INDEX_BYTES_PER_ELEMENT: usize = 32;
 
 /// A SORT in progress. Its errors are error replies.
@@ -27,18 +28,18 @@ pub struct Sorting {
     elements: Strings,
     stage: Stage,
     gets: Vec<Get>,
-    /// What the lookups of this stage have found.
+    /// The results of this stage's lookups.
     values: Strings,
     limit: ResultLimit,
-    /// What is left for this stage.
+    /// The remaining budget of this stage.
     budget: Budget,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// The weights of the elements are looked up, if BY names keys.
+    /// Looking up the elements' weights, if BY names keys.
     Weighing(Order),
-    /// The elements are in order, and what GET names is looked up.
+    /// The elements are sorted; looking up the values of GET.
     Getting,
 }
 
@@ -73,7 +74,7 @@ struct Pattern {
 pub struct Lookup {
     /// The key.
     pub key: Vec<u8>,
-    /// The field, if the value is one.
+    /// The hash field, if any.
     pub field: Option<Vec<u8>>,
 }
 
@@ -81,11 +82,11 @@ pub struct Lookup {
 #[derive(Debug, Default)]
 struct Strings {
     bytes: Vec<u8>,
-    /// Start and end of each. A missing one starts behind its end.
+    /// Start and end of each. A missing one has its start after its end.
     spans: Vec<(u32, u32)>,
 }
 
-/// Whether SORT may read keys of other slots than this one.
+/// Whether SORT may read keys outside `slot`.
 #[must_use]
 pub fn sorts_by_others(sort: &Sort<'_>, slot: u16) -> bool {
     // All keys of a pattern have one slot only if its hash tag is the same for all elements.
@@ -109,7 +110,7 @@ impl Sorting {
         if sort.keeps_order() && sort.descending && source.kind() == Kind::Sorted {
             elements.spans.reverse();
         }
-        // A stored set has an order that does not depend on the node.
+        // Sort a set that is to be stored, so that the order does not depend on the node.
         if sort.keeps_order() && sort.stores && source.kind() == Kind::Set {
             let Strings { bytes, spans } = &mut elements;
             spans.sort_unstable_by_key(|(start, end)| &bytes[*start as usize..*end as usize]);
@@ -140,7 +141,7 @@ impl Sorting {
         })
     }
 
-    /// Begins with a collection from another shard.
+    /// Starts with a collection fetched from another shard.
     ///
     /// # Errors
     /// If it has the wrong type or too many elements.
@@ -157,10 +158,11 @@ impl Sorting {
         Self::begin(sort, &source.view(), moment.result_limit)
     }
 
-    /// Goes on until it needs values, and returns what to look up. If that is nothing, the result is complete.
+    /// Runs until it needs values, and returns the lookups. If there are none, the result is
+    /// complete.
     ///
     /// # Errors
-    /// If a weight is no number, or the budget is exceeded.
+    /// If a weight is not a number, or the budget is exceeded.
     pub fn advance(&mut self) -> Result<Vec<Lookup>, String> {
         let lookups = self.next_lookups().map_err(text_of)?;
         let Stage::Weighing(order) = &self.stage else { return Ok(lookups) };
@@ -183,7 +185,7 @@ impl Sorting {
         Ok(())
     }
 
-    /// Answers with the complete result.
+    /// Writes the complete result.
     pub fn write(&self, out: &mut Encoder<'_>) {
         out.array(self.result_len());
         self.result().for_each(|value| bulk_or_null(value, out));
@@ -214,7 +216,8 @@ impl Sorting {
         step.map(lookup).collect()
     }
 
-    /// Charges those parts of the result that need no lookup. Each element is free once.
+    /// Charges those parts of the result that need no lookup. The first occurrence of each element
+    /// is free.
     fn charge_gets(&mut self) -> Result<(), OverBudget> {
         let count = |is: fn(&Get) -> bool| self.gets.iter().filter(|get| is(get)).count() as u64;
         let repeats = count(|get| matches!(get, Get::Element)).saturating_sub(1);
@@ -253,7 +256,7 @@ impl Order {
             let weights = if self.by.is_some() { weights } else { &*elements };
             let mut order: Vec<(f64, usize)> = (0..elements.len()).map(|at| (0.0, at)).collect();
             for (number, at) in order.iter_mut().filter(|_| !self.alpha) {
-                // As C reads it, nothing is 0.
+                // An empty string counts as 0, as with `strtod`.
                 let text = weights.get(*at).filter(|text| !text.is_empty()).unwrap_or(b"0");
                 *number = parse_f64(text).ok_or(NO_NUMBER)?;
             }
@@ -314,7 +317,7 @@ impl Strings {
     }
 }
 
-/// Sorts a collection, if all that this reads is on this shard.
+/// SORT when all keys that it reads are on this shard.
 pub(crate) fn run(
     engine: &mut Engine<impl Listener>,
     keys: &Keys<'_>,
@@ -371,7 +374,7 @@ mod tests {
     use crate::conversation::check;
 
     #[test]
-    fn elements_are_sorted_as_redis_sorts_them() {
+    fn sort_order_matches_redis() {
         check(&[
             ("RPUSH l 3 10 2 1.5", ":4"),
             ("SORT l", "*4 $3 1.5 $1 2 $1 3 $2 10"),
@@ -397,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_decide_and_are_told() {
+    fn by_and_get_read_other_keys() {
         check(&[
             ("SADD s 1 2 3", ":3"),
             ("MSET w1 30 w2 20 o1 one o3 three", "+OK"),

@@ -1,4 +1,4 @@
-//! Sorted sets: ZADD, ZRANGE and their relatives.
+//! Sorted sets: ZADD, ZRANGE and related commands.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -95,7 +95,8 @@ pub(crate) fn run(
     settle(engine, key, &edits, moment, start, out);
 }
 
-/// Writes the members at one end with their scores, each pair as an array if they are `nested`. Returns their removal.
+/// Writes the members at one end with their scores, each pair as an array if they are `nested`.
+/// Returns the edits that remove them.
 pub(crate) fn pop(
     sorted: &View<'_>,
     end: End,
@@ -130,7 +131,7 @@ pub(super) fn add<'a>(
 ) -> Edits {
     let is_one = pairs.len() == 1;
     let (mut edits, mut added, mut changed) = (Edits::new(Kind::Sorted), 0, 0);
-    // A member may come more than once.
+    // A member may be repeated.
     let mut written: HashMap<&[u8], f64> = HashMap::new();
     let mut result = None;
     for (given, member) in pairs {
@@ -157,7 +158,7 @@ pub(super) fn add<'a>(
         added += i64::from(old.is_none());
         if old != Some(score) {
             changed += 1;
-            // There is only one zero.
+            // Adding 0.0 turns -0 into 0.
             edits.put(&Row::scored(member, score + 0.0));
             if !is_one {
                 written.insert(member, score);
@@ -228,7 +229,7 @@ fn answer(sorted: &View<'_>, command: &SortedCommand<'_>, out: &mut Encoder<'_>)
     }
 }
 
-/// Writes members, perhaps with their scores.
+/// Writes members, optionally with their scores.
 pub(crate) fn show<'a>(
     rows: impl Iterator<Item = Row<'a>>,
     len: usize,
@@ -245,7 +246,7 @@ pub(crate) fn show<'a>(
     }
 }
 
-/// The places of the members that a range means.
+/// The ranks of the members in a range.
 pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<u64>, Refused> {
     let len = sorted.len();
     let (start, end) = match range.by {
@@ -274,7 +275,8 @@ pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<
             let (score, last) = (row_at(sorted, 0).score, row_at(sorted, len.max(1) - 1).score);
             let before = |member: &[u8]| match score == last {
                 true => sorted.rank(score, member),
-                // That has a meaning only if the members are in order nevertheless.
+                // With differing scores this is meaningful only if the members happen to be in
+                // lexicographic order.
                 false => place_of(sorted, member),
             };
             let behind = |member: &[u8]| before(&[member, b"\0"].concat());
@@ -301,7 +303,7 @@ pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<
     })
 }
 
-/// The place of the first member that is not before this one, if all are in the order of their names.
+/// The rank of the first member not less than this one, assuming lexicographic order.
 fn place_of(sorted: &View<'_>, member: &[u8]) -> u64 {
     let (mut start, mut end) = (0, sorted.len());
     while start < end {
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn adding_has_conditions() {
+    fn zadd_conditions() {
         check(&[
             ("ZADD z XX 1 a", ":0"),
             ("ZADD z 5 a", ":1"),
@@ -397,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_have_limits_of_three_kinds() {
+    fn ranges_by_rank_score_and_lex() {
         check(&[
             ("ZADD z 1 a 2 b 3 c 4 d 5 e", ":5"),
             ("ZRANGEBYSCORE z 2 4", "*3 $1 b $1 c $1 d"),
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_nested_for_clients_that_know_them() {
+    fn pairs_are_nested_in_resp3() {
         let mut conversation = Conversation::new();
         conversation.proto = velodrome_protocol::resp::Proto::Resp3;
         conversation.check(&[
@@ -467,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_sorted_set_knows_every_rank() {
+    fn ranks_are_correct_in_a_long_sorted_set() {
         let mut conversation = Conversation::new();
         for number in 0..3_000 {
             let score = number * 7 % 3_000;

@@ -1,4 +1,4 @@
-//! The file that a Redis or Valkey leaves on disk: `dump.rdb`.
+//! The RDB file format of Redis and Valkey (`dump.rdb`).
 
 use crc::{Digest, Table};
 
@@ -7,9 +7,9 @@ use super::packed::little;
 use super::read::{Object, Reader};
 use crate::Budget;
 
-/// What `dump.rdb` begins with; behind it stands a version of four or three digits.
+/// The magic strings of an RDB file. A version of four or three digits follows.
 pub const STARTS: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
-/// Length of the name and the version together.
+/// Combined length of the magic string and the version.
 pub const START_LEN: usize = 9;
 
 const MODULE: u8 = 7;
@@ -25,10 +25,10 @@ const DEADLINE_S: u8 = 0xfd;
 const DATABASE: u8 = 0xfe;
 const END: u8 = 0xff;
 
-/// Longest name of a key, or text of a library, that was shortened.
+/// Maximum decompressed length of a key or a function library.
 const TEXT_LEN_MAX: u32 = 1 << 29;
 
-/// The checksum of all that was read.
+/// The running checksum of the bytes read so far.
 pub struct Checksum(Digest<'static, u64, Table<16>>);
 
 impl Default for Checksum {
@@ -38,49 +38,50 @@ impl Default for Checksum {
 }
 
 impl Checksum {
-    /// Reads on.
+    /// Adds bytes to the checksum.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// Whether the file ends with this checksum. Without one, it has zeroes there.
+    /// Whether the file's trailing checksum matches. All zeros means that the file has none.
     #[must_use]
     pub fn fits(&self, told: [u8; 8]) -> bool {
         told == [0; 8] || self.0.clone().finalize().to_le_bytes() == told
     }
 }
 
-/// A part of the file.
+/// A top-level record of the file.
 #[derive(Debug)]
 pub enum Part<'a> {
-    /// The keys that follow are of this database.
+    /// The following keys belong to this database.
     Database(u64),
-    /// The database has about so many keys.
+    /// A hint of the number of keys in the database.
     Keys(u64),
     /// A key.
     Key {
         /// Its name.
         name: Vec<u8>,
-        /// Milliseconds since 1970 at which it ends.
+        /// Its expiry time, as Unix time in milliseconds.
         deadline_ms: Option<u64>,
         /// The type of its value.
         kind: u8,
         /// The value; `None` if it belongs to a module.
         object: Option<&'a [u8]>,
     },
-    /// The text of a library of functions.
+    /// The source of a function library.
     Function(Vec<u8>),
-    /// Something else.
+    /// A record that is ignored.
     Other,
-    /// All is read. The checksum of what was before follows, or eight zeroes.
+    /// End of file. The checksum follows, or eight zero bytes.
     End,
 }
 
-/// The first part of `bytes`, and its length. `None` if it is not there in full, or if it is damaged.
+/// Parses the first record of `bytes`, and returns it with its length. `None` if it is incomplete
+/// or corrupt.
 #[must_use]
 pub fn part(bytes: &[u8]) -> Option<(Part<'_>, usize)> {
     let (mut from, mut deadline_ms) = (Reader(bytes), None);
-    let part = loop {
+    let record = loop {
         let kind = from.take(1)?[0];
         break match kind {
             DEADLINE_MS => {
@@ -136,14 +137,14 @@ pub fn part(bytes: &[u8]) -> Option<(Part<'_>, usize)> {
             }
         };
     };
-    Some((part, bytes.len() - from.0.len()))
+    Some((record, bytes.len() - from.0.len()))
 }
 
 fn text(from: &mut Reader<'_>) -> Option<Vec<u8>> {
     Some(from.text()?.read(&mut Budget::new(TEXT_LEN_MAX)).ok()?.into_owned())
 }
 
-/// Passes over what a module has written.
+/// Skips a module's data.
 fn pass_module(from: &mut Reader<'_>) -> Option<()> {
     from.number()?;
     loop {

@@ -1,14 +1,15 @@
-//! FUNCTION DUMP and RESTORE, in Redis's own format: the texts of all libraries, each behind its type.
+//! FUNCTION DUMP and RESTORE in the Redis format: the source of each library, preceded by its
+//! opcode.
 
 use super::file::FUNCTION;
 use super::read::Reader;
 use super::{opened, sealed, write};
 use crate::Budget;
 
-/// Longest texts of all libraries of a payload together.
+/// Maximum combined length of the libraries in a payload.
 const TEXTS_LEN_MAX: u32 = 64 << 20;
 
-/// What [`functions_of`] reads.
+/// Builds the payload that [`parse_functions`] reads.
 #[must_use]
 pub fn dump_functions<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
@@ -19,7 +20,7 @@ pub fn dump_functions<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     sealed(payload)
 }
 
-/// The texts in a payload. `None` if it is damaged.
+/// The library sources in a payload. `None` if it is corrupt.
 #[must_use]
 pub fn functions_of(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut from, mut budget) = (Reader(opened(payload)?), Budget::new(TEXTS_LEN_MAX));

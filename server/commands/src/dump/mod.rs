@@ -1,4 +1,4 @@
-//! DUMP and RESTORE, in Redis's own format.
+//! DUMP and RESTORE, in the Redis format.
 //!
 //! ```text
 //! type │ value │ version of the format │ CRC-64
@@ -29,18 +29,18 @@ use read::{Object, Reader};
 
 pub use functions::{dump_functions, functions_of};
 
-/// The reply to a payload that was cut, changed or made up.
+/// The error for a payload with an invalid footer.
 pub const DAMAGED_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
 
-/// The version that Redis 7.0 writes. Older ones know all but its streams.
+/// The RDB version of Redis 7.0. Older releases can read everything in it except streams.
 const VERSION: u16 = 10;
 const VERSION_WITHOUT_STREAMS: u16 = 9;
 const STREAM: u8 = 19;
-/// The first version with fields that expire: Redis 7.4.
+/// The first version with hash field expiration: Redis 7.4.
 const VERSION_WITH_DEADLINES: u16 = 12;
-/// Longer collections are restored in parts of about this length.
+/// Longer collections are restored in chunks of about this length.
 const PART_BYTES: usize = 8 << 20;
-/// The budget for one value of a file: twice the longest collection.
+/// The budget for one value of an RDB file: twice the longest collection.
 const FILE_VALUE_BYTES_MAX: u32 = 2 << 30;
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
@@ -71,11 +71,11 @@ fn of_collection(view: &View<'_>) -> Vec<u8> {
     sealed(object)
 }
 
-/// What RESTORE takes for a collection in its flat form. A long one comes in several parts, of which all but the first
-/// are for `RESTORE … APPEND`.
+/// The RESTORE payloads for a collection in its flat form. A long one is split into chunks, of
+/// which all but the first are for `RESTORE … APPEND`.
 pub fn dumps_of(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let mut rows = Rows::of(kind, flat_form).peekable();
-    // Each part of a stream begins with what the stream knows about itself, and only entries are divided.
+    // Each chunk of a stream starts with the metadata row, and splits happen only at entries.
     let about = rows.peek().copied().filter(|_| kind == Kind::Stream);
     let mut is_first = true;
     std::iter::from_fn(move || {
@@ -94,7 +94,8 @@ fn may_begin(kind: Kind, row: &Row<'_>) -> bool {
     kind != Kind::Stream || entry_of(row.name, b"").is_some()
 }
 
-/// What RESTORE takes for a value of this type in a file, in parts like those of [`dumps_of`]. `None` if it is damaged.
+/// The RESTORE payloads for an RDB value of this type, chunked as by [`restore_payloads`]. `None`
+/// if it is corrupt.
 #[must_use]
 pub fn dumps_of_object(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>> {
     if object.len() <= PART_BYTES || kind == 0 {
@@ -105,7 +106,7 @@ pub fn dumps_of_object(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(dumps_of(edits.kind(), &made_by(&edits, 0)).collect())
 }
 
-/// The flat form of the collection that these edits make.
+/// The flat form of the collection that these edits build.
 fn made_by(edits: &Edits, seed: u64) -> Vec<u8> {
     let mut collection = Collection::read(edits.kind(), seed, b"");
     collection.apply(edits.as_bytes());
@@ -116,7 +117,7 @@ fn made_by(edits: &Edits, seed: u64) -> Vec<u8> {
     flat
 }
 
-/// What RESTORE takes for a value with its type before it.
+/// Appends the version and checksum to a type byte and value, which gives a RESTORE payload.
 fn sealed(mut object: Vec<u8>) -> Vec<u8> {
     let version = match object.first() {
         Some(&write::DATED_HASH) => VERSION_WITH_DEADLINES,
@@ -129,7 +130,7 @@ fn sealed(mut object: Vec<u8>) -> Vec<u8> {
     object
 }
 
-/// What stands before the version and the checksum of a payload. `None` if these are wrong.
+/// A payload without its version and checksum. `None` if it is too short or the checksum is wrong.
 fn opened(payload: &[u8]) -> Option<&[u8]> {
     let (object, checksum) = payload.split_last_chunk::<8>()?;
     let is_whole = CHECKSUM.checksum(object) == u64::from_le_bytes(*checksum);

@@ -1,15 +1,15 @@
-//! The packed forms in which Redis keeps small collections, and how it shortens texts.
+//! Redis's compact encodings of small collections, and LZF decompression.
 
 use std::borrow::Cow;
 
-/// A text in a packed form, or one that was written there as a number.
+/// An element of a compact encoding. Integers are converted to strings.
 pub(crate) type Text<'a> = Cow<'a, [u8]>;
 
 fn number<'a>(number: i64) -> Text<'a> {
     number.to_string().into_bytes().into()
 }
 
-/// A number with a sign, whose lowest byte comes first.
+/// Decodes a signed little-endian integer.
 pub(super) fn little(bytes: &[u8]) -> i64 {
     let is_negative = bytes.last().is_some_and(|highest| *highest >= 0x80);
     let mut wide = [if is_negative { 0xff } else { 0 }; 8];
@@ -17,29 +17,29 @@ pub(super) fn little(bytes: &[u8]) -> i64 {
     i64::from_le_bytes(wide)
 }
 
-/// A length whose highest byte comes first.
+/// Decodes a big-endian length.
 pub(super) fn big(bytes: &[u8]) -> usize {
     bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
 }
 
-/// How elements lie in a text.
+/// How elements are encoded in a string.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Form {
-    /// The text is one of them.
+    /// The string is a single element.
     Single,
     Listpack,
-    /// What Redis wrote before version 7.
+    /// Used by Redis before version 7.
     Ziplist,
     Intset,
     /// Fields and values, as Redis wrote them before version 2.6.
     Zipmap,
 }
 
-/// An element and the bytes behind it, or `Some(None)` at the end. `None` if the bytes are damaged.
+/// An element and the remaining bytes, or `Some(None)` at the end. `None` if the bytes are corrupt.
 type Next<'a> = Option<Option<(Text<'a>, &'a [u8])>>;
 
-/// The elements of a text. They are not collected, because each may take sixteen times its packed size. Damage ends
-/// them with `None`.
+/// The elements of an encoded string. They are not collected, because each may take sixteen times
+/// its encoded size. On corruption the last item is `None`.
 pub(crate) fn elements(form: Form, bytes: &[u8]) -> impl Iterator<Item = Option<Text<'_>>> {
     let header_len = match form {
         Form::Single => 0,
@@ -92,7 +92,7 @@ fn next_of_listpack(rest: &[u8]) -> Next<'_> {
     Some(Some((element, rest.get(len + back_len(len)..)?)))
 }
 
-/// How many bytes of a "listpack" tell the length of the element before them.
+/// The size of a listpack entry's trailing length field.
 pub(super) fn back_len(len: usize) -> usize {
     match len {
         0..=127 => 1,
@@ -140,13 +140,13 @@ fn next_of_zipmap(rest: &[u8], is_value: bool) -> Next<'_> {
         0xfe => (5, little(rest.get(1..5)?) as u32 as usize),
         len => (1, usize::from(len)),
     };
-    // Behind the length of a value stands how many bytes are unused behind the value.
+    // A value's length is followed by the number of free bytes after the value.
     let unused = if is_value { usize::from(*rest.get(head)?) } else { 0 };
     let (text, rest) = rest.get(head + usize::from(is_value)..)?.split_at_checked(len)?;
     Some(Some((Cow::Borrowed(text), rest.get(unused..)?)))
 }
 
-/// A text of `len` bytes that was shortened with LZF.
+/// Decompresses LZF data to exactly `len` bytes.
 pub(super) fn lengthened(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
     let (mut out, mut rest): (Vec<u8>, _) = (Vec::new(), bytes.iter());
     while let Some(control) = rest.next() {
@@ -162,7 +162,7 @@ pub(super) fn lengthened(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
             }
             let back = (control & 31) << 8 | usize::from(*rest.next()?);
             let start = out.len().checked_sub(back + 1)?;
-            // What is repeated may reach into itself.
+            // A back reference may overlap its own output.
             (start..start + count + 2).for_each(|at| out.push(out[at]));
         }
         if out.len() > len {

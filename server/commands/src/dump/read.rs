@@ -1,4 +1,4 @@
-//! Values as Redis writes them into its files and into the replies of DUMP.
+//! Parses values in the RDB format, from files and DUMP payloads.
 
 use std::borrow::Cow;
 
@@ -11,13 +11,13 @@ use crate::collections::streams::stored::Stored;
 use crate::limits::FIELD_DEADLINE_MS_MAX;
 use crate::{Budget, OverBudget};
 
-/// Three bytes of LZF stand for at most 264.
+/// Three bytes of LZF expand to at most 264.
 const LZF_RATIO_MAX: usize = 88;
 
 /// Why a value cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Invalid {
-    /// It is not what it says it is.
+    /// The encoding is invalid.
     Damaged,
     TooLarge(OverBudget),
 }
@@ -28,11 +28,12 @@ impl From<OverBudget> for Invalid {
     }
 }
 
-/// A sequence whose end has been found. Its items are parsed again when they are needed: collected, they may take forty
-/// times the size of the payload.
+/// A sequence that has been delimited. Its items are parsed again on demand: collected, they could
+/// take forty times the size of the payload.
 pub(crate) type Items<'a, T> = Box<dyn Iterator<Item = T> + 'a>;
 
-/// Edits that make a collection, which may not outgrow a budget. Decompressed texts have another of the same size.
+/// Builds a collection's edits within a budget. Decompressed strings have a second budget of the
+/// same size.
 pub(crate) struct Restoring {
     pub(crate) edits: Edits,
     for_edits: Budget,
@@ -48,7 +49,7 @@ impl Restoring {
         raw.read(&mut self.for_texts)
     }
 
-    /// Checks that so many more bytes fit beside the edits so far.
+    /// Checks that `bytes` more fit in addition to the edits so far.
     pub(crate) fn check(&self, bytes: usize) -> Result<(), OverBudget> {
         self.for_edits.check(self.edits.as_bytes().len().saturating_add(bytes))
     }
@@ -66,11 +67,11 @@ impl Restoring {
     }
 }
 
-/// Reads bytes one after the other. Every method returns `None` behind the end.
+/// A cursor over RDB bytes. Every method returns `None` past the end.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
-/// A text that was not lengthened yet.
+/// A string that has not been decoded or decompressed yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Raw<'a> {
     Plain(&'a [u8]),
@@ -78,7 +79,7 @@ pub(crate) enum Raw<'a> {
     Shortened(&'a [u8], usize),
 }
 
-/// A length, or how a text is written.
+/// A length, or a special string encoding.
 enum Length {
     Is(u64),
     Special(u8),
@@ -107,13 +108,13 @@ impl<'a> Reader<'a> {
         if let Length::Is(number) = self.head()? { Some(number) } else { None }
     }
 
-    /// How many of something follow, each of which has a byte at least.
+    /// A count of following items, each of which takes at least one byte.
     pub(crate) fn count(&mut self) -> Option<usize> {
         let count = usize::try_from(self.number()?).ok()?;
         (count <= self.0.len()).then_some(count)
     }
 
-    /// Their number, and then as many things.
+    /// Reads a count, then that many items.
     pub(crate) fn all<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Option<T> + 'a,
@@ -145,12 +146,12 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A number of eight bytes, of which the lowest comes first.
+    /// A little-endian 64-bit integer.
     pub(crate) fn little(&mut self) -> Option<i64> {
         self.take(8).map(little)
     }
 
-    /// A score as older versions wrote it.
+    /// A score in the text form of older versions.
     fn score(&mut self) -> Option<f64> {
         match usize::from(self.take(1)?[0]) {
             255 => Some(f64::NEG_INFINITY),
@@ -162,7 +163,7 @@ impl<'a> Reader<'a> {
 }
 
 impl<'a> Raw<'a> {
-    /// The text itself. A compressed one is charged.
+    /// Decodes the string. Decompression is charged to the budget.
     pub(crate) fn read(self, budget: &mut Budget) -> Result<Text<'a>, Invalid> {
         Ok(match self {
             Self::Plain(text) => Cow::Borrowed(text),
@@ -178,15 +179,15 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// A value whose end has been found.
+/// A value that has been delimited but not yet decoded.
 pub(super) enum Object<'a> {
     Text(Raw<'a>),
     Elements(Kind, Items<'a, (Form, Raw<'a>)>),
     Scored(Items<'a, (Raw<'a>, f64)>),
     Stream(Box<Stored<'a>>),
-    /// Fields of a hash with their values and deadlines, or 0.
+    /// Hash fields with their values and expiry times (0 for none).
     Dated(Items<'a, (Raw<'a>, Raw<'a>, u64)>),
-    /// The same in a "listpack".
+    /// The same as a listpack.
     DatedPack(Raw<'a>),
 }
 
@@ -233,14 +234,15 @@ impl<'a> Object<'a> {
             }
             20 => packed(from, Kind::Set, Form::Listpack),
             15 | 19 | 21 | 26 => Stored::find(kind, from).map(|it| Self::Stream(Box::new(it))),
-            // Valkey writes the deadlines behind the values, with -1 for none.
+            // Valkey writes each expiry time after the value, with -1 for none.
             22 => {
                 let field = |from: &mut Reader<'a>| {
                     Some((from.text()?, from.text()?, u64::try_from(from.little()?).unwrap_or(0)))
                 };
                 from.all(field).map(Self::Dated)
             }
-            // Redis writes the first deadline, and before each field by how much more than that its own is, plus one.
+            // Redis writes the earliest expiry time, and before each field its offset from that,
+            // plus one.
             24 => {
                 let first_ms = u64::try_from(from.little()?).unwrap_or(0);
                 let field = move |from: &mut Reader<'a>| {
@@ -260,7 +262,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// What the collection is; `None` if it is none.
+    /// The collection type; `None` for a string.
     pub(super) fn kind(&self) -> Option<Kind> {
         match self {
             Self::Text(_) => None,
@@ -276,7 +278,7 @@ impl<'a> Object<'a> {
         matches!(self, Self::Dated(_) | Self::DatedPack(_))
     }
 
-    /// What adds the rows to a collection that has `place` of them.
+    /// The edits that append the rows to a collection of `position` rows.
     pub(super) fn edits(self, mut place: u64, budget: Budget) -> Result<Edits, Invalid> {
         let mut to = Restoring::new(self.kind().ok_or(Damaged)?, budget);
         match self {
@@ -331,7 +333,7 @@ impl<'a> Object<'a> {
     }
 }
 
-/// A member of a sorted set. As with ZADD, there is only one zero.
+/// A member of a sorted set. As with ZADD, -0 becomes 0.
 fn scored(name: &[u8], score: Option<f64>) -> Result<Row<'_>, Invalid> {
     let score = score.filter(|score| !score.is_nan()).ok_or(Damaged)?;
     Ok(Row::scored(name, score + 0.0))

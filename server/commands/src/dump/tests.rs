@@ -5,7 +5,7 @@ use velodrome_protocol::resp::Args;
 use super::*;
 use crate::conversation::Conversation;
 
-/// Commands that fill `k`, each with a type of its own.
+/// Commands that create `k`, one for each type.
 const FILLS: [&str; 7] = [
     "SET k some-text",
     "RPUSH k 1 two 300 -70000 99999999999",
@@ -41,21 +41,21 @@ fn payload_of_key(conversation: &mut Conversation) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_dumped_can_be_restored() {
+fn dump_and_restore_round_trip() {
     for fill in FILLS {
         let mut conversation = Conversation::new();
         conversation.say(fill);
         let payload = payload_of_key(&mut conversation);
         let before = conversation.say("GETITEM k");
         assert_eq!(restore(&mut conversation, &payload), "+OK\r\n", "{fill}");
-        // The version counts writes.
+        // Skip the version, which changes with every write.
         let value = |item: &str| item.split_once(":-1").expect("an item").1.to_owned();
         assert_eq!(value(&conversation.say("GETITEM k")), value(&before), "{fill}");
     }
 }
 
 #[test]
-fn redis_packs_small_collections() {
+fn compact_encodings_of_redis_are_restored() {
     // Taken from Redis 7.0: RPUSH k 1 two 300, SADD k 1 2, HSET k f v, ZADD k 1 a.
     let listpack = |elements: &[u8], count: u8| {
         let len = elements.len() as u8 + 7;
@@ -67,7 +67,7 @@ fn redis_packs_small_collections() {
     let set = [&[11], &text(vec![2, 0, 0, 0, 2, 0, 0, 0, 1, 0, 2, 0])[..]].concat();
     let hash = [&[16], &text(listpack(&[0x81, b'f', 2, 0x81, b'v', 2], 2))[..]].concat();
     let sorted = [&[17], &text(listpack(&[0x81, b'a', 2, 1, 1], 2))[..]].concat();
-    // Twelve times the same letter.
+    // The same letter twelve times, compressed with LZF.
     let text = vec![0, 0xc3, 5, 12, 0, b'a', 0xe0, 2, 0];
     let mut conversation = Conversation::new();
     for (object, look, expected) in [
@@ -87,9 +87,9 @@ fn bytes_of(digits: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(digit).collect()
 }
 
-/// Taken from Redis 8.6, a small hash and a large one, and written as Valkey 9 does.
+/// A small and a large hash dumped by Redis 8.6, and one in the format of Valkey 9.
 #[test]
-fn fields_keep_their_deadlines() {
+fn fields_keep_their_ttls() {
     let packed = "197b38d360ba010000c32c31113100000009008161020101f47b38d360ba01200f078163020301f450fbc0\
                   0e0362028578400003060001ff";
     let redis = "187b38d360ba01000003000162057878787878010161c001800000c2d60163c003";
@@ -107,7 +107,7 @@ fn fields_keep_their_deadlines() {
         assert_eq!(payload[0], 24);
         assert_eq!(restore(&mut conversation, &payload), "+OK\r\n");
         conversation.check(&fields);
-        // What has expired is not dumped.
+        // Expired fields are not dumped.
         conversation.moment.now_ms = 1_900_000_000_123;
         let payload = payload_of_key(&mut conversation);
         assert_eq!(restore(&mut conversation, &payload), "+OK\r\n");
@@ -115,7 +115,7 @@ fn fields_keep_their_deadlines() {
     }
 }
 
-/// XADD, XGROUP CREATE and XREADGROUP. Behind the groups stands what Redis 8.6 keeps of producers.
+/// XADD, XGROUP CREATE and XREADGROUP. The groups are followed by the producer state of Redis 8.6.
 #[test]
 fn a_stream_of_redis_8_6_is_restored() {
     let object = bytes_of(
@@ -133,7 +133,7 @@ fn a_stream_of_redis_8_6_is_restored() {
 }
 
 #[test]
-fn whatever_is_restored_is_survived() {
+fn corrupt_payloads_never_panic() {
     let mut rng = SmallRng::seed_from_u64(7);
     let mut conversation = Conversation::new();
     for fill in FILLS {
@@ -169,7 +169,7 @@ fn whatever_is_restored_is_survived() {
 }
 
 #[test]
-fn long_collections_come_in_parts() {
+fn long_collections_are_restored_in_chunks() {
     let text = vec![b'x'; 1 << 20];
     let names: Vec<String> = (0..20).map(|number| format!("{number:02}")).collect();
     for kind in Kind::ALL {
@@ -206,7 +206,7 @@ fn long_collections_come_in_parts() {
         let key = crate::transfer::hashed(&conversation.engine, 0, b"k");
         let found = to_change(&conversation.engine, &key, kind, &conversation.moment);
         let found = found.unwrap_or_else(|_| panic!("{kind:?}"));
-        // The first byte says how Redis would keep it, which also depends on its past.
+        // The first byte is the Redis encoding, which also depends on the collection's history.
         assert!(flat(kind, found.view().rows())[1..] == flat_form[1..], "{kind:?}");
     }
 }

@@ -1,11 +1,12 @@
-//! Writes values as every Redis since version 5 reads them, and hashes whose fields expire as every one since 7.4 does.
+//! Writes values in an RDB format that Redis 5 and later can read; hashes with expiring fields need
+//! 7.4.
 
 use velodrome_collections::{Kind, View};
 
 use super::packed::back_len;
 use crate::collections::streams::stored;
 
-/// The type of a hash whose fields expire.
+/// The RDB type of a hash with expiring fields.
 pub(super) const DATED_HASH: u8 = 24;
 
 pub(crate) fn push_number(number: u64, out: &mut Vec<u8>) {
@@ -59,7 +60,7 @@ pub(super) fn push_collection(view: &View<'_>, out: &mut Vec<u8>) -> u8 {
     kind
 }
 
-/// A "listpack" that grows.
+/// A listpack builder.
 #[derive(Debug, Default)]
 pub(crate) struct Listpack {
     elements: Vec<u8>,
@@ -92,7 +93,7 @@ impl Listpack {
         self.end(start);
     }
 
-    /// Writes the length of the last element, so that it is found from behind.
+    /// Appends the last element's length, for backward traversal.
     fn end(&mut self, start: usize) {
         let len = self.elements.len() - start;
         let bytes = back_len(len);

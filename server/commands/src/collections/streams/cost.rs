@@ -1,5 +1,5 @@
-//! What stream commands multiply: entries that are named again, and the names of group and consumer, which are copied
-//! for each entry. All of it is charged before anything changes.
+//! Budget charges for stream commands that amplify data: repeated entries, and group and consumer
+//! names, which are copied for each entry. Everything is charged before any change.
 
 use std::collections::BTreeSet;
 

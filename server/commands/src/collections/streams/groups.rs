@@ -1,4 +1,4 @@
-//! Groups of consumers: who has had what, and who is not done with it.
+//! Consumer groups: delivery positions and pending entries lists (PEL).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. No
 const BUSY: &str = "BUSYGROUP Consumer Group name already exists";
 /// The number of entries that a group has read is not known.
 const UNKNOWN: u64 = u64::MAX;
-/// Entries that XAUTOCLAIM looks at for each that it may give.
+/// Entries that XAUTOCLAIM scans for each one that it may claim.
 const LOOKS_PER_CLAIM: u64 = 10;
 
-/// What a group has had.
+/// A consumer group's position in the stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) last: StreamId,
@@ -33,7 +33,8 @@ impl Group {
         stream.view.get(&name(GROUP, &[group])).map(|row| Self::read(&row))
     }
 
-    /// A group behind `id`, or at the end. It cannot have read more entries than were added.
+    /// A group positioned after `id`, or at the end. It cannot have read more entries than were
+    /// added.
     fn at(stream: &Stream<'_>, id: Option<StreamId>, entries_read: Option<u64>) -> Self {
         let known = entries_read.filter(|read| *read != UNKNOWN);
         let entries_read = known.map_or(UNKNOWN, |read| read.min(stream.meta.added));
@@ -49,13 +50,13 @@ impl Group {
         edits.put(&Row::pair(&name(GROUP, &[group]), &value));
     }
 
-    /// How many entries it has not had, if that is known.
+    /// The number of entries not yet delivered to the group, if known.
     pub(super) fn lag(&self, stream: &Stream<'_>) -> Option<i64> {
         let added = stream.meta.added;
         let is_exact = self.entries_read != UNKNOWN && !stream.has_gap_after(self.last);
         match added {
             _ if added == 0 || stream.len() == 0 => Some(0),
-            // What was trimmed or deleted before the group read it will never be delivered.
+            // Entries trimmed or deleted before the group read them will never be delivered.
             _ if self.last.max(stream.meta.max_deleted) < stream.end_id(false) => {
                 Some(stream.len() as i64)
             }
@@ -69,7 +70,7 @@ impl Group {
         Some(self.entries_read).filter(|count| *count != UNKNOWN)
     }
 
-    /// It has had an entry.
+    /// Advances the group past a delivered entry.
     fn had(&mut self, stream: &Stream<'_>, id: StreamId) {
         let skips = self.last < stream.end_id(false) || stream.has_gap_after(self.last);
         self.entries_read = match self.entries_read() {
@@ -80,7 +81,7 @@ impl Group {
     }
 }
 
-/// An entry that a group is not done with.
+/// An entry that was delivered but not acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delivery<'a> {
     pub(super) at_ms: u64,
@@ -110,7 +111,8 @@ impl<'a> Delivery<'a> {
     }
 }
 
-/// Notes that a consumer was there, and whether it got something. It comes into being by that.
+/// Updates a consumer's seen time, and its active time if it received entries. Creates the consumer
+/// if necessary.
 fn see(
     stream: &Stream<'_>,
     (group, consumer): (&[u8], &[u8]),
@@ -139,7 +141,7 @@ pub(super) fn no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>
     ));
 }
 
-/// What a command on a group changes. Writes its reply.
+/// Returns the edits of a consumer group command, and writes its reply.
 pub(super) fn edits(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
@@ -219,19 +221,20 @@ pub(super) fn edits(
     edits
 }
 
-/// Gives entries to a consumer.
+/// Claims entries for a consumer.
 struct Giving<'a> {
     stream: &'a Stream<'a>,
     group: &'a [u8],
     consumer: &'a [u8],
     claim: &'a Claim,
     moment: &'a Moment,
-    /// What this command has given, for entries that it names twice.
+    /// The entries that this command has claimed, in case it names one twice.
     last: BTreeMap<StreamId, Delivery<'a>>,
 }
 
 impl Giving<'_> {
-    /// Gives an entry. Returns false if it was pending, but has been deleted, and `None` if it stays where it is.
+    /// Claims an entry. Returns false if it was pending but has been deleted, and `None` if it is
+    /// not claimed.
     fn give(&mut self, id: StreamId, edits: &mut Edits) -> Option<bool> {
         let Self { stream, group, consumer, claim, moment, last } = self;
         let now_ms = moment.wall_ms();
@@ -247,7 +250,7 @@ impl Giving<'_> {
             return None;
         }
         old.into_iter().for_each(|old| old.remove(group, id, edits));
-        // An entry that the group did not have counts as delivered once.
+        // An entry that was not pending counts as delivered once.
         let count = old.map_or(1, |old| old.count).saturating_add((!claim.just_id).into());
         let at_ms = match claim.delivered {
             Some(Delivered::At(at_ms)) => at_ms,
@@ -383,7 +386,7 @@ pub(super) fn pending(
         }
         return;
     };
-    // Those of one consumer stand apart.
+    // Each consumer's pending entries have their own rows.
     let rows = match range.consumer {
         Some(consumer) => name(OWNED, &[group, consumer]),
         None => all,
@@ -407,7 +410,7 @@ pub(super) fn pending(
     }
 }
 
-/// The consumer in the name of its row.
+/// Decodes the consumer's name from its row name.
 pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
     let escaped = row.name.get(name(CONSUMER, &[group]).len()..).unwrap_or_default();
     let mut bytes = escaped[..escaped.len().saturating_sub(2)].iter();
@@ -421,7 +424,7 @@ pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
     consumer
 }
 
-/// A consumer that reads.
+/// The consumer of an XREADGROUP.
 pub(super) struct Reading<'a> {
     pub(super) group: &'a [u8],
     pub(super) consumer: &'a [u8],
@@ -429,8 +432,8 @@ pub(super) struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    /// Writes what the group has not had (`>`), or what the consumer is not done with from this id on. Returns whether
-    /// that is an answer, and what changes by it.
+    /// Writes undelivered entries (`>`), or the consumer's pending entries after this ID. Returns
+    /// whether the stream belongs in the reply, and the resulting edits.
     pub(super) fn next(
         &self,
         stream: &Stream<'_>,
@@ -482,7 +485,7 @@ impl Reading<'_> {
             show(row, out);
             found.had(stream, id);
             if !no_ack {
-                // XGROUP SETID may have made it new again.
+                // After XGROUP SETID the entry may already be pending.
                 let old = Delivery::of(stream, group, id);
                 old.into_iter().for_each(|old| old.remove(group, id, &mut edits));
                 Delivery { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);

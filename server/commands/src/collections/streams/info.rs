@@ -1,4 +1,4 @@
-//! XINFO: what streams, groups and consumers are like.
+//! XINFO: introspection of streams, consumer groups and consumers.
 
 use velodrome_engine::Key;
 use velodrome_protocol::command::StreamId;
@@ -9,7 +9,7 @@ use super::{CONSUMER, ENTRY, GROUP, OWNED, PENDING, Stream, id_of, name, number,
 use crate::Moment;
 use crate::transfer::NO_KEY;
 
-/// Entries that Redis keeps in a node of its tree.
+/// Entries per radix tree node in Redis.
 const ENTRIES_PER_NODE: u64 = 100;
 
 fn id(out: &mut Encoder<'_>, name: &str, id: StreamId) {
@@ -25,7 +25,7 @@ fn count(out: &mut Encoder<'_>, name: &str, count: Option<u64>) {
     }
 }
 
-/// The name of a group in the name of its row.
+/// Decodes a group's name from its row name.
 pub(super) fn group_of(row: &[u8]) -> Vec<u8> {
     let escaped = &row[1..row.len().saturating_sub(2).max(1)];
     let mut group = Vec::new();
@@ -163,7 +163,7 @@ pub(super) fn consumers(
         out.bulk_str("idle");
         out.integer(since(number(row.value, 0)));
         out.bulk_str("inactive");
-        // -1 as long as it has got nothing.
+        // -1 until the consumer has received an entry.
         out.integer(
             Some(number(row.value, 1)).filter(|active_ms| *active_ms > 0).map_or(-1, since),
         );

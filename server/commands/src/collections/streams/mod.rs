@@ -1,4 +1,4 @@
-//! Streams: XADD, XREADGROUP and their relatives.
+//! Streams: XADD, XREADGROUP and related commands.
 //!
 //! A stream is a collection of named rows, ordered by their names:
 //!
@@ -6,13 +6,13 @@
 //! 0                             last id │ entries ever added │ highest id deleted
 //! 1 │ id                        an entry: its fields and values, packed
 //! 2 │ group                     last id delivered │ entries read, or -1
-//! 3 │ group │ id                an entry that the group is not done with: when delivered │ how often │ consumer
-//! 4 │ group │ consumer          when seen │ when active
-//! 5 │ group │ consumer │ id     the same entry again, for its consumer
+//! 3 │ group │ id                a pending entry: delivery time │ delivery count │ consumer
+//! 4 │ group │ consumer          seen time │ active time
+//! 5 │ group │ consumer │ id     the same pending entry, indexed by consumer
 //! ```
 //!
-//! So numbers of entries are differences of ranks, whatever their range. Ids are big-endian, and names in the middle
-//! end with two zeroes, which makes their order that of the texts.
+//! So counting the entries in any range is a difference of two ranks. IDs are big-endian, and
+//! embedded names are escaped and end with two zero bytes, so byte order equals logical order.
 
 mod cost;
 mod groups;
@@ -45,12 +45,12 @@ const SMALLER: &str =
 const EXHAUSTED: &str =
     "ERR The stream has exhausted the last possible ID, unable to add more items";
 
-/// A name in an error, as far as Redis shows it.
+/// A name for an error message, cut at the first NUL as Redis does.
 fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
 }
 
-/// The name of a row, or the beginning of several.
+/// A row name, or a prefix of row names.
 fn name(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut name = vec![kind];
     for part in parts {
@@ -75,7 +75,7 @@ fn entry(id: StreamId) -> Vec<u8> {
     [&[ENTRY][..], &id.ms.to_be_bytes(), &id.seq.to_be_bytes()].concat()
 }
 
-/// The number at the start of `bytes`; 0 if they end before.
+/// The big-endian 64-bit word at `index`; 0 if `bytes` is too short.
 fn number(bytes: &[u8], place: usize) -> u64 {
     let number = bytes.get(8 * place..).and_then(<[u8]>::first_chunk);
     number.map_or(0, |number| u64::from_be_bytes(*number))
@@ -85,7 +85,7 @@ fn id_in(bytes: &[u8], place: usize) -> StreamId {
     StreamId { ms: number(bytes, place), seq: number(bytes, place + 1) }
 }
 
-/// The id with which a name ends.
+/// The ID at the end of a row name.
 fn id_of(name: &[u8]) -> StreamId {
     id_in(&name[name.len().saturating_sub(16)..], 0)
 }
@@ -94,7 +94,7 @@ fn numbers(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
-/// What a stream knows about itself.
+/// A stream's metadata.
 #[derive(Clone, Copy, Debug, Default)]
 struct Meta {
     last: StreamId,
@@ -110,7 +110,7 @@ impl Meta {
     }
 }
 
-/// A stream for reading.
+/// A read-only view of a stream.
 struct Stream<'a> {
     view: View<'a>,
     meta: Meta,
@@ -136,10 +136,10 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The places of the rows whose names begin like this.
+    /// The ranks of the rows whose names have this prefix.
     fn places(&self, start: &[u8]) -> Range<u64> {
         let mut end = start.to_vec();
-        // The last byte of a beginning is never the highest.
+        // The last byte of a prefix is never 0xff.
         end.last_mut().into_iter().for_each(|last| *last += 1);
         self.view.rank(0.0, start)..self.view.rank(0.0, &end)
     }
@@ -159,7 +159,7 @@ impl<'a> Stream<'a> {
         self.count(&[ENTRY])
     }
 
-    /// The places of the entries from `start` to `end`.
+    /// The ranks of the entries from `start` to `end`.
     fn between(&self, start: StreamId, end: StreamId) -> Range<u64> {
         let mut behind = entry(end);
         behind.push(0);
@@ -176,7 +176,7 @@ impl<'a> Stream<'a> {
         places.end - places.start
     }
 
-    /// The entries behind this one.
+    /// The entries after this ID.
     fn after(&self, id: StreamId) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let places = self.places_after(id);
         self.view.rows_from(places.start).take((places.end - places.start) as usize)
@@ -196,7 +196,7 @@ impl<'a> Stream<'a> {
         self.view.rows_from(place).next().map_or(StreamId::default(), |row| id_of(row.name))
     }
 
-    /// Whether an entry behind `id` may have been deleted.
+    /// Whether an entry after `id` may have been deleted.
     fn has_gap_after(&self, id: StreamId) -> bool {
         let deleted = self.meta.max_deleted;
         self.len() > 0 && id <= deleted && self.end_id(false) <= deleted
@@ -315,7 +315,7 @@ pub(crate) fn run(
         }
         _ => groups::edits(&stream, command, key, moment, out),
     };
-    // As in Redis, a transaction that watches a stream does not mind what becomes of its groups.
+    // As in Redis, changes to consumer groups do not abort a transaction that watches the stream.
     let of_entries = matches!(
         command,
         StreamCommand::Add { .. } | StreamCommand::Delete { .. } | StreamCommand::Trim(_)
@@ -329,7 +329,7 @@ pub(crate) fn run(
     engine.effects_mut().spare_watchers(false);
 }
 
-/// The changes of XADD, and how many entries they trim. `None` if it has answered with an error.
+/// The edits of XADD, and how many entries they trim. `None` if it has written an error.
 fn add(
     stream: &Stream<'_>,
     id: NewId,
@@ -368,7 +368,7 @@ fn add(
     edits.put(&Row::pair(&entry(id), &pack(fields.iter())));
     let cut = trim.map_or(0, |trim| trimmed(stream, trim, Some(id)));
     if cut > 0 {
-        // Entries begin behind the first row.
+        // The entries start after the metadata row.
         edits.cut(1, cut);
     }
     out.bulk_str(&id.to_string());
@@ -435,7 +435,7 @@ fn answer(
     }
 }
 
-/// The id of an entry, and its fields and values in turn; `None` if the row of a stream is something else.
+/// An entry's ID and its alternating fields and values; `None` if the row is not an entry.
 #[must_use]
 pub fn entry_of(name: &[u8], value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
     let fields = Rows::packed(value).map(|field| field.name.to_vec());
@@ -451,7 +451,7 @@ fn show(row: &Row<'_>, out: &mut Encoder<'_>) {
     fields.for_each(|field| out.bulk(field.name));
 }
 
-/// XREAD and XREADGROUP, whose streams are all on this shard.
+/// XREAD and XREADGROUP when all streams are on this shard.
 pub(crate) fn read(
     engine: &mut Engine<impl Listener>,
     read: &StreamRead<'_>,
@@ -528,7 +528,7 @@ pub(crate) fn read(
     out.encoded(&parts);
 }
 
-/// How many entries there are behind this id.
+/// The number of entries after this ID.
 pub(crate) fn len_after(
     engine: &Engine<impl Listener>,
     key: &Key<'_>,
@@ -539,7 +539,8 @@ pub(crate) fn len_after(
     Stream::of(found.view()).len_after(StreamId::parse(id, 0).unwrap_or_default())
 }
 
-/// How many entries a group has not had. If there is no such group, everybody should know.
+/// The number of entries not yet delivered to a group. `u64::MAX` if the group does not exist, so
+/// that all blocked clients wake up with an error.
 pub(crate) fn news_of(
     engine: &Engine<impl Listener>,
     key: &Key<'_>,
@@ -551,7 +552,7 @@ pub(crate) fn news_of(
     groups::Group::of(&stream, group).map_or(u64::MAX, |group| stream.len_after(group.last))
 }
 
-/// Writes the entries behind an id. Returns how many there are.
+/// Writes the entries after an ID. Returns their number.
 fn show_after(stream: &Stream<'_>, id: StreamId, count: u64, out: &mut Encoder<'_>) -> usize {
     let most = if count == 0 { usize::MAX } else { count as usize };
     let entries: Vec<Row<'_>> = stream.after(id).take(most).collect();

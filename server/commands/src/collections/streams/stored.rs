@@ -1,4 +1,4 @@
-//! Streams as Redis writes them into its files.
+//! The RDB encoding of streams.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use crate::dump::read::Invalid::{self, Damaged};
 use crate::dump::read::{Items, Raw, Reader, Restoring};
 use crate::dump::write::{Listpack, push_number, push_text};
 
-/// Entries that are packed together.
+/// Entries per listpack node.
 const ENTRIES_PER_NODE: usize = 100;
-/// An entry that was deleted, and one with the same fields as the first of its node.
+/// Entry flags: deleted, and same fields as the node's master entry.
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
-/// The types of Redis 7.0, 7.2 and 8.6; that of Redis 5 is 15.
+/// The RDB types of Redis 7.0, 7.2 and 8.6; that of Redis 5 is 15.
 const WITH_COUNTS: u8 = 19;
 const WITH_ACTIVE_TIMES: u8 = 21;
 const WITH_PRODUCERS: u8 = 26;
 
-/// A stream whose end has been found.
+/// An RDB stream that has been delimited but not yet decoded.
 pub(crate) struct Stored<'a> {
     nodes: Items<'a, (Raw<'a>, Raw<'a>)>,
     meta: Meta,
@@ -35,7 +35,7 @@ pub(crate) struct Stored<'a> {
 struct StoredGroup<'a> {
     name: Raw<'a>,
     group: Group,
-    /// When each was delivered, and how often.
+    /// The delivery time and count of each pending entry.
     pending: Items<'a, (StreamId, (u64, u64))>,
     consumers: Items<'a, StoredConsumer<'a>>,
 }
@@ -67,7 +67,7 @@ impl<'a> Stored<'a> {
         Some(Self { nodes, meta, groups })
     }
 
-    /// Adds what makes this stream out of nothing.
+    /// Adds the edits that build this stream.
     pub(crate) fn restore(self, to: &mut Restoring) -> Result<(), Invalid> {
         self.meta.put(&mut to.edits);
         for (first, node) in self.nodes {
@@ -117,8 +117,8 @@ impl<'a> StoredGroup<'a> {
     }
 }
 
-/// Passes over what Redis 8.6 keeps so that a producer can repeat itself: for how long and how many, then the ids of
-/// each producer with those of their entries, and two counts.
+/// Skips the idempotent-producer state of Redis 8.6: its duration and size limit, each producer's
+/// IDs with their entry IDs, and two counters.
 fn pass_producers(from: &mut Reader<'_>) -> Option<()> {
     from.number()?;
     from.number()?;
@@ -131,10 +131,10 @@ fn pass_producers(from: &mut Reader<'_>) -> Option<()> {
     Some(())
 }
 
-/// Writes the entries of a node, whose ids are told as distances from the first.
+/// Adds the entries of a node, whose IDs are deltas from the first.
 fn put_entries(first: StreamId, node: &[Text<'_>], to: &mut Restoring) -> Result<(), Invalid> {
     let mut rest = Node(node);
-    // How many entries there are and were.
+    // The counts of live and deleted entries.
     rest.number()?;
     rest.number()?;
     let count = rest.count()?;
@@ -174,14 +174,14 @@ impl<'n, 'a> Node<'n, 'a> {
         usize::try_from(self.number()?).map_err(|_| Damaged)
     }
 
-    /// So many texts. Behind them stands a number for reading backwards, which is skipped.
+    /// Reads `count` strings, and skips the trailing count that serves backward traversal.
     fn texts(&mut self, count: usize) -> Result<&'n [Text<'a>], Invalid> {
         let texts = self.0.split_off(..count).ok_or(Damaged)?;
         self.0.split_off_first().map(|_| texts).ok_or(Damaged)
     }
 }
 
-/// Appends a stream as Redis 7.0 writes it.
+/// Appends a stream in the format of Redis 7.0.
 pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
     let stream = Stream::of(*view);
     let push_id = |id: StreamId, out: &mut Vec<u8>| {
@@ -194,7 +194,7 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
         let first = id_of(node[0].name);
         push_text(&numbers(&[first.ms, first.seq]), out);
         let mut packed = Listpack::default();
-        // None is deleted, and none of the fields are shared.
+        // The master entry: no deleted entries and no shared fields.
         [node.len() as i64, 0, 0, 0].into_iter().for_each(|number| packed.number(number));
         for row in node {
             let id = id_of(row.name);

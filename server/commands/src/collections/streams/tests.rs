@@ -35,7 +35,7 @@ fn entries_have_ascending_ids() {
 }
 
 #[test]
-fn a_group_shares_out_entries() {
+fn a_group_distributes_entries() {
     check(&[
         ("XADD s 1-0 a 1", "$3 1-0"),
         ("XADD s 2-0 a 2", "$3 2-0"),
@@ -80,7 +80,7 @@ fn a_delivery_before_1970_or_in_the_future_counts_as_now() {
 }
 
 #[test]
-fn names_with_zeroes_keep_apart() {
+fn names_with_nul_bytes_stay_distinct() {
     let mut conversation = Conversation::new();
     conversation.check(&[("XADD s 1-0 a 1", "$3 1-0")]);
     for group in ["g", "g\\x00", "g\\x00\\x00", "\\x00", "\\xff"] {
