@@ -1,8 +1,7 @@
-//! Velodrome's measurements: a load generator, and comparisons of servers on one machine.
+//! Velodrome's benchmarks: a load generator, and comparisons of servers on one machine.
 //!
-//! Servers are known only by their protocol and by what the kernel reports about their processes.
-//! They are compared by ratios within one round, because absolute figures drift by tens of percent
-//! on a shared machine.
+//! Servers are black boxes, observed through their protocol and `/proc`. They are compared by
+//! ratios within one round, because absolute results drift by tens of percent on a shared machine.
 
 #![allow(missing_docs, reason = "a library for this crate's own program and tests")]
 
@@ -10,15 +9,15 @@
 pub mod suite;
 // Comparisons of Velodrome with other servers.
 pub mod compare;
-// What a cluster costs beside a node alone.
+// Cluster overhead relative to a standalone node.
 pub mod cluster;
-// Commands on one string and on many, beside another server.
+// Single-key and multi-key string commands, against another server.
 pub mod commands;
-// Commands on collections, beside another server.
+// Collection commands, against another server.
 pub mod collections;
-// What a log and snapshots cost, beside Redis.
+// The cost of the append-only log and snapshots, against Redis.
 pub mod durability;
-// What Redis clients feel while HTTP is flooded.
+// The impact of an HTTP flood on RESP clients.
 pub mod web;
 // The load generator.
 pub mod load;
@@ -26,19 +25,19 @@ pub mod load;
 pub mod workload;
 // Recorded traces, replayed with the engine's policies.
 pub mod trace;
-// The memory that an item takes.
+// Memory overhead per item.
 pub mod density;
 // Single operations, for counting their instructions.
 pub mod micro;
-// Records of measurements, and the documents made from them.
+// Benchmark records, and the documents generated from them.
 pub mod report;
-// Requests and answers of all protocols, as a client sees them.
+// Client-side codecs for all protocols.
 pub mod protocol;
-// Servers that are started for a measurement, and the resources they use.
+// Starts the servers under test and measures their resource use.
 pub mod server;
 // Parsing of flags with units.
 pub mod units;
 // Handling of SIGINT and SIGTERM.
 pub mod signals;
-// All bounds, with the unit in each name.
+// All limits, with the unit in each name.
 pub mod limits;

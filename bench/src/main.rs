@@ -22,31 +22,32 @@ use velodrome_bench::web::Web;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Generates load for caches and measures them: Velodrome, Redis, Valkey, memcached, Dragonfly
+/// Load generator and benchmarks for Velodrome, Redis, Valkey, memcached and Dragonfly
 #[derive(Parser)]
 #[command(name = "velodrome-bench", version, max_term_width = 100)]
 enum Command {
-    /// Sends requests to a server, checks every answer, and reports throughput and latency
+    /// Generate load on a running server, verify every reply, and report throughput and latency
     Load(Box<Load>),
-    /// Starts Velodrome and the installed Redis, Valkey, memcached and Dragonfly, and compares them
+    /// Benchmark Velodrome against the installed Redis, Valkey, memcached and Dragonfly
     Compare(Box<Compare>),
-    /// Measures MGET, DEL and other commands on strings beside another server, with up to 100,000 keys
+    /// Benchmark MGET, DEL and other string commands, with up to 100,000 keys, against another
+    /// server
     Commands(Commands),
-    /// Measures commands on lists, sets, hashes, sorted sets and streams beside other servers
+    /// Benchmark lists, sets, hashes, sorted sets and streams against another server
     Collections(Collections),
-    /// Starts three nodes, and measures what the cluster costs beside a node alone
+    /// Measure the overhead of a three-node cluster relative to a standalone node
     Cluster(Cluster),
-    /// Measures what a log and snapshots cost, beside Redis with its AOF
+    /// Benchmark the append-only log (AOF), restarts and snapshots against Redis
     Durability(Durability),
-    /// Measures a node in many scenarios: expiry, full memory, slow clients
+    /// Benchmark one node in scenarios such as mass expiry, eviction and slow clients
     Suite(Suite),
-    /// Measures what Redis clients feel while a node's HTTP port is flooded
+    /// Measure the impact of an HTTP flood on a node's Redis clients
     Web(Web),
-    /// Replays a recorded trace with every eviction policy and reports the miss rates
+    /// Replay a recorded trace under each eviction policy and report miss ratios
     Trace(Replay),
-    /// Measures the memory that an item takes in addition to its key and value
+    /// Measure the memory overhead per item
     Density(Density),
-    /// Updates the tables and plots of PERFORMANCE.md from the records it names
+    /// Regenerate the tables and plots in PERFORMANCE.md from the records it references
     Report(Report),
     #[command(hide = true)]
     Weigh(Weigh),
@@ -107,12 +108,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         Command::command().debug_assert();
     }
 
     #[test]
-    fn flags_of_older_load_generators_are_understood() {
+    fn accepts_single_dash_flags_and_an_implicit_load_command() {
         let check = |before: &str, after: &str| {
             let found = familiar(before.split(' ').map(OsString::from));
             assert_eq!(found.join(&OsString::from(" ")), after);

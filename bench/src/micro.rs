@@ -27,10 +27,10 @@ const VALUE_LEN: usize = 32;
 const MEMORY_BYTES: u64 = 64 << 20;
 /// With this little memory, every write of a new key evicts an item.
 const FULL_MEMORY_BYTES: u64 = 2 << 20;
-/// Writes between two rounds of upkeep, as in a shard's turn.
+/// Writes between two maintenance passes, as in a shard's turn.
 const WRITES_PER_UPKEEP: u64 = 16;
 const NOW_MS: u64 = 1_000_000;
-/// A slot is made of the highest bits of a product.
+/// The slot is the top bits of a multiplicative hash.
 const SLOT_SHIFT: u32 = u64::BITS - SLOT_COUNT.ilog2();
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ enum Operation {
     Get,
     /// Overwrites a value with one of the same length.
     Set,
-    /// Writes a new key into full memory, including upkeep.
+    /// Writes a new key at the memory limit, including maintenance.
     SetEvicting,
     /// Parses a request, runs it and writes the reply.
     WholeGet,
@@ -82,7 +82,7 @@ struct Bench {
 
 impl Micro {
     /// # Errors
-    /// If there is no such operation, or the engine refuses a write.
+    /// If the operation is unknown or the engine rejects a write.
     pub fn run(&self) -> Result<()> {
         let Some(name) = &self.operation else {
             OPERATIONS.iter().for_each(|(name, _)| println!("{name}"));
@@ -171,7 +171,7 @@ impl Bench {
         let bytes = &self.requests[at][..];
         self.args.clear();
         let parsed = self.parser.next(bytes, &mut self.args, &self.limits);
-        assert!(matches!(parsed, Parsed::Command { .. }), "requests are sound");
+        assert!(matches!(parsed, Parsed::Command { .. }), "the requests are well-formed");
         black_box(Command::decode(self.args.args(bytes)).is_ok());
     }
 
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_runs_past_its_keys() {
+    fn every_operation_can_wrap_around_its_keys() {
         for (name, _) in OPERATIONS {
             Micro { operation: Some(name.to_owned()), count: 5 * KEYS }.run().unwrap();
         }

@@ -1,5 +1,4 @@
-//! Handles SIGINT and SIGTERM. A run ends in an orderly way, so that the servers it started are
-//! stopped.
+//! Handles SIGINT and SIGTERM, so that a run shuts down cleanly and stops the servers it started.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};

@@ -31,7 +31,7 @@ pub fn count(text: &str) -> Result<u64, String> {
 
 /// Parses `500ms`, `30s`, `2m` or `30` as seconds.
 pub fn seconds(text: &str) -> Result<f64, String> {
-    scaled(text, TIMES).ok_or(format!("`{text}` is not a time such as 500ms, 30s or 2m"))
+    scaled(text, TIMES).ok_or(format!("`{text}` is not a duration such as 500ms, 30s or 2m"))
 }
 
 /// Parses `10s` or `10s-1m` as whole seconds.
@@ -44,7 +44,11 @@ pub fn lengths(text: &str) -> Result<RangeInclusive<u32>, String> {
     range(text, |text| {
         let len = count(text)?;
         let fits = len <= crate::protocol::VALUE_LEN_MAX as u64;
-        if fits { Ok(len as u32) } else { Err(format!("{len} bytes are too many")) }
+        if fits {
+            Ok(len as u32)
+        } else {
+            Err(format!("{len} bytes exceeds the maximum value size of 64mib"))
+        }
     })
 }
 
@@ -62,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_understood() {
+    fn parses_units() {
         assert_eq!(
             (count("100k"), count("1.5M"), count("4mib")),
             (Ok(100_000), Ok(1_500_000), Ok(4 << 20))
@@ -73,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn rejects_invalid_values() {
         for text in ["", "k", "0", "-1", "1.5", "4 parsecs", "inf", "nan"] {
             assert!(count(text).is_err(), "{text}");
         }

@@ -1,5 +1,5 @@
-//! Tests the load generator with a server that works or misbehaves. Every answer must be counted
-//! and checked.
+//! Tests the load generator against a fake server, with and without faults. Every reply must be
+//! counted and verified.
 
 mod fake;
 
@@ -12,7 +12,7 @@ use velodrome_net::Address;
 
 const FLAGS: &str = "--preload -c 20 -t 2 -P 5 --keys 500 --size 8-3000 --timeout 5s";
 
-/// Fills the server and measures once.
+/// Preloads the server and measures once.
 fn load(server: &Fake, flags: &str) -> Outcome {
     let (address, protocol) = (Address::Tcp(server.address), Protocol::Resp);
     let target = Target::at(address, protocol);
@@ -21,7 +21,7 @@ fn load(server: &Fake, flags: &str) -> Outcome {
 }
 
 #[test]
-fn every_request_of_a_mix_is_answered_and_right() {
+fn every_request_of_a_mix_gets_a_correct_reply() {
     let server = Fake::start(Fault::None);
     let outcome = load(&server, "-n 20000 --mix get=6,set=3,incr=2,mget=1,mset=1");
     assert_eq!((outcome.answered, outcome.failed), (20_000, 0), "{:?}", outcome.trouble);
@@ -31,13 +31,13 @@ fn every_request_of_a_mix_is_answered_and_right() {
 }
 
 #[test]
-fn deleted_keys_are_missing_and_nothing_worse() {
+fn deleted_keys_count_as_misses_not_failures() {
     let outcome = load(&Fake::start(Fault::None), "-n 10000 --mix get,delete");
     assert!(outcome.figures.missing_percent > 10.0 && outcome.failed == 0);
 }
 
 #[test]
-fn wrong_values_are_counted_one_by_one() {
+fn each_wrong_value_counts_as_a_failure() {
     let outcome = load(&Fake::start(Fault::WrongValue(10)), "-n 5000 --read 1");
     assert_eq!(outcome.failed, 500);
     assert!(outcome.trouble.as_ref().unwrap().starts_with("get of key "));
@@ -45,21 +45,21 @@ fn wrong_values_are_counted_one_by_one() {
 }
 
 #[test]
-fn a_servers_death_ends_the_run_with_its_count() {
+fn a_server_crash_ends_the_run_and_counts_failures() {
     let outcome = load(&Fake::start(Fault::Death(3000)), "--read 1");
     assert!((2000..=2500).contains(&outcome.answered) && outcome.failed >= 20, "{outcome:?}");
     assert_eq!(outcome.trouble.as_deref(), Some("the server closed a connection"));
 }
 
 #[test]
-fn a_silent_server_counts_as_dead() {
+fn an_unresponsive_server_times_out() {
     let outcome = load(&Fake::start(Fault::Silence(3000)), "--read 1 --timeout 200ms");
-    assert_eq!(outcome.trouble.as_deref(), Some("the server fell silent"));
+    assert_eq!(outcome.trouble.as_deref(), Some("the server stopped responding"));
     assert!(outcome.answered > 2000 && outcome.failed > 0);
 }
 
 #[test]
-fn an_open_loop_charges_the_wait_to_every_request_that_came_due() {
+fn open_loop_avoids_coordinated_omission() {
     // One pause of 300 ms within a second, so three in ten requests are due during it.
     let server = Fake::start(Fault::Pause(1500, 300));
     let outcome = load(&server, "--read 1 --rate 5000 -d 1s");
@@ -69,7 +69,7 @@ fn an_open_loop_charges_the_wait_to_every_request_that_came_due() {
 }
 
 #[test]
-fn connections_are_renewed_as_asked() {
+fn reconnect_after_reopens_connections() {
     let server = Fake::start(Fault::None);
     let outcome = load(&server, "-n 5000 --read 1 --reconnect-after 10");
     assert_eq!((outcome.answered, outcome.failed), (5000, 0), "{:?}", outcome.trouble);
@@ -78,7 +78,7 @@ fn connections_are_renewed_as_asked() {
 }
 
 #[test]
-fn seconds_sum_to_the_whole() {
+fn per_second_counts_add_up_to_the_total() {
     let outcome = load(&Fake::start(Fault::None), "-d 2.1s");
     let summed: f64 = outcome.seconds.iter().map(|second| second.k_per_s * 1000.0).sum();
     let whole = outcome.answered as f64;

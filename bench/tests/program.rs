@@ -18,7 +18,7 @@ fn bench(args: &str) -> (i32, String, String) {
 }
 
 #[test]
-fn the_old_flags_load_and_reports_are_written() {
+fn single_dash_flags_run_a_load_and_write_reports() {
     let (server, folder) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
     let (json, html) = (folder.path().join("a/load.json"), folder.path().join("load.html"));
     let (code, text, _) = bench(&format!(
@@ -33,14 +33,14 @@ fn the_old_flags_load_and_reports_are_written() {
     assert!(json["tables"][0]["rows"][0][1].as_f64().unwrap() > 0.1);
     let html = fs::read_to_string(html).unwrap();
     assert!(html.contains("<svg") && html.contains("Throughput"));
-    // What that run has written is still there.
+    // The values from the first run, of another size, must still verify.
     let (code, _, errors) =
         bench(&format!("-url {} -c 10 -n 5000 -size 512 -read 0.7", server.url()));
     assert_eq!(code, 0, "{errors}");
 }
 
 #[test]
-fn rates_make_a_curve_and_traces_are_asked_for() {
+fn measures_several_rates_with_keys_from_a_trace() {
     let (server, folder) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
     let (url, trace) = (server.url(), folder.path().join("trace"));
     fs::write(&trace, "one\ntwo,5\none\nthree 9\n").unwrap();
@@ -50,7 +50,7 @@ fn rates_make_a_curve_and_traces_are_asked_for() {
 }
 
 #[test]
-fn what_goes_wrong_is_said_and_ends_with_an_exit_code() {
+fn failures_print_a_message_and_set_the_exit_code() {
     let check = |args: &str, code: i32, expected: &str| {
         let (found, _, errors) = bench(args);
         assert!(found == code && errors.contains(expected), "{args}: {found} {errors}");
@@ -67,11 +67,11 @@ fn what_goes_wrong_is_said_and_ends_with_an_exit_code() {
         1,
         "71 requests failed",
     );
-    check(&format!("load --url {} --preload", full.url()), 1, "OOM no room");
+    check(&format!("load --url {} --preload", full.url()), 1, "OOM out of memory");
     check("load --url 127.0.0.1:1", 1, "is it running");
     check("load --url https://127.0.0.1:1", 2, "not redis");
     check("load --mix lpush=1", 2, "commands are get");
-    check("suite --only fast", 1, "there are get-32-p1");
+    check("suite --only fast", 1, "expected one of get-32-p1");
     check("trace /nowhere/x --items 5", 1, "cannot read the trace /nowhere/x");
     check("trace /nowhere/x", 1, "--items or --bytes");
 }

@@ -1,11 +1,11 @@
-//! Tests the load generator with those real servers that are installed.
+//! Tests the load generator against the real servers that are installed.
 
 use velodrome_bench::load::{Plan, Target};
 use velodrome_bench::protocol::Protocol;
 use velodrome_bench::server::tls::Certificate;
 use velodrome_bench::server::{Kind, Server};
 
-/// Fills a server and sends it ten thousand requests of a mix. None of them may fail.
+/// Preloads a server and sends it 10,000 requests from `mix`. None may fail.
 fn load(kind: Kind, protocol: Option<Protocol>, mix: &str) {
     if !kind.is_installed() {
         return println!("skipped: {} is not installed", kind.program());
@@ -22,19 +22,19 @@ fn load(kind: Kind, protocol: Option<Protocol>, mix: &str) {
 }
 
 #[test]
-fn memcached_answers_in_all_its_protocols() {
+fn memcached_passes_in_all_its_protocols() {
     load(Kind::Memcached, None, "get=5,set=2,incr=1,mget=1");
     load(Kind::Memcached, Some(Protocol::MemcachedMeta), "get=5,set=2,incr=1");
     load(Kind::Memcached, Some(Protocol::MemcachedBinary), "get=5,set=2,incr=1,delete=1");
 }
 
 #[test]
-fn redis_answers_every_command() {
+fn redis_passes_every_command() {
     load(Kind::Redis, None, "get=5,set=2,delete=1,incr=1,mget=1,mset=1");
 }
 
 #[test]
-fn redis_answers_over_tls_on_connections_that_come_and_go() {
+fn redis_passes_over_tls_with_reconnects() {
     let kind = Kind::Redis;
     if !kind.is_installed() {
         return println!("skipped: {} is not installed", kind.program());

@@ -1,8 +1,9 @@
-//! A web service with axum and SQLite, whose cache dies under load and comes back.
+//! A web service with axum and SQLite that survives a cache outage under load.
 //!
-//! `cargo build --release && cargo run --release -p velodrome-client --example service` starts the service, a node of
-//! its own and 64 visitors, kills the node after a third of the time, starts it again after two thirds, and says what
-//! the visitors felt. Give it another path to the node as an argument.
+//! `cargo build --release && cargo run --release -p velodrome-client --example service` starts the
+//! service, a node and 64 visitors. It kills the node after a third of the run, restarts it after
+//! two thirds, and prints throughput and latency for each phase. An optional argument is the path
+//! of the `velodrome` binary.
 
 use std::error::Error;
 use std::net::TcpListener;
@@ -24,7 +25,7 @@ use velodrome_client::{Cache, Ttl, Typed};
 
 const PRODUCTS: u32 = 1000;
 const VISITORS: u32 = 64;
-/// One visit of so many changes a price.
+/// One in this many visits changes a price.
 const VISITS_A_CHANGE: u32 = 100;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -86,7 +87,7 @@ impl Shop {
         let sql = "UPDATE products SET cents = ? WHERE id = ?";
         let changed =
             self.clone().query(move |database| database.execute(sql, (cents, id))).await?;
-        // Without its cache the shop goes on, and an old price expires.
+        // A cache outage must not fail the request. The stale price expires with its TTL.
         let _ = self.products.remove(id).await;
         Ok(changed > 0)
     }
@@ -112,7 +113,7 @@ async fn change(
     }
 }
 
-/// One client of the service: asks for products, and sometimes changes a price.
+/// One client of the service: reads products and occasionally changes a price.
 async fn visit(
     address: String,
     visitor: u32,
@@ -141,7 +142,7 @@ async fn visit(
         let (mut line, mut len) = (String::new(), 0);
         stream.read_line(&mut line).await?;
         if !line.starts_with("HTTP/1.1 20") {
-            return Err(format!("{request:?} was answered {line:?}").into());
+            return Err(format!("{request:?} returned {line:?}").into());
         }
         while line != "\r\n" {
             line.clear();
@@ -155,7 +156,7 @@ async fn visit(
     Ok(visits)
 }
 
-/// A node that ends with this program.
+/// A node process, killed on drop.
 struct Node(Child);
 
 impl Node {
@@ -205,7 +206,7 @@ pub(crate) async fn run(program: &FilePath, seconds: f64) -> Result<(), Failure>
     service.abort();
 
     println!("cache  visits/s    p50 ms    p99 ms   SQLite/s");
-    for (number, name) in ["up", "dead", "back"].into_iter().enumerate() {
+    for (number, name) in ["up", "down", "back"].into_iter().enumerate() {
         let from = began + phase * number as u32;
         let during = visits.iter().filter(|(at, _)| (from..from + phase).contains(at));
         let mut took: Vec<Duration> = during.map(|(_, took)| *took).collect();

@@ -1,4 +1,4 @@
-//! A shop whose products lie in SQLite, behind a cache. Start a node, then this:
+//! A shop that stores its products in SQLite, behind a cache. Start a node, then run:
 //!
 //! ```sh
 //! cargo run -p velodrome-client --example sqlite -- redis://127.0.0.1:6379
@@ -18,8 +18,8 @@ struct Product {
     cents: u32,
 }
 
-/// Fresh for a minute, then served for ten more while it is loaded anew. Products that do not exist are
-/// remembered, too.
+/// Fresh for a minute, then served stale for ten more while it is refreshed. Missing products are
+/// cached too (negative caching).
 const TTL: Ttl = Ttl::minutes(1).stale(Duration::from_secs(600)).missing(Duration::from_secs(5));
 
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Shop {
         let shop = self.clone();
         let load = move || {
             shop.query(move |database| {
-                println!("SQLite is asked for product {id}");
+                println!("querying SQLite for product {id}");
                 let sql = "SELECT name, cents FROM products WHERE id = ?";
                 let product =
                     |row: &rusqlite::Row<'_>| Ok(Product { name: row.get(0)?, cents: row.get(1)? });
@@ -76,7 +76,7 @@ impl Shop {
 
 pub(crate) async fn run(address: &str) -> Result<(), Box<dyn Error>> {
     let shop = Shop::open(address)?;
-    // SQLite's data is new each time, so the cache's must be, too.
+    // The database starts fresh on each run, so invalidate what an earlier run cached.
     for id in [7, 8] {
         shop.cache.remove(&format!("product:{id}")).await?;
     }

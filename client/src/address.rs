@@ -1,4 +1,4 @@
-//! The addresses of a cache, as people write them.
+//! Parses cache addresses, from a bare host name to a full URL.
 
 use redis::{ConnectionInfo, IntoConnectionInfo};
 
@@ -7,16 +7,16 @@ use crate::error::Error;
 /// Several addresses are separated by commas.
 pub(crate) fn parse(addresses: &str) -> Result<Vec<ConnectionInfo>, Error> {
     let infos = split(addresses).into_iter().map(parse_one).collect::<Result<Vec<_>, _>>()?;
-    if infos.is_empty() { Err(wrong("there is none")) } else { Ok(infos) }
+    if infos.is_empty() { Err(wrong("no address given")) } else { Ok(infos) }
 }
 
 fn wrong(why: &str) -> Error {
-    let expected = "write HOST, HOST:PORT or redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT with a \
-                    password, and rediss:// for TLS";
-    Error::Setup(format!("the address of the cache: {why}; {expected}").into())
+    let expected = "expected HOST, HOST:PORT or redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT with a \
+                    password, or rediss:// for TLS";
+    Error::Setup(format!("invalid cache address: {why}; {expected}").into())
 }
 
-/// Commas in a password separate nothing: an `@` follows before the next address begins.
+/// Splits at commas, except inside a password: there an `@` follows before the next address.
 fn split(addresses: &str) -> Vec<&str> {
     let (mut parts, mut start) = (Vec::new(), 0);
     for (at, _) in addresses.match_indices(',') {
@@ -35,7 +35,7 @@ fn parse_one(address: &str) -> Result<ConnectionInfo, Error> {
     let has_scheme = address.contains("://") || address.starts_with("unix:");
     let scheme = if has_scheme { "" } else { "redis://" };
     format!("{scheme}{address}").into_connection_info().map_err(|error| {
-        // Nobody wants to read a password in a log.
+        // Strip the credentials, because the error may be logged.
         let shown = address.rsplit('@').next().unwrap_or_default();
         wrong(&format!("`{shown}`: {error}"))
     })
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_as_people_write_them() {
+    fn parses_hosts_urls_and_lists() {
         let found = |addresses: &str| {
             let infos = parse(addresses).unwrap();
             let shown = |info: &ConnectionInfo| {
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_address_says_what_is_expected_and_no_password() {
+    fn error_shows_the_expected_format_and_hides_the_password() {
         for wrong in ["http://:secret@a", "redis://:secret@a:port", "", " , "] {
             let text = parse(wrong).unwrap_err().to_string();
             assert!(text.contains("redis://HOST:PORT") && !text.contains("secret"), "{text}");

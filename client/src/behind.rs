@@ -10,28 +10,30 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{BoxError, Cache, Error, Ttl};
 
-/// How many keys may wait for the source.
+/// Most keys that may be queued for the source.
 const KEYS_MAX: usize = 10_000;
-/// How many keys may be written at the same time.
+/// Number of lock stripes, and so the most keys that can be written concurrently.
 const LANES: usize = 64;
 
 type Save<T> = dyn Fn(Vec<(String, T)>) -> Saved + Send + Sync;
 type Saved = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
-/// Writes that are cached at once and reach the source a moment later, together.
+/// A write-behind queue: writes go to the cache immediately and to the source later, in batches.
 ///
-/// Of several writes to one key, only the last reaches the source. A batch that could not be saved is tried
-/// again with the next one, so a save must bear repetition, and must not fail for ever because of one value.
-/// When 10,000 keys wait, [`set`](Self::set) refuses further ones. Let only one process write a key, because
-/// nobody orders the writes of several.
+/// Writes to one key are coalesced, so only the last reaches the source. A failed batch is retried
+/// with the next one, so `save` must be idempotent and must not fail permanently because of one
+/// value. Once 10,000 keys are queued, [`set`](Self::set) rejects new keys. Write each key from one
+/// process only, because writes from different processes are not ordered.
 ///
-/// **A process that dies loses the writes of its last interval.** Call [`close`](Self::close) before it ends.
+/// **A crash loses the writes of the last interval.** Call [`close`](Self::close) before the
+/// process exits.
 pub struct WriteBehind<T> {
     cache: Cache,
-    /// Held while writing, so that the last value in the queue is also the last one in the cache.
+    /// Striped locks, held while writing, so that the queue and the cache agree on a key's last
+    /// value.
     lanes: [tokio::sync::Mutex<()>; LANES],
     queue: Arc<Queue<T>>,
-    /// Dropped to end the task that saves.
+    /// Dropping this stops the background flush task.
     open: oneshot::Sender<()>,
     task: JoinHandle<Result<(), Error>>,
 }
@@ -44,9 +46,9 @@ struct Queue<T> {
 }
 
 struct Waiting<T> {
-    /// How many writes there have been.
+    /// The sequence number of the latest write.
     writes: u64,
-    /// The last value of each key, and the number of its write.
+    /// The latest value of each key, with its sequence number.
     by_key: HashMap<String, (u64, T)>,
 }
 
@@ -74,10 +76,10 @@ impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
         let task = tokio::spawn(async move {
             loop {
                 let is_last = tokio::time::timeout(every, &mut closed).await.is_ok();
-                // A task of its own, so that a panic does not end this one.
+                // Flush in a separate task, so that a panic in `save` does not end this one.
                 let saved = tokio::spawn(Arc::clone(&saver).flush()).await.unwrap_or_else(panicked);
                 if let Err(error) = &saved {
-                    tracing::warn!(%error, waiting = saver.len(), "writes wait for the source");
+                    tracing::warn!(%error, waiting = saver.len(), "write-behind flush failed; writes stay queued");
                 }
                 if is_last {
                     return saved;
@@ -87,28 +89,28 @@ impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
         Self { cache, lanes: std::array::from_fn(|_| Default::default()), queue, open, task }
     }
 
-    /// Caches a value and queues it for the source. If the cache drops it before it is saved, readers find
-    /// the old one for a moment.
+    /// Caches a value and queues it for the source. If the cache evicts it before it is saved,
+    /// readers briefly see the old value.
     pub async fn set(&self, key: &str, value: T, ttl: impl Into<Ttl>) -> Result<(), Error> {
         let _lane = self.lanes[xxh3_64(key.as_bytes()) as usize % LANES].lock().await;
         self.queue.push(key, value.clone())?;
-        // The source gets the value, whether the cache answers or not.
+        // The value is queued for the source even if the cache is unavailable.
         let _ = self.cache.set(key, &value, ttl).await;
         Ok(())
     }
 
-    /// Saves what waits, now.
+    /// Saves all queued writes now.
     pub async fn flush(&self) -> Result<(), Error> {
         Arc::clone(&self.queue).flush().await
     }
 
-    /// Saves what waits, and ends. After an error, what could not be saved is lost.
+    /// Saves all queued writes and stops the background task. On error, unsaved writes are lost.
     pub async fn close(self) -> Result<(), Error> {
         drop(self.open);
         self.task.await.unwrap_or_else(panicked)
     }
 
-    /// How many keys wait for the source.
+    /// The number of keys queued for the source.
     pub fn waiting(&self) -> usize {
         self.queue.len()
     }
@@ -126,8 +128,8 @@ impl<T: Clone> Queue<T> {
         Ok(())
     }
 
-    /// Saves what waits. A value leaves the queue when it has been saved, not before, so none is lost if the
-    /// caller gives up.
+    /// Saves all queued writes. A value is dequeued only after it has been saved, so cancelling
+    /// this future loses nothing.
     async fn flush(self: Arc<Self>) -> Result<(), Error> {
         let _saving = self.saving.lock().await;
         let (last, batch) = {
@@ -171,7 +173,7 @@ mod tests {
             queue.push(&i.to_string(), i).unwrap();
         }
         assert!(matches!(queue.push("one more", 0), Err(Error::Full(KEYS_MAX))));
-        queue.push("0", 7).expect("this key waits already");
+        queue.push("0", 7).expect("this key is already queued");
         assert_eq!(queue.len(), KEYS_MAX);
     }
 }

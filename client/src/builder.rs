@@ -4,7 +4,7 @@ use crate::Cache;
 use crate::error::Error;
 use crate::keys::EncryptionKeys;
 
-/// What can be set.
+/// The client's configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) timeout: Duration,
@@ -30,34 +30,36 @@ impl Default for Settings {
     }
 }
 
-/// A [`Cache`] that is not made yet. The defaults suit a cache in the same data centre.
-#[must_use = "`build` makes the cache"]
+/// Configures a [`Cache`]. The defaults suit a cache in the same data centre.
+#[must_use = "call `build` to create the cache"]
 pub struct Builder {
     pub(crate) address: String,
     pub(crate) settings: Settings,
 }
 
 impl Builder {
-    /// How long one question to the cache may take, connecting included. Half a second by default.
+    /// Timeout for one cache request, including connecting. The default is 500 ms.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
     }
 
-    /// How long a caller waits for the source at most, whoever loads the value. Ten seconds by default.
+    /// How long a caller waits for a value to be loaded from the source, by itself or by another
+    /// caller. The default is 10 s.
     pub fn load_timeout(mut self, load_timeout: Duration) -> Self {
         self.settings.load_timeout = load_timeout;
         self
     }
 
-    /// How many connections share the load; to each node, if there are several. Four by default.
+    /// Number of connections per node. The default is 4.
     pub fn connections(mut self, connections: usize) -> Self {
         self.settings.connections = connections;
         self
     }
 
-    /// Memory for values that are kept in this process as long as nobody changes them. None by default.
-    /// What a [`Typed`](crate::Typed) handle has decoded comes on top.
+    /// Capacity of the near cache, which keeps values in this process until the server invalidates
+    /// them (client-side caching). The default is 0, which disables it. Values decoded by a
+    /// [`Typed`](crate::Typed) handle use additional memory.
     pub fn near_bytes(mut self, near_bytes: usize) -> Self {
         self.settings.near_bytes = near_bytes;
         self
@@ -70,14 +72,15 @@ impl Builder {
         self
     }
 
-    /// Who signs the cache's certificate, as PEM, if the system does not know it. For `rediss://`.
+    /// The CA certificate (PEM) for verifying the server, if it is not in the system's trust store.
+    /// For `rediss://`.
     #[cfg(feature = "tls")]
     pub fn trust(mut self, authority: impl Into<Vec<u8>>) -> Self {
         self.certificates().root_cert = Some(authority.into());
         self
     }
 
-    /// The certificate and its key, as PEM, that this client shows to the cache. For `rediss://`.
+    /// The client certificate and private key (PEM) for mutual TLS. For `rediss://`.
     #[cfg(feature = "tls")]
     pub fn identify(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let (client_cert, client_key) = (certificate.into(), key.into());
@@ -91,7 +94,7 @@ impl Builder {
         self.settings.certificates.get_or_insert(none)
     }
 
-    /// Makes the cache. It connects when it is first used.
+    /// Creates the client. It connects on first use.
     pub fn build(self) -> Result<Cache, Error> {
         Cache::open(&self.address, self.settings)
     }

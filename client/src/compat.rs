@@ -1,4 +1,4 @@
-//! What earlier versions called things. All of it still works.
+//! Deprecated names, kept for backward compatibility.
 
 #![allow(deprecated)]
 
@@ -18,7 +18,7 @@ pub use redis::{ClientTlsConfig, TlsCertificates};
 #[deprecated(note = "use `EncryptionKeys`")]
 pub type Keys = crate::EncryptionKeys;
 
-/// What can be set; see [`Builder`](crate::Builder), which has taken its place.
+/// Client configuration; superseded by [`Builder`](crate::Builder).
 #[deprecated(note = "use `Cache::builder`")]
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -72,13 +72,13 @@ impl From<Options> for Settings {
 }
 
 impl Cache {
-    /// The same as [`Cache::new`] with other settings.
+    /// Like [`Cache::new`], with custom settings.
     #[deprecated(note = "use `Cache::builder`")]
     pub fn with_options(address: &str, options: Options) -> Result<Self, Error> {
         Self::open(address, options.into())
     }
 
-    /// The same as [`Cache::optionally_get_with`], but the future is there even if nobody needs it.
+    /// Like [`Cache::optionally_get_with`], but takes a future, which is constructed even on a hit.
     #[deprecated(note = "use `get_with` or `optionally_get_with`, which take a closure")]
     pub async fn get_or_load<T, E>(
         &self,

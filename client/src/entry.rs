@@ -1,9 +1,9 @@
-//! The bytes of a cached value.
+//! The encoding of a cached value.
 //!
 //! ```text
-//!  1  kind           L: somebody loads the value, M: the source has none, V: a value
-//!  1  key id         which key has encrypted the rest; 0: none
-//!  8  fresh until    milliseconds since 1970, little-endian
+//!  1  kind           L: lease (being loaded), M: missing in the source, V: value
+//!  1  key id         id of the encryption key; 0: not encrypted
+//!  8  fresh until    Unix time in milliseconds, little-endian
 //!  …  value          MessagePack; if encrypted, a nonce of 24 bytes, the ciphertext, a tag of 16 bytes
 //! ```
 //!
@@ -25,20 +25,20 @@ const MISSING: u8 = b'M';
 const VALUE: u8 = b'V';
 pub(crate) const HEADER_LEN: usize = 10;
 
-/// What the cache knows about a key.
+/// A cached value, or a negative entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) fresh_until_ms: u64,
-    /// None: the source has no such value.
+    /// `None` is a negative entry: the source has no such value.
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) decoded: Decoded,
 }
 
-/// The value as its first reader has decoded it, for those who share it.
+/// The deserialised value, memoised by the first reader and shared with later ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decoded(OnceLock<Arc<dyn Any + Send + Sync>>);
 
-/// It follows from the bytes.
+/// Always equal, because it is derived from the entry's bytes.
 impl PartialEq for Decoded {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -56,12 +56,12 @@ impl Entry {
         value.transpose().map_err(Error::value)
     }
 
-    /// The value, if there must be one.
+    /// The value; a negative entry is an error.
     pub(crate) fn there<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.get()?.ok_or_else(missing)
     }
 
-    /// The same value for everybody, decoded once.
+    /// The value, deserialised once and shared between readers.
     pub(crate) fn shared<T>(&self) -> Result<Option<Arc<T>>, Error>
     where
         T: DeserializeOwned + Send + Sync + 'static,
@@ -73,7 +73,7 @@ impl Entry {
         let value = self.get()?.map(Arc::new);
         if let Some(value) = &value {
             let value: Arc<T> = Arc::clone(value);
-            // Others may have been faster, or read another type.
+            // Another reader may have set it first, possibly with a different type.
             let _ = self.decoded.0.set(value);
         }
         Ok(value)
@@ -102,7 +102,7 @@ impl Entry {
         bytes
     }
 
-    /// None if this is no entry, or none that these keys have encrypted.
+    /// Returns `None` if `bytes` is not an entry or was not encrypted with one of `keys`.
     pub(crate) fn decode(key: &str, bytes: &[u8], keys: Option<&EncryptionKeys>) -> Option<Self> {
         let (header, value) = bytes.split_at_checked(HEADER_LEN)?;
         let value = match keys {
@@ -121,10 +121,10 @@ impl Entry {
 }
 
 fn missing() -> Error {
-    Error::value("the source has none")
+    Error::value("not found in the source")
 }
 
-/// What stands in place of a value while its owner loads it.
+/// A placeholder that is stored under the key while its owner loads the value.
 pub(crate) fn new_lease() -> Vec<u8> {
     let mut lease = vec![LEASE; LEASE_LEN];
     fill_random(&mut lease[1..]);
@@ -136,10 +136,10 @@ pub(crate) fn is_lease(bytes: &[u8]) -> bool {
 }
 
 pub(crate) fn fill_random(bytes: &mut [u8]) {
-    getrandom::fill(bytes).expect("the system has random numbers");
+    getrandom::fill(bytes).expect("the OS random number generator is available");
 }
 
-/// From 0 to 1.
+/// A uniform random number from 0 to 1.
 pub(crate) fn draw() -> f64 {
     let mut bytes = [0; 4];
     fill_random(&mut bytes);

@@ -4,33 +4,35 @@ use std::time::Duration;
 
 use redis::RedisError;
 
-/// Any error of the application's own.
+/// An arbitrary application error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why there is no result.
+/// An error from the cache or the source.
 ///
-/// The text names the cause, and [`source`](std::error::Error::source) goes on with what is behind it. So a chain of
-/// errors says each thing once.
+/// The message includes the immediate cause, and [`source`](std::error::Error::source) continues
+/// with that error's own source, so an error chain prints each cause once.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// The cache cannot be used as it was set up. The text says what to change.
+    /// The client is misconfigured. The message says what to change.
     Setup(Arc<str>),
-    /// The cache refused a command, or the connection to it failed.
+    /// The cache rejected a command, or the connection failed.
     Cache(RedisError),
     /// The cache took longer than [`Builder::timeout`](crate::Builder::timeout).
     Timeout(Duration),
-    /// The cache has failed several times in a row. It is asked again within a second.
+    /// The circuit breaker is open after consecutive failures. The cache is retried within a
+    /// second.
     #[doc(alias = "CircuitOpen")]
     Resting,
-    /// The cached value is not what the caller expects, or the new one cannot be encoded.
+    /// The cached value cannot be deserialised into the requested type, or a new value cannot be
+    /// serialised.
     Value(Arc<str>),
-    /// The application's own source has failed.
+    /// The application's source (its loader or writer) failed.
     Source(Arc<dyn std::error::Error + Send + Sync>),
     /// The source took longer than [`Builder::load_timeout`](crate::Builder::load_timeout).
     #[doc(alias = "LoadTimeout")]
     Slow(Duration),
-    /// Too many writes wait for the source. It is slower than the writers, or it fails.
+    /// The write-behind queue is full, because the source is failing or slower than the writers.
     Full(usize),
 }
 
@@ -49,14 +51,14 @@ impl fmt::Display for Error {
         match self {
             Self::Setup(why) => write!(f, "{why}"),
             Self::Cache(error) => write!(f, "the cache: {error}"),
-            Self::Timeout(limit) => write!(f, "the cache has not answered within {limit:?}"),
+            Self::Timeout(limit) => write!(f, "the cache did not respond within {limit:?}"),
             Self::Resting => {
-                write!(f, "the cache is left alone for a moment, because it has not answered")
+                write!(f, "the circuit breaker is open because the cache is not responding")
             }
             Self::Value(error) => write!(f, "the value: {error}"),
             Self::Source(error) => write!(f, "the source: {error}"),
-            Self::Slow(limit) => write!(f, "the source has not answered within {limit:?}"),
-            Self::Full(keys) => write!(f, "{keys} keys wait for the source already"),
+            Self::Slow(limit) => write!(f, "the source did not respond within {limit:?}"),
+            Self::Full(keys) => write!(f, "the write-behind queue is full ({keys} keys)"),
         }
     }
 }
@@ -64,7 +66,7 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            // It shows the text of the one behind it as its own.
+            // `RedisError` already displays its source's message, so skip one level.
             Self::Cache(error) => std::error::Error::source(error)?.source(),
             Self::Source(error) => error.source(),
             _ => None,

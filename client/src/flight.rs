@@ -1,4 +1,4 @@
-//! One load for everybody who waits for the same key.
+//! Request coalescing (single flight): concurrent callers for a key share one load.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as Place;
@@ -12,11 +12,11 @@ use crate::error::Error;
 
 pub(crate) type Outcome = Result<Arc<Entry>, Error>;
 
-/// The loads under way in this process.
+/// The in-flight loads of this process.
 #[derive(Clone, Default)]
 pub(crate) struct Flights(Arc<Mutex<HashMap<String, Flight>>>);
 
-/// A load under way. It goes on when those who wait for it give up.
+/// An in-flight load. It continues even if all its waiters are cancelled.
 #[derive(Clone)]
 pub(crate) struct Flight(watch::Receiver<Option<Outcome>>);
 
@@ -34,7 +34,8 @@ impl Flights {
             Place::Occupied(flight) => return flight.get().clone(),
             Place::Vacant(place) => _ = place.insert(flight.clone()),
         }
-        // A runtime that is stopping drops the load at once, which gives its place back. So nobody holds the lock here.
+        // The lock must be released by now: a runtime that is shutting down drops the task at once,
+        // and the guard's `drop` takes the lock.
         let landing =
             Landing { flights: self.clone(), key: key.to_owned(), flight: flight.clone() };
         tokio::spawn(async move {
@@ -45,7 +46,7 @@ impl Flights {
         flight
     }
 
-    /// Lets nobody join the load of this key any more, because it may have read an old value.
+    /// Stops new callers from joining this key's load, because it may have read a stale value.
     pub(crate) fn close(&self, key: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
     }
@@ -54,13 +55,13 @@ impl Flights {
 impl Flight {
     pub(crate) async fn outcome(mut self) -> Outcome {
         match self.0.wait_for(Option::is_some).await {
-            Ok(outcome) => outcome.clone().expect("waited for"),
+            Ok(outcome) => outcome.clone().expect("`wait_for` returned on `Some`"),
             Err(_) => Err(Error::source("the loader has panicked")),
         }
     }
 }
 
-/// Makes room for the next load of the key, even if this one panics.
+/// Removes the flight from the map when its load ends, even by panic.
 struct Landing {
     flights: Flights,
     key: String,
@@ -70,7 +71,7 @@ struct Landing {
 impl Drop for Landing {
     fn drop(&mut self) {
         let mut flights = self.flights.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // After `close`, the key may have another one.
+        // After `close`, the key may belong to a newer flight.
         if flights.get(&self.key).is_some_and(|it| it.0.same_channel(&self.flight.0)) {
             flights.remove(&self.key);
         }
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_load_ends_with_its_runtime() {
+    fn join_does_not_deadlock_on_a_stopped_runtime() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let handle = runtime.handle().clone();
         runtime.shutdown_background();
@@ -93,6 +94,6 @@ mod tests {
             flights.join("k", Duration::from_secs(1), std::future::pending());
             sender.send(flights.0.lock().unwrap().len())
         });
-        assert_eq!(done.recv_timeout(Duration::from_secs(10)), Ok(0), "it hangs");
+        assert_eq!(done.recv_timeout(Duration::from_secs(10)), Ok(0), "deadlock");
     }
 }

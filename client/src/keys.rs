@@ -9,11 +9,12 @@ const NONCE_LEN: usize = 24;
 
 /// Encrypts values, so that the cache and its operators cannot read or forge them.
 ///
-/// Lengths, and the names of keys in the cache, stay visible. A value only decrypts under the name it was
-/// written to, so values cannot be swapped. Whoever can write to the cache can still delete a value, or put
-/// back an older one of the same key.
+/// Value lengths and key names stay visible. A value decrypts only under the key name it was
+/// written to, so values cannot be swapped. An attacker with write access to the cache can still
+/// delete a value or replay an older value of the same key.
 ///
-/// To change the key, first let all clients read the new one, then let them write it:
+/// To rotate the key, first let all clients decrypt with the new one, then let them encrypt with
+/// it:
 ///
 /// ```
 /// # use velodrome_client::EncryptionKeys;
@@ -30,7 +31,7 @@ pub struct EncryptionKeys {
 }
 
 impl EncryptionKeys {
-    /// Encrypts with this key of 256 random bits. Every key has an id of its own, from 1 to 255.
+    /// Encrypts with this random 256-bit key. Each key needs a unique id from 1 to 255.
     ///
     /// # Panics
     ///
@@ -39,13 +40,13 @@ impl EncryptionKeys {
         Self { ciphers: Vec::new() }.reads(id, key)
     }
 
-    /// Also decrypts what this key has encrypted.
+    /// Adds a key that is used only for decryption.
     ///
     /// # Panics
     ///
-    /// If the id is 0 or taken.
+    /// If the id is 0 or already in use.
     pub fn reads(mut self, id: u8, key: &[u8; 32]) -> Self {
-        assert!(id != 0, "ids of keys begin with 1");
+        assert!(id != 0, "key ids start at 1");
         assert!(self.cipher(id).is_none(), "two keys have the id {id}");
         self.ciphers.push((id, XChaCha20Poly1305::new(key.into())));
         self
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_reads_or_changes_a_value() {
+    fn values_are_confidential_and_authenticated() {
         let keys = EncryptionKeys::new(1, &[1; 32]);
         let bytes = entry("secret").encode("a", Some(&keys));
         assert!(!bytes.windows(6).any(|part| part == b"secret"));
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_changed_without_a_gap() {
+    fn key_rotation_keeps_values_readable() {
         let (old, new) = ([1; 32], [2; 32]);
         let steps = [
             EncryptionKeys::new(1, &old),
@@ -124,7 +125,7 @@ mod tests {
             EncryptionKeys::new(2, &new).reads(1, &old),
             EncryptionKeys::new(2, &new),
         ];
-        // Neighbouring steps run side by side while an application is restarted.
+        // Adjacent steps run concurrently during a rolling restart.
         for (a, b) in steps.iter().zip(&steps[1..]) {
             for (writer, reader) in [(a, b), (b, a)] {
                 let bytes = entry("x").encode("k", Some(writer));

@@ -51,10 +51,10 @@ use no_keys as keys;
 use pool::Pool;
 use ttl::LIFE_MAX;
 
-/// How long a caller waits before it looks again whether another process has loaded a value.
+/// Backoff range for polling while another process loads a value.
 const LOOK_AGAIN_MS: std::ops::RangeInclusive<u64> = 5..=100;
 
-/// A cache. Clones share their connections.
+/// A cache client. Clones share their connections.
 #[derive(Clone)]
 pub struct Cache(Arc<Inner>);
 
@@ -76,7 +76,7 @@ impl Store {
         match self {
             Self::Pool(pool) => pool.run(command).await,
             Self::Memory(memory) => {
-                // As on the way to a real one, others may run meanwhile.
+                // Yield, as a network round trip would.
                 tokio::task::yield_now().await;
                 Ok(memory.run(command))
             }
@@ -85,20 +85,20 @@ impl Store {
 }
 
 impl Cache {
-    /// The cache at this address, such as `10.0.0.1` or `redis://:password@10.0.0.1`.
+    /// Creates a client for an address such as `10.0.0.1` or `redis://:password@10.0.0.1`.
     ///
-    /// It connects when it is first used, so an application starts without its cache, too. One address is
-    /// enough for a cluster; more of them, separated by commas, help when the first node is down.
+    /// It connects on first use, so the application can start while the cache is down. One seed
+    /// address is enough for a cluster; further comma-separated addresses are fallbacks.
     pub fn new(address: &str) -> Result<Self, Error> {
         Self::builder(address).build()
     }
 
-    /// The same with other settings.
+    /// Like [`Cache::new`], with custom settings.
     pub fn builder(address: &str) -> Builder {
         Builder { address: address.to_owned(), settings: Settings::default() }
     }
 
-    /// A cache in the memory of this process, for the tests of an application. It needs no server.
+    /// An in-process cache for application tests. It needs no server.
     pub fn in_memory() -> Self {
         Self::with(Store::Memory(Memory::default()), None, Settings::default())
     }
@@ -125,7 +125,7 @@ impl Cache {
         Typed::new(self.clone(), prefix, ttl.into())
     }
 
-    /// What this cache has done so far.
+    /// This client's counters.
     pub fn stats(&self) -> Stats {
         *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -136,7 +136,7 @@ impl Cache {
 
     /// A connection of redis-rs, for everything else: lists, sets, sorted sets, scripts and so on.
     ///
-    /// Its commands are sent once, and wait as long as it takes.
+    /// Its commands are not retried and have no timeout.
     ///
     /// ```no_run
     /// # use velodrome_client::{Cache, redis};
@@ -150,11 +150,11 @@ impl Cache {
     pub async fn connection(&self) -> Result<Connection, Error> {
         match &self.0.store {
             Store::Pool(pool) => pool.connection().await,
-            Store::Memory(_) => Err(Error::Setup("a cache in memory has no connections".into())),
+            Store::Memory(_) => Err(Error::Setup("an in-memory cache has no connections".into())),
         }
     }
 
-    /// Reads a value. None if there is none, or none that this cache can decrypt.
+    /// Reads a value. Returns `None` if there is none or this client cannot decrypt it.
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
         self.read(key).await?.map_or(Ok(None), |entry| entry.get())
     }
@@ -176,8 +176,8 @@ impl Cache {
         }
     }
 
-    /// Removes a value. Call this after each change of the source: a load that had read the old value
-    /// is then not cached either.
+    /// Removes a value. Call this after each change to the source; it also prevents an in-flight
+    /// load from caching the old value.
     pub async fn remove(&self, key: &str) -> Result<(), Error> {
         self.change(key, cmd("DEL").arg(key)).await.map(drop)
     }
@@ -200,7 +200,7 @@ impl Cache {
         Ok(values)
     }
 
-    /// Writes several values at once. After an error, some of them may be written.
+    /// Writes several values concurrently. Not atomic: after an error, some may have been written.
     pub async fn set_many<T: Serialize>(
         &self,
         values: impl IntoIterator<Item = (impl Into<String>, T)>,
@@ -217,11 +217,11 @@ impl Cache {
         Ok(())
     }
 
-    /// Cache-aside: reads a value, or loads it from the source and keeps it.
+    /// Cache-aside: reads a value, or loads it from the source and caches it.
     ///
-    /// However many callers in however many processes ask, one of them loads. The others wait for it, at
-    /// most for [`Builder::load_timeout`]. A stale value is returned at once, while it is loaded anew. If the
-    /// cache does not answer, the value comes from the source.
+    /// Only one caller loads a key at a time, across all processes. The others wait for it, at most
+    /// for [`Builder::load_timeout`]. A stale value is returned immediately while it is refreshed
+    /// in the background. If the cache is unavailable, the value comes from the source.
     pub async fn get_with<T, E, F>(
         &self,
         key: &str,
@@ -237,7 +237,8 @@ impl Cache {
         self.fetch(key, ttl.into(), load, Entry::there).await
     }
 
-    /// The same for values that the source may not have. [`Ttl::missing`] says how long that is remembered.
+    /// Like [`Cache::get_with`], for values that may not exist in the source. [`Ttl::missing`] sets
+    /// how long their absence is cached.
     pub async fn optionally_get_with<T, E, F>(
         &self,
         key: &str,
@@ -252,7 +253,7 @@ impl Cache {
         self.fetch(key, ttl.into(), load, Entry::get).await
     }
 
-    /// Reads what `view` makes of an entry, or loads it.
+    /// Reads an entry, loading it on a miss, and converts it with `view`.
     async fn fetch<T, V, E, F>(
         &self,
         key: &str,
@@ -267,7 +268,7 @@ impl Cache {
         F: Future<Output = Result<Option<T>, E>> + Send + 'static,
     {
         let (flights, limit) = (&self.0.flights, self.0.settings.load_timeout);
-        // An old version of the application may have cached what this one cannot read.
+        // An older version of the application may have cached a value that this one cannot decode.
         if let Ok(Some(entry)) = self.read(key).await
             && let Ok(value) = view(&entry)
         {
@@ -283,9 +284,9 @@ impl Cache {
 
     /// Write-through: writes to the source, then to the cache.
     ///
-    /// Readers wait meanwhile, so they find the new value and not the old one. If others write the same key at
-    /// the same time, nobody knows whose value the source keeps, so nothing is cached. The write goes on if
-    /// the caller gives up, and also if the cache does not answer; then the old value may be read until it
+    /// Readers wait meanwhile, so they get the new value. With concurrent writes to one key, the
+    /// source's final value is unknown, so nothing is cached. The write continues if the caller is
+    /// cancelled, and also if the cache is unavailable; the old value may then be read until it
     /// expires.
     pub async fn write_through<T, E>(
         &self,
@@ -314,8 +315,8 @@ impl Cache {
         written.await.unwrap_or_else(behind::panicked)
     }
 
-    /// Write-behind: a queue of writes that are cached at once and reach the source together, `every` so
-    /// often. See [`WriteBehind`].
+    /// Write-behind: returns a queue whose writes are cached immediately and saved to the source in
+    /// batches, at intervals of `every`. See [`WriteBehind`].
     pub fn write_behind<T, E, F>(
         &self,
         every: Duration,
@@ -329,7 +330,7 @@ impl Cache {
         WriteBehind::new(self.clone(), every, save)
     }
 
-    /// Loads a value that is not there, unless somebody else does.
+    /// Loads a missing value under a lease, or waits for the lease's current owner to load it.
     async fn load<T, E, F>(
         self,
         key: String,
@@ -356,7 +357,7 @@ impl Cache {
         let replaced = loop {
             match self.0.store.run(&take).await {
                 Ok(Value::Nil) => break Some(lease),
-                // The answer to a first attempt was lost.
+                // The command was retried after its first reply was lost.
                 Ok(Value::BulkString(found)) if found == lease => break Some(lease),
                 Ok(Value::BulkString(found)) if is_lease(&found) => {
                     if start.elapsed() >= self.0.settings.load_timeout / 2 {
@@ -386,7 +387,7 @@ impl Cache {
         }
     }
 
-    /// Loads a value anew while the old one is served, unless somebody else does.
+    /// Refreshes a value while the old one is served, unless another caller holds the refresh lock.
     async fn refresh<T, E, F>(
         self,
         key: String,
@@ -412,21 +413,21 @@ impl Cache {
         }
         let entry = match self.0.store.run(cmd("GET").arg(&key)).await {
             Ok(Value::BulkString(found)) if self.decode(&key, &found).as_ref() == Some(&*old) => {
-                // If the source fails, the lock stays, so that it is not asked again at once.
+                // If the source fails, keep the lock until it expires, to avoid an immediate retry.
                 self.count(|stats| stats.loads += 1);
                 let value = load().await.map_err(Error::source).inspect_err(|error| {
-                    tracing::warn!(key, %error, "an old value cannot be replaced");
+                    tracing::warn!(key, %error, "refresh failed; serving the cached value");
                 })?;
                 self.replace(&key, &found, Entry::new(value.as_ref())?, ttl).await.0
             }
-            // Somebody was faster.
+            // Another caller has already changed the value.
             _ => old,
         };
         let _ = self.remove_if(&lock, &token).await;
         Ok(entry)
     }
 
-    /// Reads an entry, and counts what came of it.
+    /// Reads an entry and updates the statistics.
     async fn read(&self, key: &str) -> Result<Option<Arc<Entry>>, Error> {
         if let Some((near, _)) = &self.0.near
             && let Some(entry) = near.get(key, Instant::now())
@@ -435,7 +436,8 @@ impl Cache {
                 stats.hits += 1;
                 stats.near_hits += 1;
             });
-            // A loop that only reads here must let others hear what has changed.
+            // Yield occasionally, or a loop of near-cache hits would starve the task that receives
+            // invalidations.
             tokio::task::coop::consume_budget().await;
             return Ok(Some(entry));
         }
@@ -463,12 +465,14 @@ impl Cache {
                 }
                 return Ok(entry);
             }
-            // The node that tells of changes is down. In a cluster, others have the value.
+            // The node that sends invalidations is down. In a cluster, other nodes can serve the
+            // read.
         }
         Ok(entry(self.0.store.run(&get).await?))
     }
 
-    /// Writes an entry in place of `old`, unless somebody has changed that. Returns whether it did.
+    /// Compare-and-set: writes `entry` if the key still contains `old`. Also returns whether it
+    /// did.
     async fn replace(
         &self,
         key: &str,
@@ -487,8 +491,8 @@ impl Cache {
         self.change(key, cmd("DELEX").arg(key).arg("IFDEQ").arg(digest(old))).await
     }
 
-    /// Runs a command that changes a key. Who reads from now on must not get the old value, even if the answer
-    /// is lost.
+    /// Runs a command that modifies a key, and invalidates local state. Later reads must not return
+    /// the old value, even if the reply is lost.
     async fn change(&self, key: &str, command: &Cmd) -> Result<Value, Error> {
         let result = self.0.store.run(command).await;
         self.0.flights.close(key);
@@ -498,7 +502,7 @@ impl Cache {
         result
     }
 
-    /// The command that writes an entry, or none if it is not to be kept at all.
+    /// The `SET` command for an entry, or `None` if its TTL is zero.
     fn set_command(&self, key: &str, entry: &mut Entry, ttl: Ttl) -> Option<Cmd> {
         let (fresh, stale) = ttl.life(entry.value.is_none(), draw());
         entry.fresh_until_ms = wall_ms() + fresh.as_millis() as u64;
@@ -523,7 +527,7 @@ impl fmt::Debug for Cache {
 }
 
 fn stopped(_: JoinError) -> Error {
-    Error::Setup("the runtime is stopping".into())
+    Error::Setup("the runtime is shutting down".into())
 }
 
 /// The digest of a value, as `DIGEST` returns it.

@@ -1,4 +1,5 @@
-//! A cache in memory, for the tests of applications. It knows the commands that this client sends.
+//! An in-memory cache for application tests. It implements only the commands that this client
+//! sends.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -27,7 +28,7 @@ impl Memory {
             .collect();
         let ([name, key], options) =
             (words[..2].try_into().expect("a command and its key"), &words[2..]);
-        // The value of SET comes before its options, so it is none of them.
+        // Skip SET's value, so that it is not mistaken for an option.
         let options = if name == b"SET" { &options[1..] } else { options };
         let at = |option: &str| options.iter().position(|word| *word == option.as_bytes());
         let text = |at: usize| str::from_utf8(options[at + 1]).expect("text");

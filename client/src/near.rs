@@ -1,9 +1,10 @@
-//! The near cache: values kept in this process until the cache tells that they have changed.
+//! The near cache: values cached in this process until the server invalidates them (`CLIENT
+//! TRACKING`).
 //!
-//! **It never keeps a value that has been told to be old.** The old value and the message that it is old
-//! arrive in this order on one connection, but the caller that waits for the value may run after the
-//! message has been heard. So each reader leaves a mark before it asks. The message removes the mark, and a
-//! value is only kept in place of its own mark.
+//! **An invalidated value is never stored.** A value and its invalidation arrive in that order on
+//! one connection, but the task awaiting the value may run after the invalidation has been
+//! processed. So each reader inserts a token before it sends its request. An invalidation removes
+//! the token, and a value is stored only if its reader's token is still there.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,9 +14,9 @@ use redis::{PushInfo, PushKind, Value};
 
 use crate::entry::Entry;
 
-/// How long a value is kept without asking again. A network that fails silently loses messages.
+/// How long a value is served without revalidation. A silent network failure loses invalidations.
 const AGE_MAX: Duration = Duration::from_secs(10);
-/// What an entry takes beside its key and value.
+/// Memory overhead per entry.
 const OVERHEAD_BYTES: usize = 200;
 
 pub(crate) struct Near {
@@ -30,7 +31,7 @@ struct Entries {
 }
 
 enum Slot {
-    /// The mark of the last reader.
+    /// A read is in flight; contains the token of the latest reader.
     Asked(u64),
     Kept {
         entry: Arc<Entry>,
@@ -51,7 +52,7 @@ impl Near {
         }
     }
 
-    /// Leaves a mark before the cache is asked.
+    /// Inserts a token for a read that is about to be sent.
     pub(crate) fn ask(&self, key: &str) -> u64 {
         let mut entries = self.lock();
         entries.reads += 1;
@@ -60,7 +61,7 @@ impl Near {
         mark
     }
 
-    /// Keeps what the cache has answered, unless it may have changed since `ask`.
+    /// Stores the result of a read, unless the key was invalidated since `begin_read`.
     pub(crate) fn keep(&self, key: &str, mark: u64, entry: &Arc<Entry>, now: Instant) {
         let mut entries = self.lock();
         if matches!(entries.by_key.peek(key), Some(Slot::Asked(last)) if *last == mark) {
@@ -78,13 +79,13 @@ impl Near {
         entries.bytes = 0;
     }
 
-    /// Takes a message of the connection that everything here was read through.
+    /// Handles a push message from the tracking connection, through which all entries were read.
     pub(crate) fn hear(&self, push: &PushInfo) {
         match (&push.kind, &push.data[..]) {
             (PushKind::Invalidate, [Value::Array(keys)]) => {
                 let mut entries = self.lock();
                 for key in keys {
-                    // Only keys that are text have been read.
+                    // This client reads only UTF-8 keys.
                     if let Value::BulkString(key) = key
                         && let Ok(key) = str::from_utf8(key)
                     {
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_changes_while_it_is_read_is_not_kept() {
+    fn a_value_invalidated_during_its_read_is_not_stored() {
         let near = Near::new(10_000);
         let now = Instant::now();
         let read = |key: &str, meanwhile: &dyn Fn()| {
@@ -166,9 +167,9 @@ mod tests {
         assert!(!read("a", &|| near.hear(&flushed)));
         let lost = PushInfo { kind: PushKind::Disconnection, data: Vec::new() };
         assert!(!read("a", &|| near.hear(&lost)));
-        // Of several readers, the last one keeps what it has read.
+        // With concurrent readers, the latest one stores its value.
         assert!(read("a", &|| assert!(read("a", &|| {}))));
-        assert!(near.get("a", now + AGE_MAX).is_none(), "asks again after a while");
+        assert!(near.get("a", now + AGE_MAX).is_none(), "entries expire after AGE_MAX");
     }
 
     #[test]

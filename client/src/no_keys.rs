@@ -1,4 +1,4 @@
-//! Stands in for `keys.rs` if the feature `encryption` is off: nobody has any keys then.
+//! Replaces `keys.rs` when the `encryption` feature is off. The type is uninhabited.
 
 #[derive(Clone, Debug)]
 pub(crate) enum EncryptionKeys {}

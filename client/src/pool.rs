@@ -1,7 +1,7 @@
-//! Connections to the cache: found by one address, shared by all callers, replaced when they break.
+//! The connection pool: discovers nodes from a seed address, multiplexes all callers over a few
+//! connections, and reconnects.
 //!
-//! This crate only sends commands that may run twice without harm, so a command whose connection has broken
-//! is sent again.
+//! This crate sends only idempotent commands, so a command is retried if its connection breaks.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,44 +21,44 @@ use crate::builder::Settings;
 use crate::error::Error;
 use crate::near::Near;
 
-/// How many commands may fail in a row before the cache is left alone.
+/// Consecutive failures that open the circuit breaker.
 const FAILURES_MAX: u32 = 3;
-/// How long the cache is left alone before one command tries again.
+/// How long the circuit breaker stays open before it lets one probe through.
 const REST: Duration = Duration::from_secs(1);
-/// How soon a cluster's client asks again while no node serves a slot.
+/// Retry interval of the cluster client while no node serves a slot.
 const CLUSTER_WAIT_MS: u64 = 50;
 
 pub(crate) struct Pool {
-    /// The nodes whose addresses were given.
+    /// The nodes from the configured addresses.
     seeds: Vec<Client>,
-    /// The nodes that these have named, for cluster clients.
+    /// The nodes discovered through `CLUSTER SLOTS`.
     learned: Arc<Mutex<Vec<Client>>>,
     places: Vec<Place>,
-    /// How many commands there have been, each in the next place.
+    /// Counts commands, to use the connections round-robin.
     commands: AtomicUsize,
-    /// How often a connection was needed, each time from the next node.
+    /// Counts connection attempts, to try the nodes round-robin.
     connects: AtomicUsize,
     timeout: Duration,
     #[cfg(feature = "tls")]
     certificates: Option<redis::TlsCertificates>,
     breaker: Mutex<Breaker>,
-    /// Stores what is read through this pool, and must hear when it changes.
+    /// Caches what is read through this pool, and must receive its invalidations.
     near: Option<Arc<Near>>,
 }
 
-/// Room for a connection.
+/// A connection that is opened on demand.
 #[derive(Default)]
 struct Place {
     link: Mutex<Option<Arc<Link>>>,
-    /// Held while connecting, so that callers do not all connect.
+    /// Held while connecting, so that only one caller connects.
     connecting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
 enum Link {
-    /// A connection to one node, which answers for all keys.
+    /// A connection to one node, which serves all keys.
     Node(MultiplexedConnection),
-    /// Connections to all nodes, which follow the slot table.
+    /// Connections to all nodes, routed by the slot table.
     Cluster(ClusterConnection),
 }
 
@@ -71,7 +71,7 @@ impl Pool {
             choose_provider()?;
         }
         let client = |info: ConnectionInfo| {
-            // Only RESP3 tells at once that a connection has ended, and what has changed.
+            // RESP3 is needed for push messages: disconnections and invalidations.
             let redis = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
             let info = info.set_redis_settings(redis);
             #[cfg(feature = "tls")]
@@ -94,7 +94,7 @@ impl Pool {
         })
     }
 
-    /// A connection to the same cache, for what the near cache reads.
+    /// A single-connection pool to the same cache, for the near cache's tracked reads.
     pub(crate) fn for_near(&self, near: Arc<Near>) -> Self {
         Self {
             seeds: self.seeds.clone(),
@@ -110,7 +110,7 @@ impl Pool {
         }
     }
 
-    /// Runs a command that may run twice without harm.
+    /// Runs an idempotent command.
     pub(crate) async fn run(&self, command: &Cmd) -> Result<Value, Error> {
         let breaker = || self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
         if !breaker().lets_pass(Instant::now()) {
@@ -129,15 +129,15 @@ impl Pool {
         };
         if breaker().note(has_answered, Instant::now()) {
             if let Err(error) = &result {
-                tracing::warn!(%error, "the cache does not answer; going on without it");
+                tracing::warn!(%error, "the cache is not responding; circuit breaker opened");
             }
-            // The other end may have vanished without a word.
+            // The connections may be half-open.
             self.places.iter().for_each(|place| self.disconnect(place, None));
         }
         result
     }
 
-    /// A connection for any commands. It is shared with this client's own.
+    /// A connection for arbitrary commands, shared with this client's own requests.
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
         let link = tokio::time::timeout(self.timeout, self.link(&self.places[0])).await;
         let link = link.map_err(|_| Error::Timeout(self.timeout))??;
@@ -147,7 +147,8 @@ impl Pool {
     async fn send(&self, place: &Place, command: &Cmd) -> RedisResult<Value> {
         let link = self.link(place).await?;
         match (&*link, link.send(command).await) {
-            // Connections to a cluster repair themselves. A node alone may have joined one, and send us there.
+            // Cluster connections reconnect by themselves. A standalone node may have joined a
+            // cluster and now redirect.
             (Link::Node(_), Err(error)) if !is_answer(&error) || error.is_cluster_error() => {
                 self.disconnect(place, Some(&link));
                 self.link(place).await?.send(command).await
@@ -177,7 +178,7 @@ impl Pool {
             *link = None;
         }
         drop(link);
-        // Nobody tells any more what has changed. Whoever reads from now on has another connection.
+        // Invalidations no longer arrive, so drop everything. Later reads use a new connection.
         if let Some(near) = &self.near {
             near.clear();
         }
@@ -189,7 +190,7 @@ impl Pool {
             let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
             nodes.extend(learned.iter().cloned());
         }
-        // A dead node may take all the time there is.
+        // Start with a different node each time, because a dead one can use up the whole timeout.
         let first = self.connects.fetch_add(1, Ordering::Relaxed) % nodes.len();
         nodes.rotate_left(first);
         let mut result = Err(RedisError::from((ErrorKind::Client, "no address")));
@@ -203,7 +204,7 @@ impl Pool {
     }
 
     async fn connect_to(&self, client: &Client) -> RedisResult<Link> {
-        // `run` limits the time of everything together.
+        // `run` applies one timeout to the whole request.
         let mut config =
             AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
         if let Some(near) = &self.near {
@@ -221,7 +222,8 @@ impl Pool {
         let learned = infos.iter().cloned().map(Client::open).collect::<RedisResult<_>>()?;
         *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = learned;
         if self.near.is_some() {
-            // A node tells of all keys, and answers for them at the port that was given.
+            // Any node serves all keys on the configured port and sends invalidations for all of
+            // them.
             cmd("CLIENT").arg("TRACKING").arg("ON").exec_async(&mut node).await?;
             return Ok(Link::Node(node));
         }
@@ -231,7 +233,7 @@ impl Pool {
         let cluster = ClusterClientBuilder::new(infos)
             .connection_timeout(self.timeout)
             .response_timeout(self.timeout)
-            // `run` limits the time, not the number.
+            // `run` bounds retries by time, not by count.
             .retries(u32::MAX)
             .retry_wait_formula(1, 1)
             .min_retry_wait(CLUSTER_WAIT_MS)
@@ -286,7 +288,8 @@ impl ConnectionLike for Connection {
     }
 }
 
-/// rustls panics when it has to choose between several providers of ciphers, so one is chosen before.
+/// Installs a default crypto provider, because rustls panics if several are compiled in and none is
+/// chosen.
 #[cfg(feature = "tls")]
 fn choose_provider() -> Result<(), Error> {
     if rustls::crypto::CryptoProvider::get_default().is_some() {
@@ -294,20 +297,20 @@ fn choose_provider() -> Result<(), Error> {
     }
     #[cfg(feature = "ring")]
     {
-        // If this fails, somebody else has just done it.
+        // This fails only if another thread has just installed one.
         #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         Ok(())
     }
     #[cfg(not(feature = "ring"))]
     Err(Error::Setup(
-        "TLS needs a provider of rustls: enable the feature `ring`, or install another one with \
+        "TLS needs a rustls crypto provider: enable the feature `ring`, or install another one with \
          `rustls::crypto::CryptoProvider::install_default` first"
             .into(),
     ))
 }
 
-/// Whether the cache has answered, if only to refuse.
+/// Whether the error is an error reply from the server, as opposed to a connection failure.
 fn is_answer(error: &RedisError) -> bool {
     matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension)
 }
@@ -329,7 +332,7 @@ fn addresses(slots: &Value) -> BTreeSet<(String, u16)> {
     ranges.iter().filter_map(address).collect()
 }
 
-/// The same way to another node.
+/// The same connection settings with another node's address.
 fn at(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
     let addr = match info.addr().clone() {
         ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
@@ -340,10 +343,10 @@ fn at(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
     info.clone().set_addr(addr)
 }
 
-/// Keeps a dead cache from slowing down every call.
+/// A circuit breaker, so that an unavailable cache does not add a timeout to every call.
 #[derive(Default)]
 struct Breaker {
-    /// How many commands have failed since one was answered.
+    /// Consecutive commands without a reply.
     failures: u32,
     retry_at: Option<Instant>,
 }
@@ -354,13 +357,13 @@ impl Breaker {
             return false;
         }
         if self.failures >= FAILURES_MAX {
-            // This one finds out; the others wait for what it finds.
+            // Half-open: this command is the probe, and the others keep failing fast.
             self.retry_at = Some(now + REST);
         }
         true
     }
 
-    /// Returns whether the cache is given up just now.
+    /// Records a command's outcome. Returns whether this opened the breaker.
     fn note(&mut self, has_answered: bool, now: Instant) -> bool {
         if has_answered {
             *self = Self::default();
@@ -379,16 +382,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dead_cache_is_left_alone() {
+    fn breaker_opens_after_consecutive_failures_and_closes_on_success() {
         let mut breaker = Breaker::default();
         let start = Instant::now();
         assert!(!breaker.note(false, start) && !breaker.note(false, start));
         assert!(breaker.lets_pass(start));
-        assert!(breaker.note(false, start), "given up");
+        assert!(breaker.note(false, start), "opens");
         assert!(!breaker.lets_pass(start));
-        assert!(breaker.lets_pass(start + REST), "one tries");
+        assert!(breaker.lets_pass(start + REST), "one probe passes");
         assert!(!breaker.lets_pass(start + REST), "but only one");
-        assert!(!breaker.note(false, start + REST), "has been told before");
+        assert!(!breaker.note(false, start + REST), "already open");
         assert!(!breaker.lets_pass(start + REST));
         breaker.note(true, start + REST);
         assert!(breaker.lets_pass(start + REST), "the cache is back");

@@ -1,15 +1,15 @@
-/// What a [`Cache`](crate::Cache) has done since it was made, for your metrics.
+/// Counters of a [`Cache`](crate::Cache) since it was created, for your metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Reads that found something. Sometimes that is the note that the source has no such value.
+    /// Reads that found an entry, including negative entries.
     pub hits: u64,
-    /// Those of them that the near cache answered.
+    /// Hits that the near cache served.
     pub near_hits: u64,
     /// Reads that found nothing.
     pub misses: u64,
-    /// Reads that the cache did not answer.
+    /// Reads that failed because of a cache error or timeout.
     pub failures: u64,
-    /// How often the source was asked.
+    /// Loads from the source.
     pub loads: u64,
 }

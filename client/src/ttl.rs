@@ -1,24 +1,25 @@
 use std::time::Duration;
 
-/// The part of a value's life in which it may be loaded anew early. Without this limit, a key that is read
-/// thousands of times a second would be loaded again as soon as it has been loaded.
+/// The final fraction of the TTL in which a value may be refreshed early. Without this limit, a key
+/// that is read thousands of times per second would be refreshed right after it was loaded.
 const EARLY_PART: f64 = 0.5;
-/// How much shorter than asked a life can be, so that keys written together do not expire together.
+/// The largest fraction by which jitter shortens a TTL, so that keys written together do not expire
+/// together.
 const JITTER_PART: f64 = 0.1;
 
-/// A hundred years, for those who mean forever.
+/// The longest TTL: a hundred years, in effect forever.
 pub(crate) const LIFE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// How long a value is kept.
+/// How long a value is cached.
 ///
-/// A plain [`Duration`] will do where one of these is wanted. Lives end up to a tenth early, so that
-/// keys that were written together do not expire together.
+/// A plain [`Duration`] converts into a `Ttl`. Jitter shortens each TTL by up to 10 %, so that keys
+/// written together do not expire together.
 ///
 /// ```
 /// # use std::time::Duration;
 /// # use velodrome_client::Ttl;
-/// // Fresh for a minute. For ten more it is still served, while one caller loads it anew.
-/// // That there is no such value is remembered for five seconds.
+/// // Fresh for a minute, then served stale for ten more while one caller refreshes it.
+/// // A missing value is cached for five seconds.
 /// let ttl = Ttl::minutes(1).stale(Duration::from_secs(600)).missing(Duration::from_secs(5));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -35,39 +36,40 @@ impl From<Duration> for Ttl {
 }
 
 impl Ttl {
-    /// Fresh for so many seconds.
+    /// Fresh for this many seconds.
     pub const fn seconds(seconds: u64) -> Self {
         let zero = Duration::ZERO;
         Self { fresh: Duration::from_secs(seconds), stale: zero, missing: zero }
     }
 
-    /// Fresh for so many minutes.
+    /// Fresh for this many minutes.
     pub const fn minutes(minutes: u64) -> Self {
         Self::seconds(minutes * 60)
     }
 
-    /// How much longer an old value is served while it is loaded anew. Zero by default.
+    /// Stale-while-revalidate: how long an expired value is still served while it is refreshed. The
+    /// default is zero.
     pub const fn stale(self, stale: Duration) -> Self {
         Self { stale, ..self }
     }
 
-    /// How long it is remembered that the source has no such value. Zero by default: each caller asks
-    /// the source.
+    /// Negative caching: how long the absence of a value is cached. The default is zero, so every
+    /// caller queries the source.
     pub const fn missing(self, missing: Duration) -> Self {
         Self { missing, ..self }
     }
 
-    /// How long to serve a value without question, and how much longer to keep it. `draw` is random, from
-    /// 0 to 1.
+    /// How long a value is fresh, with jitter applied, and how long it is then stale. `random` is
+    /// uniform from 0 to 1.
     pub(crate) fn life(&self, is_missing: bool, draw: f64) -> (Duration, Duration) {
         let (fresh, stale) =
             if is_missing { (self.missing, Duration::ZERO) } else { (self.fresh, self.stale) };
         (fresh.min(LIFE_MAX).mul_f64(1.0 - JITTER_PART * draw), stale.min(LIFE_MAX))
     }
 
-    /// Whether the reader of a value shall load it anew. A stale value always is. Before that, the chance is
-    /// exp(−remaining / (0.1 · fresh)): one of the readers of a popular key loads it just before it
-    /// expires, and nobody ever waits for it.
+    /// Whether a reader should refresh the value. A stale value is always refreshed. Before that,
+    /// the probability is exp(−remaining / (0.1 · fresh)) (probabilistic early expiration): one
+    /// reader of a hot key refreshes it just before it expires, so no caller waits for it.
     pub(crate) fn is_due(&self, remaining: Duration, draw: impl FnOnce() -> f64) -> bool {
         let part = remaining.as_secs_f64() / self.fresh.as_secs_f64().max(f64::MIN_POSITIVE);
         remaining.is_zero() || part < EARLY_PART && draw() < (-part / 0.1).exp()
@@ -81,7 +83,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn lives_end_up_to_a_tenth_early() {
+    fn jitter_shortens_ttls_by_up_to_a_tenth() {
         let ttl = Ttl::minutes(1).stale(MINUTE).missing(Duration::from_secs(10));
         assert_eq!(ttl.life(false, 0.0), (MINUTE, MINUTE));
         assert_eq!(ttl.life(false, 1.0), (Duration::from_secs(54), MINUTE));
@@ -90,14 +92,14 @@ mod tests {
     }
 
     #[test]
-    fn readers_load_anew_ever_more_likely() {
+    fn early_refresh_gets_likelier_towards_expiry() {
         let ttl = Ttl::from(MINUTE);
         let due = |remaining: u64, draw: f64| ttl.is_due(Duration::from_secs(remaining), || draw);
         assert!(due(0, 0.999), "stale");
-        // exp(−1) = 0.368 at a tenth of the life, exp(−4) = 0.018 at four tenths.
+        // exp(−1) = 0.368 with a tenth of the TTL left, exp(−4) = 0.018 with four tenths.
         assert!(due(6, 0.36) && !due(6, 0.37));
         assert!(due(24, 0.018) && !due(24, 0.019));
-        assert!(!due(30, 0.0), "too early for anybody");
+        assert!(!due(30, 0.0), "too early to refresh");
         assert!(Ttl::seconds(0).is_due(Duration::ZERO, || 0.5));
     }
 }

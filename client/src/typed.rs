@@ -8,9 +8,9 @@ use serde::de::DeserializeOwned;
 use crate::entry::Entry;
 use crate::{BoxError, Cache, Error, Ttl};
 
-/// Values of one type, whose keys begin alike and which live equally long.
+/// A handle for values of one type that share a key prefix and a TTL.
 ///
-/// Readers share a value instead of decoding it each, so a hit in the near cache costs next to nothing.
+/// Readers share one deserialised value, so a near-cache hit costs next to nothing.
 ///
 /// ```
 /// # use velodrome_client::{Cache, Error, Ttl};

@@ -1,4 +1,4 @@
-//! The client against real nodes.
+//! Integration tests of the client against real nodes.
 
 mod node;
 #[allow(dead_code)]
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use velodrome_client::{Builder, Cache, EncryptionKeys, Error, Ttl, redis};
 
 const HOUR: Ttl = Ttl::minutes(60);
-/// Deadline of every wait, shorter than a near cache keeps a value without asking.
+/// Timeout of every wait; shorter than the near cache's maximum age.
 const DEADLINE: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -39,7 +39,7 @@ fn open(node: &Node, shape: impl FnOnce(Builder) -> Builder) -> Cache {
     shape(Cache::builder(&node.address())).build().expect("an address")
 }
 
-/// For busy machines.
+/// Generous timeouts, for busy machines.
 fn patient(cache: Builder) -> Builder {
     cache.timeout(DEADLINE).load_timeout(Duration::from_secs(60))
 }
@@ -48,16 +48,16 @@ fn near(cache: Builder) -> Builder {
     patient(cache).near_bytes(1 << 20)
 }
 
-/// Tries until `done` returns true. Each attempt waits for the cache.
+/// Polls until `done` returns true. Each attempt awaits the cache, so there is no sleep.
 async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !done().await {
-        assert!(Instant::now() < until, "not in time: {what}");
+        assert!(Instant::now() < until, "timed out waiting for: {what}");
     }
 }
 
 #[tokio::test]
-async fn values_are_kept_and_removed() {
+async fn set_get_remove_and_expire() {
     let node = Node::start();
     for shape in [patient, near] {
         let cache = open(&node, shape);
@@ -74,7 +74,7 @@ async fn values_are_kept_and_removed() {
     }
 }
 
-/// 1,000 callers of four clients ask for a value while it is being loaded.
+/// 1,000 callers on four clients request a value while it is being loaded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stampede_loads_once() {
     let node = Node::start();
@@ -103,7 +103,7 @@ async fn a_stampede_loads_once() {
 }
 
 #[tokio::test]
-async fn a_failed_load_is_tried_again() {
+async fn a_failed_load_is_not_cached() {
     let node = Node::start();
     let cache = open(&node, patient);
     let load = async |result: Result<Option<u8>, &'static str>| {
@@ -115,17 +115,17 @@ async fn a_failed_load_is_tried_again() {
     };
     assert_eq!(load(Err("no table")).await.unwrap_err().to_string(), "the source: no table");
     assert_eq!(load(Ok(None)).await.unwrap(), None);
-    assert_eq!(load(Err("not asked")).await.unwrap(), None, "remembers that there is nothing");
+    assert_eq!(load(Err("not called")).await.unwrap(), None, "the negative entry is cached");
     cache.remove("k").await.unwrap();
     assert_eq!(load(Ok(Some(1))).await.unwrap(), Some(1));
-    // A panic is no reason to wait, either.
+    // A panicking loader must not leave callers waiting either.
     let panics = async { panic!("on purpose") };
     let result = cache.optionally_get_with::<u8, Error, _>("p", HOUR, || panics).await;
     assert_eq!(result.unwrap_err().to_string(), "the source: the loader has panicked");
 }
 
 #[tokio::test]
-async fn a_load_outlives_its_caller_and_its_value_does_not_outlive_a_change() {
+async fn a_load_survives_cancellation_but_not_invalidation() {
     let node = Node::start();
     let cache = open(&node, patient);
     for is_removed in [false, true] {
@@ -158,10 +158,10 @@ async fn a_load_outlives_its_caller_and_its_value_does_not_outlive_a_change() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_ever() {
+async fn waiting_for_a_load_is_bounded() {
     let node = Node::start();
     let cache = open(&node, |it| patient(it).load_timeout(Duration::from_secs(2)));
-    // Another process has died while it loaded the value.
+    // The lease of a process that crashed while loading the value.
     node.ask(0, "SET k L0123456789abcdef");
     let load = async { Ok::<_, Error>(Some(1)) };
     assert_eq!(cache.optionally_get_with("k", HOUR, || load).await.unwrap(), Some(1));
@@ -191,7 +191,7 @@ async fn a_stale_value_is_served_while_one_caller_loads() {
         assert_eq!(read(&caches[0]).await, Some(1));
         assert_eq!(read(&caches[1]).await, Some(1));
     }
-    eventually("one loads", async || {
+    eventually("one refresh", async || {
         read(&caches[0]).await;
         loads.load(Ordering::Relaxed) == 1
     })
@@ -203,7 +203,7 @@ async fn a_stale_value_is_served_while_one_caller_loads() {
 }
 
 #[tokio::test]
-async fn a_dead_cache_takes_nobody_down() {
+async fn a_cache_outage_falls_back_to_the_source() {
     let node = Node::start();
     let port = node.ports[0];
     let cache = open(&node, |it| it.near_bytes(1 << 20));
@@ -218,14 +218,14 @@ async fn a_dead_cache_takes_nobody_down() {
     };
     assert_eq!(read().await, Some(1));
     drop(node);
-    eventually("the source is asked", async || {
+    eventually("the source is queried", async || {
         assert_eq!(read().await, Some(1));
         loads.load(Ordering::Relaxed) > 100
     })
     .await;
     assert!(cache.get::<u8>("k").await.is_err());
     let save = async { Ok::<_, Error>(()) };
-    cache.write_through("k", &1, HOUR, save).await.expect("the source has it");
+    cache.write_through("k", &1, HOUR, save).await.expect("the source accepts the write");
     let _node = Node::start_at(port);
     eventually("the cache is used again", async || {
         let before = loads.load(Ordering::Relaxed);
@@ -235,10 +235,10 @@ async fn a_dead_cache_takes_nobody_down() {
     .await;
 }
 
-/// Writers and readers of two clients meet at one key. In the end the cache has what the source has, or
-/// nothing.
+/// Writers and readers on two clients race on one key. Afterwards the cache must have the source's
+/// value or nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn write_through_leaves_no_old_value() {
+async fn write_through_never_leaves_a_stale_value() {
     let node = Node::start();
     let caches = [open(&node, patient), open(&node, near)];
     for round in 0..100 {
@@ -250,7 +250,7 @@ async fn write_through_leaves_no_old_value() {
                 if i < 4 {
                     let save = async move {
                         *source.lock().unwrap() = i;
-                        // Others may come between the source and the cache.
+                        // Let other tasks run between the source write and the cache write.
                         tokio::task::yield_now().await;
                         Ok::<_, Error>(())
                     };
@@ -266,39 +266,42 @@ async fn write_through_leaves_no_old_value() {
         }
         let last = *source.lock().unwrap();
         let found: Option<usize> = caches[0].get(&format!("k{round}")).await.unwrap();
-        assert!(found.is_none_or(|found| found == last), "{found:?} is cached, {last} is true");
+        assert!(
+            found.is_none_or(|found| found == last),
+            "{found:?} is cached, the source has {last}"
+        );
     }
     let fails = async { Err::<(), _>("disk full") };
     caches[0].set("k", &1, HOUR).await.unwrap();
     assert!(caches[0].write_through("k", &2, HOUR, fails).await.is_err());
-    assert_eq!(caches[0].get::<u8>("k").await.unwrap(), None, "nobody knows what the source has");
+    assert_eq!(caches[0].get::<u8>("k").await.unwrap(), None, "the source's value is unknown");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_near_cache_hears_of_every_change() {
+async fn near_cache_is_invalidated_by_every_change() {
     let node = Node::start();
     let (reader, writer) = (open(&node, near), open(&node, patient));
     for i in 0..500 {
         writer.set("k", &i, HOUR).await.unwrap();
-        // Reads while the value changes must not keep the old one.
+        // A read that races with the write must not cache the old value.
         eventually("the new value", async || reader.get("k").await.unwrap() == Some(i)).await;
     }
     let asked = node.info(0, "keyspace_hits");
     for _ in 0..1000 {
         assert_eq!(reader.get("k").await.unwrap(), Some(499));
     }
-    assert!(node.info(0, "keyspace_hits") <= asked + 1, "the cache was asked");
+    assert!(node.info(0, "keyspace_hits") <= asked + 1, "reads bypassed the near cache");
 
-    // What changes while the connection is broken is noticed as well.
+    // A change during a disconnection must be noticed too.
     node.ask(0, "CLIENT KILL TYPE normal SKIPME yes");
     writer.set("k", &1, HOUR).await.unwrap();
     eventually("the new value", async || reader.get("k").await.unwrap() == Some(1)).await;
     node.ask(0, "FLUSHALL");
-    eventually("nothing", async || reader.get::<u64>("k").await.unwrap().is_none()).await;
+    eventually("a miss", async || reader.get::<u64>("k").await.unwrap().is_none()).await;
 }
 
-/// A cache in which a value changes as soon as it is read: the old value and the message that it is old arrive
-/// together. The first reader gets 1, the second 2, and so on.
+/// A fake server whose value changes on every read: each reply arrives together with its
+/// invalidation. The first read returns 1, the second 2, and so on.
 fn restless_cache() -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let address = format!("redis://{}", listener.local_addr().unwrap());
@@ -326,7 +329,7 @@ fn restless_cache() -> String {
 }
 
 #[tokio::test]
-async fn a_near_cache_keeps_no_value_that_is_old_on_arrival() {
+async fn near_cache_drops_a_value_invalidated_on_arrival() {
     let cache = near(Cache::builder(&restless_cache())).build().unwrap();
     for i in 1..10 {
         assert_eq!(cache.get::<u8>("k").await.unwrap(), Some(i));
@@ -334,7 +337,7 @@ async fn a_near_cache_keeps_no_value_that_is_old_on_arrival() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_needs_one_address_and_may_lose_a_node() {
+async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
     let cluster = Node::start_cluster();
     let (reader, writer) = (open(&cluster, near), open(&cluster, patient));
     let addresses = cluster.ports.iter().map(|port| format!("redis://127.0.0.1:{port}"));
@@ -357,8 +360,11 @@ async fn a_cluster_needs_one_address_and_may_lose_a_node() {
     };
     assert!(write(1).await && write(2).await);
     let commands: Vec<_> = (0..3).map(|node| cluster.info(node, "cmdstat_set")).collect();
-    assert!(commands.iter().all(|calls| *calls > 0), "each node is asked itself: {commands:?}");
-    // The node whose address was given.
+    assert!(
+        commands.iter().all(|calls| *calls > 0),
+        "each node is contacted directly: {commands:?}"
+    );
+    // Kill the seed node.
     let pid = cluster.info(0, "process_id").to_string();
     assert!(Command::new("kill").args(["-9", &pid]).status().expect("kill").success());
     eventually("the client works again", async || write(3).await).await;
@@ -385,7 +391,7 @@ async fn write_behind_saves_the_last_value_of_each_key() {
     assert_eq!(cache.get("k9").await.unwrap(), Some(99));
     assert_eq!(behind.waiting(), 10);
     assert_eq!(behind.flush().await.unwrap_err().to_string(), "the source: down");
-    assert_eq!(behind.waiting(), 10, "kept for the next time");
+    assert_eq!(behind.waiting(), 10, "still queued for the next flush");
     *fails.lock().unwrap() = false;
     behind.flush().await.unwrap();
     assert_eq!(behind.waiting(), 0);
@@ -404,7 +410,7 @@ async fn write_behind_saves_the_last_value_of_each_key() {
 }
 
 #[tokio::test]
-async fn only_the_owner_of_the_key_reads_a_value() {
+async fn encrypted_values_need_the_key() {
     let node = Node::start();
     let encrypted = open(&node, |it| patient(it).encrypt(EncryptionKeys::new(1, &[7; 32])));
     encrypted.set("u", &user("Ada"), HOUR).await.unwrap();
@@ -413,7 +419,7 @@ async fn only_the_owner_of_the_key_reads_a_value() {
     assert_eq!(encrypted.get("u").await.unwrap(), Some(user("Ada")));
     let plain = open(&node, patient);
     assert_eq!(plain.get::<User>("u").await.unwrap(), None);
-    // Who cannot read it loads it, and replaces it.
+    // A client that cannot decrypt the value treats it as a miss and overwrites it.
     let load = async { Ok::<_, Error>(Some(user("Eve"))) };
     assert_eq!(plain.optionally_get_with("u", HOUR, || load).await.unwrap(), Some(user("Eve")));
     assert_eq!(plain.get("u").await.unwrap(), Some(user("Eve")));
@@ -427,7 +433,7 @@ async fn the_examples_work() {
 }
 
 #[tokio::test]
-async fn readers_share_what_one_of_them_has_decoded() {
+async fn typed_readers_share_one_decoded_value() {
     let node = Node::start();
     let cache = open(&node, near);
     let users = cache.typed::<User>("user:", HOUR);
@@ -435,7 +441,7 @@ async fn readers_share_what_one_of_them_has_decoded() {
     assert_eq!(*users.get_with(1, load).await.unwrap(), user("Ada"));
     eventually("the near cache has it", async || {
         let (one, other) = (users.get(1).await.unwrap(), users.get(1).await.unwrap());
-        Arc::ptr_eq(&one.expect("it is there"), &other.expect("it is there"))
+        Arc::ptr_eq(&one.expect("a hit"), &other.expect("a hit"))
     })
     .await;
     assert_eq!(cache.get("user:1").await.unwrap(), Some(user("Ada")));
@@ -450,7 +456,7 @@ async fn readers_share_what_one_of_them_has_decoded() {
 }
 
 #[tokio::test]
-async fn many_values_are_read_and_written_at_once() {
+async fn get_many_and_set_many() {
     let cluster = Node::start_cluster();
     for cache in [open(&cluster, patient), open(&cluster, near), Cache::in_memory()] {
         let keys = || (0..1000).map(|i| format!("k{i}"));
@@ -467,7 +473,7 @@ async fn many_values_are_read_and_written_at_once() {
 }
 
 #[tokio::test]
-async fn a_cache_in_memory_behaves_like_a_real_one() {
+async fn in_memory_cache_behaves_like_a_server() {
     let node = Node::start();
     for cache in [Cache::in_memory(), open(&node, patient)] {
         let ttl = HOUR.missing(Duration::from_secs(60));
@@ -475,8 +481,8 @@ async fn a_cache_in_memory_behaves_like_a_real_one() {
             cache.optionally_get_with("k", ttl, move || async move { Ok::<_, Error>(value) }).await
         };
         assert_eq!(load(None).await.unwrap(), None);
-        assert_eq!(load(Some(1)).await.unwrap(), None, "remembers that there is nothing");
-        // Who needs a value asks again.
+        assert_eq!(load(Some(1)).await.unwrap(), None, "the negative entry is cached");
+        // `get_with` needs a value, so it ignores the negative entry and loads.
         assert_eq!(cache.get_with("k", ttl, async || Ok::<_, Error>(2)).await.unwrap(), 2);
         assert_eq!(load(Some(3)).await.unwrap(), Some(2));
         let save = async { Ok::<_, Error>(()) };
@@ -484,7 +490,7 @@ async fn a_cache_in_memory_behaves_like_a_real_one() {
         assert_eq!(cache.get("k").await.unwrap(), Some(4));
         let old = ttl.stale(Duration::from_secs(60));
         cache.set("old", &1, Ttl::seconds(0).stale(Duration::from_secs(60))).await.unwrap();
-        eventually("a stale value is loaded anew", async || {
+        eventually("a stale value is refreshed", async || {
             cache.get_with("old", old, async || Ok::<_, Error>(2)).await.unwrap() == 2
         })
         .await;
@@ -497,7 +503,7 @@ async fn a_cache_in_memory_behaves_like_a_real_one() {
 }
 
 #[tokio::test]
-async fn the_redis_client_below_does_the_rest() {
+async fn connection_exposes_redis_rs() {
     use redis::AsyncCommands;
     for node in [Node::start(), Node::start_cluster()] {
         let mut connection = open(&node, patient).connection().await.unwrap();
@@ -509,17 +515,18 @@ async fn the_redis_client_below_does_the_rest() {
     }
 }
 
-/// Where an application has several providers of ciphers, rustls panics at the first connection unless one is chosen.
+/// With several crypto providers compiled in, rustls panics on the first connection unless one is
+/// installed.
 #[test]
-fn tls_chooses_its_provider() {
+fn tls_installs_a_crypto_provider() {
     Cache::new("rediss://127.0.0.1").unwrap();
     assert!(rustls::crypto::CryptoProvider::get_default().is_some());
 }
 
-/// Programs that were written for earlier versions.
+/// Code written for earlier versions must still compile and work.
 #[allow(deprecated)]
 #[tokio::test]
-async fn earlier_names_still_work() {
+async fn deprecated_names_still_work() {
     use velodrome_client::{Keys, Options};
     let node = Node::start();
     let options = Options {

@@ -10,9 +10,9 @@ use crate::record::{Done, Outcome, Record};
 use crate::tree::Tree;
 
 /// Changes every safe setting that `findings` report as wrong, on the host under `root`. The
-/// previous values are kept in the file `state`. A `rehearsal` only tells what would be done. An
-/// error is one line and means that nothing was changed. A setting that the kernel refuses is not
-/// an error but an outcome.
+/// previous values are saved in the file `state`. A `dry_run` only reports what would be done. An
+/// error is one line and means that nothing was changed. A write that the kernel rejects is
+/// reported as an outcome, not as an error.
 pub fn apply(
     root: &Path,
     state: &Path,
@@ -73,8 +73,8 @@ fn set(
     Ok(outcomes)
 }
 
-/// Removes a setting from the record if it was not changed after all. If it now has a third value,
-/// that value is recorded too.
+/// After a failed write, removes the setting from the record if it still has its previous value. If
+/// it now has a third value, records that too.
 fn refused(tree: &Tree, record: &mut Record, setting: &Setting) {
     let now = knob::read(tree, &setting.path);
     let is_it = |path: &str| path == setting.path;
@@ -102,10 +102,10 @@ mod tests {
     ];
 
     fn fake() -> tempfile::TempDir {
-        let root = tempfile::tempdir().expect("a temporary folder");
+        let root = tempfile::tempdir().expect("a temporary directory");
         for (path, found, _) in SETTINGS {
             let path = root.path().join(path);
-            fs::create_dir_all(path.parent().expect("a folder")).expect("writable");
+            fs::create_dir_all(path.parent().expect("a parent directory")).expect("writable");
             fs::write(path, found).expect("writable");
         }
         root
@@ -115,7 +115,7 @@ mod tests {
         SETTINGS.map(|(path, ..)| (path, knob::read(&Tree::new(root), path))).into()
     }
 
-    /// Simulates a crash after `writes` settings were written, then another after `more`.
+    /// Applies the settings, and simulates a crash after `writes` of them.
     fn crash(root: &Path, state: &Path, writes: usize) {
         let tree = Tree::new(root);
         let settings = SETTINGS.map(|(path, _, wanted)| Setting::new(&tree, path, wanted));
@@ -123,7 +123,7 @@ mod tests {
         let mut left = writes;
         let crashed = catch_unwind(AssertUnwindSafe(|| {
             set(&tree, state, &wanted, &mut |setting| {
-                left = left.checked_sub(1).expect("the crash of this test");
+                left = left.checked_sub(1).expect("simulated crash");
                 knob::write(&tree, &setting.path, &setting.wanted)
             })
         }));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_forgotten() {
+    fn a_rejected_write_is_removed_from_the_record() {
         let root = fake();
         let state = root.path().join("tune.json");
         let tree = Tree::new(root.path());

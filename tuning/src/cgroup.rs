@@ -1,6 +1,6 @@
-//! The limits that control groups set on CPUs and memory. The tightest limit counts, over the
-//! process's group and all groups around it; only the cpuset is that of the innermost group. Version 1, version 2 and hosts that mount both are
-//! supported.
+//! The CPU and memory limits set by control groups (cgroups). The tightest limit over the process's
+//! cgroup and all its ancestors applies; the cpuset is that of the innermost cgroup. Supports
+//! cgroup v1, v2 and hybrid hosts.
 //!
 //! In a container, the mount may show the process's own group as its root, while
 //! `/proc/self/cgroup` has the path outside. Directories that do not exist are skipped, so the
@@ -23,7 +23,8 @@ pub struct Cgroup {
     pub memory_bytes_max: Option<u64>,
     /// The CPUs the group may run on.
     pub cpus: Option<CpuSet>,
-    /// They belong to an isolated cpuset partition, in which the kernel does not spread threads over CPUs.
+    /// Whether `cpus` is an isolated cpuset partition, in which the scheduler does no load
+    /// balancing.
     pub is_isolated: bool,
 }
 
@@ -51,7 +52,7 @@ impl Cgroup {
             self.bound_quota(tree.read(&format!("{group}/cpu.max")).and_then(|max| quota_v2(&max)));
             self.bound_memory(tree.number(&format!("{group}/memory.max")));
             self.set_cpus(tree.read(&format!("{group}/cpuset.cpus.effective")));
-            // A member belongs to the partition around it.
+            // A `member` cgroup inherits its parent's partition.
             match tree.read(&format!("{group}/cpuset.cpus.partition")).as_deref() {
                 Some("isolated") => self.is_isolated = true,
                 Some("root") => self.is_isolated = false,
@@ -93,8 +94,8 @@ impl Cgroup {
         self.memory_bytes_max = tighter(self.memory_bytes_max, bytes);
     }
 
-    /// A group's effective CPUs already reflect the groups around it. Those may have none in common with it: the
-    /// kernel takes the CPUs of a partition away from them.
+    /// A cgroup's effective CPUs already reflect its ancestors, so the sets are not intersected.
+    /// They may even be disjoint: the kernel removes a partition's CPUs from its ancestors.
     fn set_cpus(&mut self, text: Option<String>) {
         if let Some(cpus) = text.and_then(|text| CpuSet::parse(&text).ok()) {
             self.cpus = Some(cpus);
@@ -116,7 +117,7 @@ fn milli(quota_us: u64, period_us: u64) -> Option<u64> {
     quota_us.checked_mul(1000)?.checked_div(period_us)
 }
 
-/// The directories of the group at `path` and of all groups around it, up to the mount.
+/// The directories from the mount point down to the cgroup at `path`.
 fn groups_around(mount: &str, path: &str) -> Vec<String> {
     // A process outside its namespace's root sees `/../..`; those steps lead nowhere in the mount.
     let names = path.split('/').filter(|name| !name.is_empty() && *name != "..");

@@ -14,16 +14,16 @@ pub struct CpuSet {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CpuSetError {
     /// The text names no CPU.
-    #[error("no CPU is named: expected a list such as 0,2-5")]
+    #[error("empty CPU list: expected a list such as 0,2-5")]
     Empty,
-    /// This part is neither a number nor a range.
-    #[error("'{0}' is no CPU: expected a number or a range, as in 0,2-5")]
+    /// This element is neither a number nor a range.
+    #[error("'{0}' is not a CPU: expected a number or a range, as in 0,2-5")]
     Part(String),
     /// This range ends before it begins.
-    #[error("'{0}' is a range that ends before it begins: expected low-high")]
+    #[error("'{0}' is a reversed range: expected low-high")]
     Backwards(String),
     /// This CPU's number is not below `CPUS_MAX`.
-    #[error("'{0}' is too large: a CPU's number is below {CPUS_MAX}")]
+    #[error("'{0}' is too large: CPU numbers must be below {CPUS_MAX}")]
     TooLarge(String),
 }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_the_part_at_fault() {
+    fn errors_name_the_invalid_element() {
         for (text, expected) in [
             ("", CpuSetError::Empty),
             (" \n", CpuSetError::Empty),

@@ -5,13 +5,13 @@ use serde::Serialize;
 use crate::knob;
 use crate::tree::Tree;
 
-/// How good or bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// As wanted.
+    /// No change is needed.
     Good,
-    /// The host does not tell.
+    /// The host does not expose this information.
     Unknown,
     /// It could be better.
     Advice,
@@ -19,14 +19,14 @@ pub enum Verdict {
     Important,
 }
 
-/// A file of the kernel, with the value that it should have.
+/// A kernel setting in `/proc` or `/sys`, with its recommended value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Setting {
     /// The file, relative to the root.
     pub path: String,
     /// Its current value; `None` if the host has no such file or does not show it.
     pub found: Option<String>,
-    /// The wanted value. If the current one is as good, it is that one.
+    /// The recommended value; equal to the current one if that is acceptable.
     pub wanted: String,
     /// Whether `apply` may change it. Such a change takes effect at once, can be undone at once,
     /// and is no security risk.
@@ -58,7 +58,7 @@ pub struct Finding {
     pub check: &'static str,
     /// The area to which the check belongs.
     pub area: &'static str,
-    /// How good or bad it is.
+    /// The severity.
     pub verdict: Verdict,
     /// The current state.
     pub found: String,
@@ -104,7 +104,7 @@ impl Look {
     }
 
     pub(crate) fn unknown() -> Look {
-        Look::new(Verdict::Unknown, "not told by this host")
+        Look::new(Verdict::Unknown, "not reported by this host")
     }
 
     /// Replaces the wanted state from the table.

@@ -68,7 +68,7 @@ impl Host {
     }
 }
 
-/// The host in one line, for the log.
+/// A one-line summary of the host, for the server log.
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Host { topology, cgroup, kernel, .. } = self;
@@ -106,10 +106,10 @@ fn field(tree: &Tree, path: &str, name: &str) -> Option<String> {
 /// Percentage of a machine's memory, which other programs need too.
 const MACHINE_PERCENT: u64 = 60;
 
-/// Percentage of a control group's limit, which is the node's own.
+/// Percentage of a control group's limit, which the node does not share.
 const CGROUP_PERCENT: u64 = 75;
 
-/// Used if the host does not tell how much memory it has.
+/// Used if the host's memory size is unknown.
 const UNKNOWN_BYTES: u64 = 256 << 20;
 
 /// The default of `max_memory` in bytes: 60 % of the machine's memory or 75 % of the control

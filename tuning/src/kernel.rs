@@ -25,14 +25,14 @@ pub enum HugePages {
     Never,
 }
 
-/// Version and settings of the kernel; `None` if it does not tell.
+/// Version and settings of the kernel; `None` where unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kernel {
     /// The release, as in `uname -r`.
     pub release: Option<String>,
     /// The first two numbers of the release.
     pub version: Option<(u32, u32)>,
-    /// 0: everybody may use io_uring; 1: only privileged processes and one group; 2: nobody.
+    /// 0: io_uring is enabled; 1: only for privileged processes and one group; 2: disabled.
     pub io_uring_disabled: Option<u64>,
     /// The longest backlog of a listening socket.
     pub somaxconn: Option<u64>,
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_all_shapes() {
+    fn parses_release_strings() {
         for (release, expected) in [
             ("6.18.44-fc-v657", Some((6, 18))),
             ("5.15", Some((5, 15))),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_with_and_without_numbers() {
+    fn parses_numeric_and_unlimited_limits() {
         let text = "Limit      Soft Limit  Hard Limit  Units\n\
                     Max open files   1024   unlimited   files\n\
                     Max locked memory   65536   x   bytes";

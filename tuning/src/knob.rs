@@ -1,5 +1,5 @@
-//! Kernel settings that are files: how they are named, read, compared and written. Only files on a
-//! fixed list are ever written, whatever a record of earlier changes contains.
+//! Kernel settings in `/proc` and `/sys`: how they are named, read, compared and written. Only
+//! files on a fixed allowlist are ever written, whatever a record of earlier changes contains.
 
 use std::io;
 
@@ -56,21 +56,21 @@ fn canonical(path: &str, text: &str) -> String {
     text.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Sets the file at `path` to `value` and checks the result. Fails if the path may not be written,
-/// the kernel refuses, or the file then has another value.
+/// Sets the file at `path` to `value` and reads it back. Fails if the path is not on the allowlist,
+/// the kernel rejects the write, or the file then has another value.
 pub(crate) fn write(tree: &Tree, path: &str, value: &str) -> io::Result<()> {
     if !is_writable(path) {
         return Err(io::Error::other("not a setting that may be changed"));
     }
     if value.len() > VALUE_LEN_MAX || value.bytes().any(|byte| byte.is_ascii_control()) {
-        return Err(io::Error::other("not a value of a setting"));
+        return Err(io::Error::other("invalid value for a setting"));
     }
     tree.write(path, value)?;
     match read(tree, path) {
         Some(shown) if shown == canonical(path, value) => Ok(()),
         shown => {
             let shown = shown.unwrap_or_else(|| "nothing".to_owned());
-            Err(io::Error::other(format!("the kernel took it and shows {shown}")))
+            Err(io::Error::other(format!("the kernel accepted the write but reports {shown}")))
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_compared_by_meaning() {
+    fn values_are_normalised() {
         let choice = "sys/kernel/mm/transparent_hugepage/enabled";
         let mask = "sys/class/net/a/queues/rx-0/rps_cpus";
         for (path, shown, expected) in [
@@ -137,8 +137,8 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_does_not_show_was_not_set() {
-        let root = tempfile::tempdir().expect("a temporary folder");
+    fn a_write_fails_unless_it_reads_back() {
+        let root = tempfile::tempdir().expect("a temporary directory");
         let path = "proc/sys/vm/swappiness";
         std::fs::create_dir_all(root.path().join("proc/sys/vm")).expect("writable");
         let tree = Tree::new(root.path());
@@ -147,9 +147,9 @@ mod tests {
         // This file accepts everything but never shows it.
         std::os::unix::fs::symlink("/dev/null", root.path().join(path)).expect("a link");
         let error = write(&tree, path, "1").expect_err("nothing is shown").to_string();
-        assert!(error.starts_with("the kernel took it and shows"), "{error}");
+        assert!(error.starts_with("the kernel accepted the write but reports"), "{error}");
         let error = write(&tree, path, "1\n2").expect_err("two lines").to_string();
-        assert!(error.contains("not a value"), "{error}");
+        assert!(error.contains("invalid value"), "{error}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Tuning of the host: what a node may use of it, which CPUs its threads run on, which settings are
-//! wrong, how to change them, and how to undo that.
+//! Host tuning: detects the resources available to a node, assigns its threads to CPUs, checks
+//! kernel settings, and applies or reverts the recommended values.
 //!
-//! Whatever the host does not tell is `None`. Only `apply` and `undo` change anything.
+//! Anything that the host does not expose is `None`. Only `apply` and `undo` change host settings.
 
 #![forbid(unsafe_code)]
 

@@ -1,9 +1,9 @@
-//! All bounds of this crate, with the unit in each name.
+//! All limits of this crate, with the unit in each name.
 
 /// Most shards per node.
 pub const SHARDS_MAX: usize = 256;
 
-/// CPU numbers must be below this, because an affinity mask of the C library has no room for more.
+/// CPU numbers must be below this, the size of the C library's `cpu_set_t`.
 pub const CPUS_MAX: usize = 1024;
 
 /// Most bytes read from one file of `/proc` or `/sys`. The longest is `/proc/cpuinfo` with 1024
@@ -19,8 +19,7 @@ pub const INTERFACES_MAX: usize = 64;
 /// Most queues of an interface in one direction, and most interrupts of an interface.
 pub const QUEUES_MAX: usize = 2048;
 
-/// Most settings in one record of changes. There is room for every CPU's governor and every queue's
-/// mask.
+/// Most settings in one record of changes: enough for every CPU's governor and every queue's mask.
 pub const CHANGES_MAX: usize = 16_384;
 
 /// Longest record of changes.

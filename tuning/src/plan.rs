@@ -7,10 +7,11 @@
 //! is rounded to whole CPUs, at least one. `shards` overrides the number of shards: with fewer, the
 //! remaining CPUs stay unused; with more, CPUs are used several times.
 //!
-//! Pinning a shard keeps its caches warm. But a pinned shard cannot move away when something else
+//! Pinning keeps a shard's CPU caches warm, but a pinned shard cannot migrate when something else
 //! needs its CPU, such as a client on the same small machine or another container. So shards are
-//! pinned only if a CPU is left over and no quota says that the machine is shared, or if the user
-//! chose the cores. In an isolated cpuset partition they always are, or all would stay on one CPU.
+//! pinned only if a CPU is spare and no quota suggests a shared machine, or if the user chose the
+//! cores. In an isolated cpuset partition they are always pinned, because the scheduler would leave
+//! them all on one CPU.
 
 use std::collections::BTreeSet;
 
@@ -32,11 +33,11 @@ pub struct Plan {
     pub shared: bool,
     /// Whether the threads are pinned to these CPUs.
     pub pinned: bool,
-    /// Sentences for the log that explain the plan.
+    /// Messages for the server log that explain the plan.
     pub notes: Vec<String>,
 }
 
-/// Why there is no plan. The text says what would be accepted.
+/// Why planning failed. The message says what would be accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     /// The number of shards is zero.
@@ -46,7 +47,7 @@ pub enum PlanError {
     #[error("shards must be 1 to {SHARDS_MAX}, not {0}")]
     TooManyShards(usize),
     /// The set of cores is empty.
-    #[error("cores names no CPU: expected a list such as 0,2-5")]
+    #[error("cores is empty: expected a list such as 0,2-5")]
     NoCores,
     /// The process may not use some of the given cores.
     #[error(
@@ -140,7 +141,7 @@ fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec
             pool.len()
         ),
         None if count == SHARDS_MAX && usable > SHARDS_MAX => {
-            format!("{count} shards, the most there can be, on {usable} CPUs")
+            format!("{count} shards, the maximum, on {usable} CPUs")
         }
         None => format!("shards: {count}, because there are {usable} CPUs"),
     });
@@ -148,13 +149,13 @@ fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec
 }
 
 fn asked(count: usize, pool: &[usize], host: &Host, notes: &mut Vec<String>) -> usize {
-    notes.push(format!("shards: {count}, as asked, on CPUs: {}", pool.len()));
+    notes.push(format!("shards: {count}, as configured; CPUs available: {}", pool.len()));
     if count > pool.len() {
-        notes.push("there are more shards than CPUs: several share one and slow each other".into());
+        notes.push("there are more shards than CPUs: shards will compete for CPU time".into());
     }
     if let Some(quota) = quota_cpus(host).filter(|&quota| quota < count.min(pool.len())) {
         notes.push(format!(
-            "the control group's quota is worth fewer CPUs ({quota}): shards will stall"
+            "the control group's quota allows fewer CPUs ({quota}): shards will be throttled"
         ));
     }
     count

@@ -7,8 +7,8 @@ use rustix::thread::{CpuSet as Mask, disable_transparent_huge_pages, sched_setaf
 
 use crate::limits::CPUS_MAX;
 
-/// Raises the process's limit on descriptors to `wanted`, or as far as the host permits. Returns
-/// the new limit. Fails if the kernel refuses even the process's own hard limit.
+/// Raises the file descriptor limit to `wanted`, or as far as the host permits. Returns the new
+/// limit. Fails if the kernel rejects even the process's own hard limit.
 pub fn raise_nofile(wanted: u64) -> io::Result<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let Some(current) = current.filter(|&current| current < wanted) else {
@@ -35,7 +35,7 @@ const _: () = assert!(CPUS_MAX == Mask::MAX_CPU, "every CPU of a set fits a mask
 /// may not use it.
 pub fn pin_current_thread(cpu: usize) -> io::Result<()> {
     if cpu >= CPUS_MAX {
-        let text = format!("cannot pin to CPU {cpu}: a CPU's number is below {CPUS_MAX}");
+        let text = format!("cannot pin to CPU {cpu}: CPU numbers must be below {CPUS_MAX}");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     let mut mask = Mask::new();
@@ -70,21 +70,21 @@ mod tests {
     #[test]
     fn nofile_is_raised_and_never_lowered() {
         let before = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        assert_eq!(raise_nofile(1).expect("lowering is no request"), before);
+        assert_eq!(raise_nofile(1).expect("a lower limit is a no-op"), before);
         let wanted = before.saturating_add(1);
-        let actual = raise_nofile(wanted).expect("the hard limit is ours");
+        let actual = raise_nofile(wanted).expect("raising within the hard limit succeeds");
         println!("{before} descriptors raised to {actual}, wanted {wanted}");
         assert!((before..=wanted).contains(&actual));
         assert_eq!(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX), actual);
         let maximum = getrlimit(Resource::Nofile).maximum;
         let lowered = Rlimit { current: Some(actual - 1), maximum };
-        setrlimit(Resource::Nofile, lowered).expect("lowering is free");
-        assert_eq!(raise_nofile(actual).expect("the hard limit is ours"), actual);
+        setrlimit(Resource::Nofile, lowered).expect("lowering needs no privilege");
+        assert_eq!(raise_nofile(actual).expect("raising within the hard limit succeeds"), actual);
         assert_eq!(getrlimit(Resource::Nofile).current, Some(actual));
     }
 
     #[test]
-    fn pins_the_calling_thread_alone() {
+    fn pins_only_the_calling_thread() {
         let allowed = sched_getaffinity(None).expect("a mask");
         let cpus: Vec<usize> = (0..CPUS_MAX).filter(|&cpu| allowed.is_set(cpu)).collect();
         thread::spawn(move || {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_cpu_that_is_not_there() {
+    fn rejects_a_nonexistent_cpu() {
         for cpu in [CPUS_MAX - 1, CPUS_MAX, usize::MAX] {
             let error = pin_current_thread(cpu).expect_err("no host has it");
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{error}");
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn lowers_the_calling_thread_alone() {
+    fn lowers_the_priority_of_only_the_calling_thread() {
         let before = getpriority_process(None).expect("a priority");
         let lowered = || {
             lower_priority().expect("no privilege is needed");

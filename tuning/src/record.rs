@@ -1,7 +1,7 @@
 //! The record of changed settings, with each previous value and what was written over it.
 //!
-//! The file on disk is always either the complete old record or the complete new one. After a
-//! reboot, the recorded values are no longer in force; the boot id tells.
+//! The file is replaced atomically. A reboot resets the settings and makes the record stale, which
+//! is detected by the boot id.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -25,9 +25,9 @@ const FORMAT: u32 = 1;
 pub enum Done {
     /// It has its new value.
     Set,
-    /// It would be changed, but this is a rehearsal.
+    /// It would be changed, but this is a dry run.
     Planned,
-    /// It would be restored, but this is a rehearsal.
+    /// It would be restored, but this is a dry run.
     Restorable,
     /// It has its previous value again.
     Restored,
@@ -44,7 +44,7 @@ pub struct Outcome {
     pub setting: String,
     /// Its previous value; `None` if the host no longer has this setting.
     pub from: Option<String>,
-    /// The value that it should have got.
+    /// The target value.
     pub to: String,
     /// What happened to it.
     #[serde(flatten)]
@@ -77,7 +77,7 @@ pub(crate) struct Change {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     format: u32,
-    /// The kernel's id for the current boot; `None` if it does not tell.
+    /// The kernel's id for the current boot; `None` if unknown.
     boot_id: Option<String>,
     pub(crate) changes: Vec<Change>,
 }
@@ -120,13 +120,13 @@ impl Record {
         self.boot_id != Record::empty(tree).boot_id
     }
 
-    /// Notes that the setting at `path` is about to change from `current` to `wanted`. Fails if the
-    /// record is full.
+    /// Records that the setting at `path` is about to change from `current` to `wanted`. Fails if
+    /// the record is full.
     pub(crate) fn note(&mut self, path: &str, current: &str, wanted: &str) -> Result<(), String> {
         let is_full = self.changes.len() == CHANGES_MAX;
         let known = self.changes.iter_mut().find(|change| change.path == path);
         match known {
-            // Somebody else has changed it since, so undo must restore that value.
+            // Another program has changed it since, so undo must restore that value.
             Some(change) if !change.written.iter().any(|written| written == current) => {
                 change.previous = current.to_owned();
                 change.written = vec![wanted.to_owned()];
@@ -145,13 +145,12 @@ impl Record {
         Ok(())
     }
 
-    /// Writes the record to disk, completely or not at all. An empty record is removed. An error is
-    /// one line.
+    /// Writes the record to disk atomically. An empty record is removed. An error is one line.
     pub(crate) fn save(&self, path: &Path) -> Result<(), String> {
         let saved = if self.changes.is_empty() { remove(path) } else { self.replace(path) };
         saved.map_err(|error| {
             let path = path.display();
-            format!("{path} cannot be written: {error} (root may, or choose another with --state)")
+            format!("{path} cannot be written: {error} (run as root, or choose another path with --state)")
         })
     }
 
@@ -193,8 +192,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_first_is_remembered() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn keeps_the_original_value() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut record = Record::empty(&Tree::new(folder.path()));
         let change = |record: &Record| {
             (record.changes[0].previous.clone(), record.changes[0].written.join(" "))
@@ -205,27 +204,27 @@ mod tests {
             ("2", "3", "1", "2 3"),
             // The write of 3 never happened.
             ("2", "3", "1", "2 3"),
-            // Somebody else set 7.
+            // Another program set 7.
             ("7", "3", "7", "3"),
         ] {
-            record.note("proc/sys/vm/swappiness", current, wanted).expect("room");
+            record.note("proc/sys/vm/swappiness", current, wanted).expect("the record is not full");
             assert_eq!(change(&record), (previous.into(), written.into()), "{current} {wanted}");
         }
         assert_eq!(record.changes.len(), 1);
     }
 
     #[test]
-    fn a_record_is_read_as_written_or_refused() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn round_trips_and_rejects_corrupt_files() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("deep/er/tune.json");
         assert_eq!(Record::load(&path), Ok(None));
         let mut record = Record::empty(&Tree::new(folder.path()));
-        record.note("a", "1", "2").expect("room");
+        record.note("a", "1", "2").expect("the record is not full");
         record.save(&path).expect("writable");
         fs::write(path.with_file_name("tune.json.new"), "{\"half").expect("writable");
         assert_eq!(Record::load(&path), Ok(Some(record.clone())));
-        record.note("b", "3", "4").expect("room");
-        record.save(&path).expect("what a crash left is no hindrance");
+        record.note("b", "3", "4").expect("the record is not full");
+        record.save(&path).expect("a leftover temporary file is replaced");
         assert_eq!(Record::load(&path), Ok(Some(record.clone())));
         for text in ["", "{}", "[]", "{\"format\":2,\"boot_id\":null,\"changes\":[]}", "\u{0}"] {
             fs::write(&path, text).expect("writable");
@@ -234,7 +233,7 @@ mod tests {
         }
         record.changes.clear();
         record.save(&path).expect("writable");
-        record.save(&path).expect("twice is once");
+        record.save(&path).expect("saving is idempotent");
         assert!(!path.exists());
     }
 }

@@ -14,7 +14,7 @@ const INDENT: usize = 10;
 const NAME_WIDTH: usize = 20;
 const FOUND_WIDTH: usize = 37;
 
-const _: () = assert!(INDENT + NAME_WIDTH + FOUND_WIDTH < COLUMNS_MAX - 20, "room for the wanted");
+const _: () = assert!(INDENT + NAME_WIDTH + FOUND_WIDTH < COLUMNS_MAX - 20, "the last column fits");
 
 /// The checks as a table. `colour` is for terminals; `explain` also gives reasons for checks that
 /// are fine.
@@ -98,7 +98,7 @@ fn summary(findings: &[Finding]) -> String {
     let safe = settings.filter(|setting| setting.safe && setting.is_off()).count();
     if safe > 0 {
         text.push_str(&format!(
-            "velodrome tune apply sets {safe} of the settings behind it, --dry-run shows them.\n"
+            "velodrome tune apply can fix {safe} of these settings; add --dry-run to list them.\n"
         ));
     }
     text
@@ -168,7 +168,7 @@ pub fn outcomes_table(outcomes: &[Outcome]) -> String {
             Done::Planned => "would be set".to_owned(),
             Done::Restorable => "would be restored".to_owned(),
             Done::Restored => "restored".to_owned(),
-            Done::Left(why) => format!("left: {why}"),
+            Done::Left(why) => format!("skipped: {why}"),
             Done::Failed(why) => format!("FAILED: {why}"),
         };
         let from = from.as_deref().unwrap_or("-");
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_broken_between_words() {
+    fn wraps_at_word_boundaries() {
         assert_eq!(wrap("", 5), [""]);
         assert_eq!(wrap("one two three", 7), ["one two", "three"]);
         assert_eq!(wrap("immeasurable x", 4), ["immeasurable", "x"]);

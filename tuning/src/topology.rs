@@ -1,5 +1,5 @@
-//! CPUs, their SMT siblings and their NUMA nodes. If the host does not tell, each CPU counts as a
-//! core of its own, and there is one node.
+//! CPUs, their SMT siblings and their NUMA nodes. If the host does not expose its topology, each
+//! CPU counts as its own core, on a single NUMA node.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Restores the previous settings. Settings that somebody else has changed since are left alone,
-//! and those that cannot be restored stay on the record.
+//! Restores the previous settings. Settings that another program has changed since are skipped, and
+//! those that cannot be restored stay in the record.
 
 use std::path::Path;
 
@@ -7,16 +7,16 @@ use crate::knob;
 use crate::record::{Change, Done, Outcome, Record};
 use crate::tree::Tree;
 
-/// Restores what the record in the file `state` lists, last change first, on the host under `root`.
-/// Without a record there is nothing to do. A `rehearsal` only tells what would be done. An error
-/// is one line and means that nothing was changed, or that the record could not be removed.
+/// Reverts the changes recorded in the file `state`, last first, on the host under `root`. Without
+/// a record there is nothing to do. A `dry_run` only reports what would be done. An error is one
+/// line and means that nothing was changed, or that the record could not be removed.
 pub fn undo(root: &Path, state: &Path, rehearsal: bool) -> Result<Vec<Outcome>, String> {
     let tree = Tree::new(root);
     let Some(mut record) = Record::load(state)? else { return Ok(Vec::new()) };
     let stale = record.is_stale(&tree);
     let mut outcomes = Vec::new();
     for change in record.changes.iter().rev() {
-        // Anybody may have written the record, so files that are not on the list are not even read.
+        // The record is untrusted, so files that are not on the allowlist are not even read.
         if !knob::is_writable(&change.path) {
             let done = Done::Failed("not a setting that may be changed".to_owned());
             outcomes.push(Outcome::new(&change.path, None, &change.previous, done));
@@ -38,17 +38,17 @@ pub fn undo(root: &Path, state: &Path, rehearsal: bool) -> Result<Vec<Outcome>, 
 }
 
 fn fate(change: &Change, found: Option<&str>, stale: bool) -> Done {
-    let Some(found) = found else { return Done::Left("gone from this host".to_owned()) };
+    let Some(found) = found else { return Done::Left("no longer exists on this host".to_owned()) };
     if found == change.previous {
-        return Done::Left("as it was".to_owned());
+        return Done::Left("already has its previous value".to_owned());
     }
     if stale {
-        return Done::Left("the host was restarted since".to_owned());
+        return Done::Left("the host has rebooted since".to_owned());
     }
     if change.written.iter().any(|written| written == found) {
         return Done::Restorable;
     }
-    Done::Left("someone else changed it since".to_owned())
+    Done::Left("changed externally since".to_owned())
 }
 
 fn restore(tree: &Tree, change: &Change) -> Done {

@@ -1,4 +1,4 @@
-//! Tests of `apply` and `undo`, on simulated hosts in a temporary folder.
+//! Tests of `apply` and `undo`, on simulated hosts in a temporary directory.
 
 mod fake;
 
@@ -38,11 +38,11 @@ fn count(outcomes: &[Outcome], done: &Done) -> usize {
 }
 
 #[test]
-fn what_apply_sets_undo_restores() {
+fn undo_reverts_apply() {
     let fake = neglected_server();
     let before = settings(&fake);
     let planned = tuning::apply(fake.root(), &state(&fake), &look(&fake), true).expect("a plan");
-    assert_eq!(settings(&fake), before, "a rehearsal changes nothing");
+    assert_eq!(settings(&fake), before, "a dry run changes nothing");
     assert!(!state(&fake).exists());
     let outcomes = apply(&fake);
     assert_eq!(count(&outcomes, &Done::Set), outcomes.len());
@@ -57,37 +57,37 @@ fn what_apply_sets_undo_restores() {
     assert_eq!(value("sys/class/net/eth0/queues/rx-7/rps_cpus"), "ffff0000,ffff0000");
     assert_eq!(value("sys/class/net/eth0/queues/tx-1/xps_cpus"), "2020202,02020202");
     assert_eq!(value("proc/sys/net/ipv4/ip_local_port_range"), "16384 60999");
-    assert_eq!(apply(&fake), [], "twice is once");
+    assert_eq!(apply(&fake), [], "apply is idempotent");
     let rehearsed = tuning::undo(fake.root(), &state(&fake), true).expect("a record");
     assert_eq!(count(&rehearsed, &Done::Restorable), outcomes.len());
     assert_eq!(settings(&fake), now);
     let restored = undo(&fake);
     assert_eq!(count(&restored, &Done::Restored), outcomes.len(), "{restored:#?}");
     assert_eq!(settings(&fake), before);
-    assert_eq!(undo(&fake), [], "twice is once");
+    assert_eq!(undo(&fake), [], "undo is idempotent");
 }
 
 #[test]
-fn undo_leaves_what_is_no_longer_ours() {
+fn undo_skips_settings_changed_externally() {
     let fake = neglected_server();
     apply(&fake);
     let fake =
         fake.file("proc/sys/vm/swappiness", "30\n").file("proc/sys/net/core/somaxconn", "128\n");
-    fs::remove_dir_all(fake.root().join("sys/class/net/eth0")).expect("the device is pulled");
+    fs::remove_dir_all(fake.root().join("sys/class/net/eth0")).expect("the device is removed");
     let outcomes = undo(&fake);
     let done = |name: &str| {
         let one = outcomes.iter().find(|one| one.setting.contains(name)).expect(name);
         format!("{:?}", one.done)
     };
-    assert!(done("vm.swappiness").contains("someone else"));
-    assert!(done("net.core.somaxconn").contains("as it was"));
-    assert!(done("rx-3/rps_cpus").contains("gone"));
+    assert!(done("vm.swappiness").contains("changed externally"));
+    assert!(done("net.core.somaxconn").contains("already has its previous value"));
+    assert!(done("rx-3/rps_cpus").contains("no longer exists"));
     assert_eq!(settings(&fake)["proc/sys/vm/swappiness"].as_deref(), Some("30"));
     assert_eq!(undo(&fake), []);
 }
 
 #[test]
-fn a_restart_of_the_host_undoes_by_itself() {
+fn a_reboot_makes_the_record_stale() {
     let fake = neglected_server();
     apply(&fake);
     // After a reboot the kernel has its own values. One of them equals what `apply` had set.
@@ -106,7 +106,7 @@ fn a_restart_of_the_host_undoes_by_itself() {
 }
 
 #[test]
-fn what_cannot_be_restored_stays_on_the_record() {
+fn a_failed_restore_stays_in_the_record() {
     let fake = neglected_server();
     apply(&fake);
     let path = fake.root().join("proc/sys/vm/swappiness");
@@ -132,7 +132,7 @@ fn what_cannot_be_restored_stays_on_the_record() {
 }
 
 #[test]
-fn a_record_of_anything_else_is_not_obeyed() {
+fn a_forged_or_corrupt_record_changes_nothing() {
     let fake = Fake::empty().file("proc/x", "").file("secret", "kept\n").file(
         STATE_PATH,
         "{\"format\":1,\"boot_id\":null,\"changes\":[{\"path\":\"secret\",\"previous\":\"lost\",\
@@ -149,7 +149,7 @@ fn a_record_of_anything_else_is_not_obeyed() {
 }
 
 #[test]
-fn nothing_off_is_nothing_changed() {
+fn apply_changes_nothing_on_a_tuned_host() {
     for fake in [small_vm(), Fake::empty()] {
         assert_eq!(apply(&fake), []);
         assert_eq!(undo(&fake), []);
@@ -158,7 +158,7 @@ fn nothing_off_is_nothing_changed() {
 }
 
 #[test]
-fn what_may_not_be_written_is_reported() {
+fn a_failed_write_is_reported() {
     let fake = container();
     let outcomes = apply(&fake);
     assert_eq!(outcomes.len(), 1);

@@ -35,7 +35,7 @@ fn check(findings: &[Finding], expected: &[(&str, Verdict, &str, &str)]) {
 }
 
 #[test]
-fn a_tuned_virtual_machine_of_two_cores_has_nothing_off() {
+fn a_tuned_two_core_vm_passes_all_checks() {
     let fake = small_vm();
     check(
         &findings(fake.root(), IoUring::Works),
@@ -46,14 +46,14 @@ fn a_tuned_virtual_machine_of_two_cores_has_nothing_off() {
             ("swappiness", Verdict::Good, "60, without swap", ""),
             ("busy poll", Verdict::Good, "poll 50 µs, read 50 µs", ""),
             ("governor", Verdict::Good, "none", ""),
-            ("CPUs without tick", Verdict::Good, "so few CPUs", ""),
+            ("CPUs without tick", Verdict::Good, "too few CPUs", ""),
             ("network interrupts", Verdict::Unknown, "", ""),
         ],
     );
 }
 
 #[test]
-fn a_neglected_server_is_told_everything() {
+fn an_untuned_server_gets_every_finding() {
     use Verdict::{Advice, Important};
     let refused = IoUring::Refused("io_uring is refused (EPERM): allow this".into());
     check(
@@ -94,7 +94,7 @@ fn a_neglected_server_is_told_everything() {
 }
 
 #[test]
-fn a_container_is_told_of_its_bounds() {
+fn container_limits_are_reported() {
     use Verdict::{Advice, Important};
     let refused = IoUring::Refused("io_uring is refused".into());
     let fake = container();
@@ -140,7 +140,7 @@ fn port_ranges() {
 #[test]
 fn network_queues() {
     use Verdict::{Advice, Good};
-    // CPUs, receive queues, what RPS is told, what XPS is told.
+    // CPUs, receive queues, RPS mask, XPS mask, expected verdict.
     for (cpus, queues, rps, xps, verdict) in [
         (2, 1, "0", None, Good),
         (8, 1, "0", None, Advice),
@@ -165,7 +165,7 @@ fn network_queues() {
 }
 
 #[test]
-fn isolated_cpus_must_be_the_shards() {
+fn shards_must_run_on_the_isolated_cpus() {
     let isolated = |list: &str, allowed: &str| {
         let fake = tuned(Fake::machine(8, 1, 1))
             .file("sys/devices/system/cpu/isolated", list)
@@ -182,13 +182,13 @@ fn isolated_cpus_must_be_the_shards() {
 }
 
 #[test]
-fn a_host_that_tells_nothing_has_nothing_off() {
+fn a_host_without_proc_and_sys_has_no_warnings() {
     let fake = Fake::empty();
     check(&look(&fake), &[]);
 }
 
 #[test]
-fn nonsense_in_any_file_is_survived() {
+fn tolerates_garbage_in_any_file() {
     let paths = [
         "proc/sys/kernel/osrelease",
         "proc/sys/kernel/numa_balancing",
@@ -243,7 +243,7 @@ fn nonsense_in_any_file_is_survived() {
 }
 
 #[test]
-fn reports_fit_a_terminal_and_a_program() {
+fn table_fits_a_terminal_and_json_is_valid() {
     for fake in [small_vm(), neglected_server(), container(), Fake::empty()] {
         let findings = look(&fake);
         let report = tuning::table(&findings, false, false);
@@ -262,7 +262,7 @@ fn reports_fit_a_terminal_and_a_program() {
 }
 
 #[test]
-fn files_for_a_host_like_this_one() {
+fn generates_systemd_and_sysctl_files() {
     let findings = look(&neglected_server().file("sys/devices/system/cpu/isolated", "8-63\n"));
     let files = tuning::systemd_files(&findings, "/opt/a b/100%/velodrome");
     let [(_, node), _, (_, tune), (_, sysctl)] = &files[..] else { panic!("{files:?}") };
@@ -276,7 +276,7 @@ fn files_for_a_host_like_this_one() {
         assert_eq!(node.lines().filter(|found| *found == line).count(), 1, "{line}:\n{node}");
     }
     assert!(tune.contains("ExecStop=-\"/opt/a b/100%%/velodrome\" tune undo\n"), "{tune}");
-    // Cargo puts it where the service sees nothing.
+    // `cargo install` puts the binary in a directory that the service's sandbox hides.
     let files = tuning::systemd_files(&findings, "/root/.cargo/bin/velodrome");
     let (node, tune) = (&files[0].1, &files[2].1);
     assert!(node.contains("ExecStart=\"/usr/local/bin/velodrome\" --config"), "{node}");
@@ -289,7 +289,7 @@ fn files_for_a_host_like_this_one() {
         "-net.core.somaxconn = 4096",
         "-net.ipv4.ip_local_port_range = 16384 60999",
         "-vm.swappiness = 1",
-        "# yours to decide: vm.overcommit_memory = 0",
+        "# review before enabling: vm.overcommit_memory = 0",
     ] {
         assert!(sysctl.lines().any(|found| found == line), "{line}:\n{sysctl}");
     }
@@ -299,7 +299,7 @@ fn files_for_a_host_like_this_one() {
 }
 
 #[test]
-fn this_very_host_is_only_looked_at() {
+fn checks_and_dry_run_work_on_the_real_host() {
     let findings = findings(std::path::Path::new("/"), IoUring::NotTried);
     println!("{}", tuning::table(&findings, false, false));
     assert!(findings.iter().any(|one| one.check == "CPUs" && one.found.starts_with("shards on")));

@@ -8,7 +8,7 @@ use velodrome_tuning::{Cgroup, Cpu, CpuSet, Host, HugePages, Limit, memory_defau
 const MIB: u64 = 1 << 20;
 
 #[test]
-fn a_virtual_machine_of_two_cores() {
+fn reads_a_two_core_vm() {
     let host = Fake::machine(2, 1, 1)
         .memory_mib(4096)
         .file("proc/self/status", "Name:\tx\nCpus_allowed:\t3\nCpus_allowed_list:\t0-1\n")
@@ -28,7 +28,7 @@ fn a_virtual_machine_of_two_cores() {
 }
 
 #[test]
-fn a_server_of_64_cpus_two_threads_a_core_and_two_nodes() {
+fn reads_a_64_cpu_server_with_smt_and_two_numa_nodes() {
     let host = Fake::machine(64, 2, 2).memory_mib(256 * 1024).read("0-63");
     assert_eq!(host.topology.core_count(), 32);
     assert_eq!(host.topology.node_count(), 2);
@@ -42,7 +42,7 @@ fn a_server_of_64_cpus_two_threads_a_core_and_two_nodes() {
 }
 
 #[test]
-fn newer_kernels_name_the_siblings_otherwise() {
+fn reads_smt_siblings_from_core_cpus_list() {
     let host = Fake::empty()
         .file("sys/devices/system/cpu/online", "0-3")
         .file("sys/devices/system/cpu/cpu2/topology/core_cpus_list", "2-3")
@@ -60,7 +60,7 @@ fn cpus_that_are_offline_or_outside_the_mask_are_not_allowed() {
 }
 
 #[test]
-fn a_host_that_tells_nothing_has_one_cpu() {
+fn a_host_without_proc_and_sys_has_one_cpu() {
     let host = Fake::empty().read("");
     assert_eq!(host.topology.cpus, [Cpu { id: 0, core: 0, node: 0 }]);
     assert_eq!(host.affinity, None);
@@ -76,7 +76,7 @@ fn a_host_that_tells_nothing_has_one_cpu() {
 }
 
 #[test]
-fn garbage_is_taken_as_nothing() {
+fn garbage_is_treated_as_unknown() {
     let host = Fake::empty()
         .file("sys/devices/system/cpu/online", "0-\u{fffd}")
         .file("proc/meminfo", "MemTotal: many kB\n")
@@ -92,7 +92,7 @@ fn garbage_is_taken_as_nothing() {
 }
 
 #[test]
-fn version_2_takes_the_tightest_group_around() {
+fn cgroup_v2_uses_the_tightest_limit_of_all_ancestors() {
     let host = Fake::machine(8, 1, 1)
         .memory_mib(32 * 1024)
         .file("proc/self/cgroup", "0::/kube/pod/box\n")
@@ -120,7 +120,7 @@ fn version_2_takes_the_tightest_group_around() {
 }
 
 #[test]
-fn a_container_that_sees_its_own_group_as_the_root() {
+fn a_container_may_see_its_own_cgroup_as_the_root() {
     for line in ["0::/", "0::/docker/0123/of/the/host", "0::/../../elsewhere"] {
         let host = Fake::machine(4, 1, 1)
             .file("proc/self/cgroup", line)
@@ -134,7 +134,7 @@ fn a_container_that_sees_its_own_group_as_the_root() {
 }
 
 #[test]
-fn version_1_has_a_folder_for_each_controller() {
+fn cgroup_v1_has_one_hierarchy_per_controller() {
     let host = Fake::machine(8, 1, 1)
         .memory_mib(16 * 1024)
         .file(
@@ -189,7 +189,7 @@ fn settings_and_limits() {
 }
 
 #[test]
-fn this_very_host() {
+fn reads_the_real_host() {
     let host = Host::read_here();
     println!("{host}\n{host:?}");
     let allowed = host.allowed();

@@ -23,7 +23,7 @@ fn check(host: &Host, cores: &str, shards: Option<usize>, expected: (&[usize], u
 }
 
 #[test]
-fn one_cpu_of_several_gets_no_shard() {
+fn one_cpu_is_left_without_a_shard() {
     let host = |cpus| Fake::machine(cpus, 1, 1).read("");
     check(&host(1), "", None, (&[0], 0, true));
     check(&host(2), "", None, (&[0], 1, false));
@@ -33,21 +33,21 @@ fn one_cpu_of_several_gets_no_shard() {
 }
 
 #[test]
-fn shards_are_pinned_where_they_are_in_nobodys_way() {
+fn shards_are_pinned_only_with_spare_cpus_or_explicit_cores() {
     let pinned = |host: &Host, cores, shards| plan(host, cores, shards).pinned;
     let host = |cpus| Fake::machine(cpus, 1, 1).read("");
     assert!(pinned(&host(4), "", None) && !pinned(&host(2), "", None));
-    assert!(!pinned(&host(2), "", Some(1)), "its clients want a CPU, too");
+    assert!(!pinned(&host(2), "", Some(1)), "local clients need a CPU too");
     assert!(!pinned(&host(4), "", Some(4)), "they take every CPU");
-    assert!(pinned(&host(4), "0-3", None), "as asked");
+    assert!(pinned(&host(4), "0-3", None), "explicit cores");
     let quota = Fake::machine(8, 1, 1)
         .file("sys/fs/cgroup/cgroup.controllers", "cpu")
         .file("sys/fs/cgroup/cpu.max", "400000 100000");
-    assert!(!pinned(&quota.read(""), "", None), "others have the same CPUs");
+    assert!(!pinned(&quota.read(""), "", None), "a quota implies shared CPUs");
 }
 
 #[test]
-fn given_cores_are_all_for_shards() {
+fn explicit_cores_all_get_shards() {
     let host = Fake::machine(8, 1, 1).read("");
     check(&host, "0", None, (&[0], 0, true));
     check(&host, "0,2-5", None, (&[0, 2, 3, 4, 5], 5, true));
@@ -56,7 +56,7 @@ fn given_cores_are_all_for_shards() {
 }
 
 #[test]
-fn asked_shards_leave_cpus_alone_or_go_round() {
+fn an_explicit_shard_count_leaves_cpus_unused_or_wraps_around() {
     let host = Fake::machine(2, 1, 1).read("");
     check(&host, "", Some(1), (&[0], 1, false));
     check(&host, "", Some(2), (&[0, 1], 1, true));
@@ -93,7 +93,7 @@ fn physical_cores_come_before_their_siblings() {
 }
 
 #[test]
-fn the_mask_bounds_the_plan() {
+fn the_affinity_mask_limits_the_plan() {
     let host = Fake::machine(16, 1, 1).read("3,9");
     check(&host, "", None, (&[3], 9, false));
     check(&host, "9", None, (&[9], 9, true));
@@ -118,21 +118,21 @@ fn a_quota_counts_as_whole_cpus() {
     let says =
         |shards, text: &str| plan(&host("150000"), "", shards).notes.join("\n").contains(text);
     assert!(says(None, "quota is 1.5 of 8 CPUs"));
-    assert!(says(Some(2), "worth fewer CPUs (1)"));
-    assert!(!says(Some(1), "worth fewer"));
+    assert!(says(Some(2), "allows fewer CPUs (1)"));
+    assert!(!says(Some(1), "allows fewer"));
 }
 
 #[test]
-fn more_cpus_than_shards_can_be() {
+fn the_shard_count_is_capped() {
     let host = Fake::machine(384, 1, 1).read("");
     let plan = plan(&host, "", None);
     assert_eq!(plan.shard_cpus.len(), SHARDS_MAX);
     assert_eq!((plan.control_cpu, plan.shared), (SHARDS_MAX, false));
-    assert!(plan.notes[0].contains("the most there can be"), "{:?}", plan.notes);
+    assert!(plan.notes[0].contains("the maximum"), "{:?}", plan.notes);
 }
 
 #[test]
-fn impossible_wishes_are_refused_with_what_is_possible() {
+fn invalid_choices_are_rejected_with_the_valid_range() {
     let host = Fake::machine(4, 1, 1).read("0-2");
     let refused = |cores: Option<CpuSet>, shards| {
         let error = plan_shards(&host, cores, shards).expect_err("impossible");
@@ -148,7 +148,7 @@ fn impossible_wishes_are_refused_with_what_is_possible() {
 }
 
 #[test]
-fn a_cpuset_partition_has_cpus_that_the_groups_around_it_lack() {
+fn a_cpuset_partition_has_cpus_that_its_ancestors_lack() {
     for (kind, is_pinned) in [("root", false), ("isolated", true), ("isolated invalid", false)] {
         for (group, mask) in [("0::/cache", "4-6"), ("0::/cache/node", "4-6"), ("0::/cache", "")] {
             let host = Fake::machine(8, 1, 1)
@@ -165,7 +165,7 @@ fn a_cpuset_partition_has_cpus_that_the_groups_around_it_lack() {
 }
 
 #[test]
-fn the_affinity_mask_outweighs_files_that_contradict_it() {
+fn the_affinity_mask_overrides_contradicting_files() {
     check(&Fake::machine(2, 1, 1).read("5-6"), "", None, (&[5], 6, false));
     check(&Fake::empty().read("3"), "", None, (&[3], 3, true));
     let foreign_group = Fake::machine(8, 1, 1)

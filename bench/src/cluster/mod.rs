@@ -1,7 +1,7 @@
-//! Measures what a cluster of three nodes costs beside a node alone.
+//! Measures the overhead of a three-node cluster relative to a standalone node.
 //!
-//! As in `compare`, all servers run side by side, what is compared takes turns, and only ratios
-//! within one round count.
+//! As in `compare`, all servers run at the same time, measurements alternate between them, and only
+//! ratios within one round are meaningful.
 
 mod nodes;
 mod owned;
@@ -34,27 +34,27 @@ use owned::Owned;
 const GET: &str = "-c 50 -P 16 --size 32 --read 1";
 const SET: &str = "-c 50 -P 16 --size 32 --read 0";
 const SET_ONE_AT_A_TIME: &str = "-c 1 -P 1 --size 32 --read 0";
-/// The memory limit of nodes that get more than fits.
+/// The memory limit of the nodes that are overfilled.
 const FULL_BYTES: u64 = 64 << 20;
 
 #[derive(Args, Debug)]
 pub struct Cluster {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// Another velodrome binary, to compare a node alone with
+    /// A second velodrome binary; also compare the two builds as standalone nodes
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
-    /// Number of rounds; each measures everything once
+    /// Number of rounds; each round runs every measurement once
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// Duration of one measurement
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = seconds)]
     seconds: f64,
-    /// How long idle nodes are watched
+    /// How long to measure idle nodes
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = seconds)]
     idle: f64,
-    /// About how many keys each node is the primary of; a node alone has them all
+    /// Approximate number of keys per primary; the standalone node stores all keys
     #[arg(long, default_value = "500k", value_parser = count)]
     keys: u64,
     #[command(flatten)]
@@ -63,30 +63,30 @@ pub struct Cluster {
     output: Output,
 }
 
-/// A load, and the one it is compared with.
+/// A workload and its baseline.
 struct Row<'a> {
     names: [&'static str; 2],
-    /// Compare median latencies instead of processor time.
+    /// Compare median latency instead of CPU time.
     by_latency: bool,
-    /// Our goal: the highest ratio.
+    /// The highest ratio we aim for.
     goal: f64,
     sides: Box<Sides<'a>>,
     rounds: Vec<[f64; 2]>,
 }
 
-/// Makes both loads of a row from the keys of the first node and of the second.
+/// Builds both sides of a row from the keys owned by the first and the second node.
 type Sides<'a> = dyn Fn(&[Arc<Trace>; 2]) -> Result<[Side<'a>; 2]> + 'a;
 
 struct Side<'a> {
-    /// They are sent one after the other.
+    /// Run sequentially.
     loads: Vec<(Target, Plan)>,
-    /// The nodes whose processor time counts.
+    /// The nodes whose CPU time is measured.
     nodes: Vec<&'a Server>,
 }
 
 impl Cluster {
     /// # Errors
-    /// If a node does not start, does not join the others, or answers wrongly.
+    /// If a node fails to start or to join the cluster, or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
         let (core, two_cores) =
@@ -94,14 +94,14 @@ impl Cluster {
         let start = |name: &str, program: &Path, cores: &[usize], flags: &[String]| {
             Server::start(name, Kind::Velodrome, program, cores, flags)
         };
-        let alone = &start("node alone", &self.velodrome, core, &[])?;
+        let alone = &start("standalone", &self.velodrome, core, &[])?;
         let [one, two, three] = &start_three(&self.velodrome, [self.cores.server_core; 3], &[])?;
         let columns =
-            ["measured", "beside", "unit", "measured", "beside", "ratio", "range", "goal"];
-        let mut table = Table::new("A cluster of three nodes", columns);
+            ["measured", "baseline", "unit", "measured", "baseline", "ratio", "range", "goal"];
+        let mut table = Table::new("Three-node cluster", columns);
         self.idle([one, two, three, alone])?.into_iter().for_each(|row| table.row(row));
 
-        eprintln!("filling the nodes");
+        eprintln!("preloading the nodes");
         let all_keys = shuffled_keys(3 * self.keys);
         let mut owned = Owned::new([one, two], all_keys.clone())?;
         let [keys_of_one, keys_of_two] = &owned.keys.each_ref().map(|keys| only_requested(keys));
@@ -110,12 +110,12 @@ impl Cluster {
         self.fill(alone, keys_of_one)?;
         self.fill(alone, keys_of_two)?;
 
-        // The third node has copies of all these keys, and is the primary of none.
+        // The third node is a replica for all these keys and the primary for none.
         let items = (keys_of_one.keys.len() + keys_of_two.keys.len()) as f64;
         let weights = [used_bytes(three)? / items, used_bytes(alone)? / items];
-        table.row(single(["item on a copy", "on a node alone"], "bytes", weights));
+        table.row(single(["item on a replica", "standalone"], "bytes", weights));
         let filled = [resident_mib(three)?, resident_mib(alone)?];
-        table.row(single(["node with all keys", "node alone"], "MiB", filled));
+        table.row(single(["node with all keys", "standalone"], "MiB", filled));
 
         let own_ports = ["--port-per-core".to_owned()];
         let two_shards = &start("two shards", &self.velodrome, &two_cores, &own_ports)?;
@@ -126,47 +126,43 @@ impl Cluster {
             self.fill(server, &all_keys)?;
         }
 
-        // The same load on two servers, with the keys of one node.
+        // The same workload on two servers, using the keys that one node owns.
         let both = |servers: [_; 2], node: usize, flags| {
             move |keys: &[Arc<Trace>; 2]| {
                 Ok(servers.map(|to| self.side(to, &keys[node], flags, &[to])))
             }
         };
         let mut rows = vec![
-            Row::new(["GET at a node without the key", "at the node with it"], 2.5, |[keys, _]| {
+            Row::new(["GET, forwarded", "GET on the primary"], 2.5, |[keys, _]| {
                 Ok([two, one].map(|to| self.side(to, keys, GET, &[one, two])))
             }),
-            Row::new(["GET at a node of three", "node alone"], 1.03, both([two, alone], 1, GET)),
+            Row::new(["GET on the primary", "standalone"], 1.03, both([two, alone], 1, GET)),
+            Row::new(["SET at ONE, two replicas", "standalone"], 2.0, both([one, alone], 0, SET)),
             Row::new(
-                ["SET at ONE, two more copies", "node alone"],
-                2.0,
-                both([one, alone], 0, SET),
-            ),
-            Row::new(
-                ["SET at QUORUM, two more copies", "node alone"],
+                ["SET at QUORUM, two replicas", "standalone"],
                 2.0,
                 both([two, alone], 1, SET),
             ),
             Row {
                 by_latency: true,
                 ..Row::new(
-                    ["SET at QUORUM, one at a time", "node alone"],
+                    ["SET at QUORUM, no pipelining", "standalone"],
                     f64::NAN,
                     both([two, alone], 1, SET_ONE_AT_A_TIME),
                 )
             },
-            Row::new(["GET, two shards with own ports", "one shard"], 1.15, |[keys, _]| {
+            Row::new(["GET, two shards, port per core", "one shard"], 1.15, |[keys, _]| {
                 Ok([self.core_by_core(two_shards, keys)?, self.side(alone, keys, GET, &[alone])])
             }),
         ];
         if let Some(other) = &other {
             rows.push(Row::new(
-                ["GET, node alone", "other build"],
+                ["GET, standalone", "other build"],
                 1.02,
                 both([alone, other], 0, GET),
             ));
             rows.push(Row::new(
-                ["SET, node alone", "other build"],
+                ["SET, standalone", "other build"],
                 1.02,
                 both([alone, other], 0, SET),
             ));
@@ -174,7 +170,7 @@ impl Cluster {
         for round in 0..self.rounds {
             for row in &mut rows {
                 let measured = owned.unmoved(|keys| row.measure(keys, round % 2));
-                let found = measured.with_context(|| row.names.join(" beside "))?;
+                let found = measured.with_context(|| row.names.join(" vs "))?;
                 let (name, [it, beside]) = (row.names[0], found);
                 eprintln!("round {} of {}, {name}: {it:.0}, {beside:.0}", round + 1, self.rounds);
                 row.rounds.push(found);
@@ -186,10 +182,10 @@ impl Cluster {
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
 
-    /// Processor time and memory of nodes without clients: the highest of the cluster's, beside those
-    /// of the last node, which is alone.
+    /// CPU time and memory of idle nodes: the maximum over the three cluster nodes, and the value
+    /// for the last node, which is standalone.
     fn idle(&self, nodes: [&Server; 4]) -> Result<[[Cell; 8]; 2]> {
-        eprintln!("watching idle nodes for {} s", self.idle);
+        eprintln!("measuring idle nodes for {} s", self.idle);
         let cpu_ns = || nodes.iter().map(|node| spent_ns(&[node])).collect::<Result<Vec<_>>>();
         let (before, began) = (cpu_ns()?, Instant::now());
         while began.elapsed().as_secs_f64() < self.idle {
@@ -204,22 +200,22 @@ impl Cluster {
         let mib = nodes.iter().map(|node| resident_mib(node));
         let beside =
             |figures: Vec<f64>| [figures[..3].iter().copied().fold(0.0, f64::max), figures[3]];
-        let names = ["idle node", "node alone"];
+        let names = ["idle node", "standalone"];
         Ok([
             single(names, "CPU %", beside(percent.collect())),
             single(names, "MiB", beside(mib.collect::<Result<_>>()?)),
         ])
     }
 
-    /// What an item takes of a memory limit that is full.
+    /// The memory limit divided by the number of items retained once the cache is full.
     fn kept(&self) -> Result<[Cell; 8]> {
-        eprintln!("filling three nodes and one beyond their memory");
+        eprintln!("overfilling the cluster and a standalone node");
         let limit = format!("--max-memory={FULL_BYTES}");
         let core = self.cores.server_core;
         let [one, ..] = &start_three(&self.velodrome, [core; 3], &[&limit])?;
         let alone =
             &Server::start("full node", Kind::Velodrome, &self.velodrome, &[core], &[limit])?;
-        // With their values, they take twice the limit.
+        // Keys and values together take twice the memory limit.
         let keys = &shuffled_keys(FULL_BYTES / 40);
         let bytes_per_item = |node: &Server| {
             self.fill(node, keys)?;
@@ -230,23 +226,23 @@ impl Cluster {
             anyhow::Ok(FULL_BYTES as f64 / items as f64)
         };
         let found = [bytes_per_item(one)?, bytes_per_item(alone)?];
-        let mut row = single(["memory limit by items kept", "node alone"], "bytes", found);
-        // At least 92 % of what a node alone keeps.
+        let mut row = single(["memory limit per retained item", "standalone"], "bytes", found);
+        // The cluster should retain at least 92 % as many items as a standalone node.
         row[7] = (1.0 / 0.92).into();
         Ok(row)
     }
 
-    /// For how long a key cannot be written while nodes come and go.
+    /// How long a key is unavailable for writes while a node joins or leaves.
     fn pauses(&self) -> Result<[[Cell; 8]; 2]> {
-        eprintln!("letting a fourth node join and leave");
+        eprintln!("adding and removing a fourth node");
         let keys = &shuffled_keys(self.keys);
         let fill = |node: &Server| self.fill(node, keys);
         let cores = [self.cores.server_core, self.cores.load_core];
         let pauses = pauses::measure(&self.velodrome, cores, fill)?;
-        let row = |name, pause| single([name, "nothing moves"], "p99 ms", [pause, pauses.calm]);
+        let row = |name, pause| single([name, "steady state"], "p99 ms", [pause, pauses.calm]);
         Ok([
-            row("no write of a key, join", pauses.join),
-            row("no write of a key, leave", pauses.leave),
+            row("write stall during a join", pauses.join),
+            row("write stall during a leave", pauses.leave),
         ])
     }
 
@@ -275,11 +271,11 @@ impl Cluster {
         Side { loads: vec![load], nodes: nodes.to_vec() }
     }
 
-    /// Sends each of two cores the requests for its own keys, one core after the other. The load runs
-    /// on the core that rests, so that both are measured alike on a host with two.
+    /// Sends each of two shards the requests for its own keys, one shard at a time. The load
+    /// generator runs on the idle shard's core, so both are measured alike on a two-core host.
     fn core_by_core<'a>(&self, node: &'a Server, keys: &Arc<Trace>) -> Result<Side<'a>> {
         let mut cores = [self.cores.server_core, self.cores.load_core];
-        // Shards take their cores in ascending order.
+        // Shards are assigned to cores in ascending order.
         cores.sort_unstable();
         let loads = places(node)?
             .into_iter()
@@ -318,7 +314,7 @@ impl<'a> Row<'a> {
 }
 
 impl Side<'_> {
-    /// Processor time an answer in nanoseconds, or the median latency in microseconds.
+    /// CPU time per request in nanoseconds, or the median latency in microseconds.
     fn measure(&self, by_latency: bool) -> Result<f64> {
         let (before_ns, mut answered, mut p50_us) = (spent_ns(&self.nodes)?, 0, 0.0);
         for (target, plan) in &self.loads {
@@ -331,7 +327,7 @@ impl Side<'_> {
     }
 }
 
-/// Different keys, requested in random order.
+/// `count` distinct keys, requested in random order.
 fn shuffled_keys(count: u64) -> Arc<Trace> {
     let keys = (0..count).map(|number| format!("key:{number:020}").into_bytes());
     let keys: Vec<_> = keys.map(Vec::into_boxed_slice).collect();
@@ -340,33 +336,32 @@ fn shuffled_keys(count: u64) -> Arc<Trace> {
     Arc::new(Trace { keys, requests, sizes: Vec::new() })
 }
 
-/// Without the keys that are never requested, which a filling would write as well.
+/// Drops the keys that are never requested, so that preloading does not write them.
 fn only_requested(all: &Trace) -> Arc<Trace> {
     let keys: Vec<_> = all.requests.iter().map(|it| all.keys[*it as usize].clone()).collect();
     Arc::new(Trace { requests: (0..keys.len() as u32).collect(), keys, sizes: Vec::new() })
 }
 
-/// A row of something that was measured once.
+/// A row for a single measurement, which has no range.
 fn single([name, beside]: [&str; 2], unit: &str, [it, other]: [f64; 2]) -> [Cell; 8] {
     let figures = [it, other, it / other].map(Cell::from);
     let [it, other, ratio] = figures;
     [name.into(), beside.into(), unit.into(), it, other, ratio, "".into(), f64::NAN.into()]
 }
 
-/// Processor time of all these nodes so far.
+/// Total CPU time of these nodes so far.
 fn spent_ns(nodes: &[&Server]) -> Result<u64> {
-    nodes.iter().map(|node| cpu_ns(node.pid())).sum::<Option<u64>>().context("a node has ended")
+    nodes.iter().map(|node| cpu_ns(node.pid())).sum::<Option<u64>>().context("a node has exited")
 }
 
 fn resident_mib(node: &Server) -> Result<f64> {
-    let bytes = resident_bytes(node.pid()).context("a node has ended")?;
+    let bytes = resident_bytes(node.pid()).context("a node has exited")?;
     Ok(bytes as f64 / f64::from(1 << 20))
 }
 
-/// Memory that a node's items take with their index, by its own account. Resident memory also has the
-/// latest writes, which are kept for copies that lag.
+/// The node's `used_memory`: items plus index. RSS would also include the replication backlog.
 fn used_bytes(node: &Server) -> Result<f64> {
     let info = ask(node.address(), &[b"INFO", b"memory"])?;
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok());
-    used.context("INFO names no memory")
+    used.context("INFO has no used_memory")
 }

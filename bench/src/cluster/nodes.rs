@@ -1,4 +1,4 @@
-//! Three nodes that form a cluster, and which slots each of them has.
+//! Starts a three-node cluster and reads its slot assignment.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use crate::signals;
 use crate::trace::Trace;
 use crate::workload::slot_of;
 
-/// What cluster clients take for a node: a node, or one of its cores if each has a port.
+/// An entry of `CLUSTER NODES`: a node, or one of its shards with `--port-per-core`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) port: u16,
@@ -23,7 +23,8 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The requests for keys that lie here. All keys keep their numbers, on which their values depend.
+    /// The requests for keys that this endpoint owns. Keys keep their indexes, from which their
+    /// values are derived.
     pub(super) fn part_of(&self, all: &Trace) -> Arc<Trace> {
         let is_here: Vec<bool> = all.keys.iter().map(|key| self.has(key)).collect();
         let requests = all.requests.iter().copied().filter(|it| is_here[*it as usize]).collect();
@@ -49,15 +50,15 @@ impl Place {
     }
 }
 
-/// Which slots lie where, as `node` says.
+/// The slot assignment as reported by `node`.
 pub(super) fn places(node: &Server) -> Result<Vec<Place>> {
     let text = ask(node.address(), &[b"CLUSTER", b"NODES"])?;
     let places = text.lines().map(Place::parse).collect::<Option<_>>();
-    places.with_context(|| format!("{} answered CLUSTER NODES with {text:?}", node.name))
+    places.with_context(|| format!("{} replied to CLUSTER NODES with {text:?}", node.name))
 }
 
-/// Starts three nodes, and waits until each has a copy of everything. Writes of the first node's keys
-/// are answered at ONE, those of the others at QUORUM.
+/// Starts three nodes and waits until every group is fully replicated. Writes to the first node's
+/// keys are acknowledged at consistency ONE, all others at QUORUM.
 pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> Result<[Server; 3]> {
     // All ports must be known before the first node starts. The kernel chooses them.
     let ports: Vec<TcpListener> =
@@ -82,10 +83,10 @@ pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> R
     Ok(nodes)
 }
 
-/// Waits until a node knows of two others, and of nothing that will move.
+/// Waits until the node sees a three-node cluster with no rebalancing pending.
 pub(super) fn await_calm(node: &Server) -> Result<()> {
     let deadline = Instant::now() + JOIN_WAIT_MAX;
-    // A node refuses to answer until it has joined.
+    // A node rejects this command until it has joined.
     let status = || ask(node.address(), &[b"CLUSTER", b"STATUS"]);
     let is_complete = |status: String| {
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
@@ -99,7 +100,7 @@ pub(super) fn await_calm(node: &Server) -> Result<()> {
     Ok(())
 }
 
-/// Whether every group of slots has three copies, and nothing will move any more.
+/// Whether every group has a replication factor of three and no migration is pending.
 pub(super) fn is_complete(status: &Value) -> bool {
     let copies = |node: &Value| node["copies"].as_u64().unwrap_or_default();
     let nodes = status["nodes"].as_array();
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_cluster_nodes_says_which_slots_a_port_has() {
+    fn parses_port_and_slots_from_a_cluster_nodes_line() {
         let place =
             Place::parse("ab 127.0.0.1:7000@17000 myself,master - 0 0 5 connected 0-95 7 15495");
         let place = place.unwrap();
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_complete_when_nothing_is_left_to_copy() {
+    fn cluster_is_converged_once_fully_replicated_and_balanced() {
         let status = |copies: u32, misplaced: u32| {
             let nodes = [copies, 512, 512].map(|copies| serde_json::json!({ "copies": copies }));
             serde_json::json!({ "groups": 512, "groups_misplaced": misplaced, "nodes": nodes })

@@ -1,5 +1,6 @@
-//! Which keys two nodes are the primaries of. That changes while they are measured, because a busy node exchanges groups
-//! with idle ones. The load follows, as a cluster client would.
+//! Tracks which keys two nodes are the primaries for. Ownership changes during a benchmark, because
+//! load balancing moves groups from busy to idle nodes. The load generator follows, as a
+//! cluster-aware client would.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use super::nodes::{Place, await_calm, places};
 use crate::server::Server;
 use crate::trace::Trace;
 
-/// How often a measurement is made before the nodes count as restless.
+/// Attempts at a measurement before giving up because ownership keeps changing.
 const TRIES: usize = 5;
 
 pub(super) struct Owned<'a> {
@@ -34,7 +35,7 @@ impl<'a> Owned<'a> {
         Ok(Owned { nodes, all, places, keys })
     }
 
-    /// Measures with the keys of both nodes, and again if some have moved meanwhile.
+    /// Runs `measure` with both nodes' keys, and retries if ownership changed meanwhile.
     pub(super) fn unmoved<T>(
         &mut self,
         measure: impl Fn(&[Arc<Trace>; 2]) -> Result<T>,
@@ -46,6 +47,6 @@ impl<'a> Owned<'a> {
             }
             *self = Owned::new(self.nodes, self.all.clone())?;
         }
-        bail!("keys moved during every measurement: choose shorter --seconds")
+        bail!("slots migrated during every attempt; use a shorter --seconds")
     }
 }

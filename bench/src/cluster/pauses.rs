@@ -1,4 +1,4 @@
-//! What clients feel while a node joins and leaves: for how long a key cannot be written.
+//! Measures write stalls: how long a key cannot be written while a node joins or leaves.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -16,23 +16,23 @@ use crate::server::{Kind, LOOK_EVERY, Server, ask};
 use crate::signals;
 use crate::workload::slot_of;
 
-/// Slots that share their copies move together, so one key of them shows what all feel.
+/// The slots of a group migrate together, so one key is representative of its group.
 const SLOTS_PER_GROUP: u16 = 32;
 const GROUPS: u16 = 512;
-/// One group of so many is written to. More clients would keep the nodes busier than any move.
+/// Only every n-th group gets a writer. More writers would load the nodes more than the migration.
 const GROUPS_A_WRITER: usize = 4;
-/// How long writers without an answer wait before they look again.
+/// How long the writers sleep between polls when no reply has arrived.
 const WRITERS_PAUSE: Duration = Duration::from_micros(100);
 
-/// The longest time without a write that 99 % of all keys have seen, in milliseconds.
+/// The p99, over keys, of the longest gap between acknowledged writes, in milliseconds.
 pub(super) struct Pauses {
     pub(super) calm: f64,
     pub(super) join: f64,
     pub(super) leave: f64,
 }
 
-/// Writes to three nodes without a break while a fourth one joins, takes its part of the keys that `fill` writes, and
-/// leaves. Two nodes share a core.
+/// Writes continuously to three nodes while a fourth joins, receives its share of the keys that
+/// `fill` wrote, and leaves. Two nodes share each core.
 pub(super) fn measure(
     program: &Path,
     cores: [usize; 2],
@@ -62,7 +62,9 @@ fn status(node: &Server) -> Result<Value> {
 
 fn start_fourth(program: &Path, core: usize, member: &Server) -> Result<Server> {
     let status = status(member)?;
-    let peer = status["nodes"][0]["peer_address"].as_str().context("a node without address")?;
+    let peer = status["nodes"][0]["peer_address"]
+        .as_str()
+        .context("CLUSTER STATUS has no peer_address")?;
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
     let flags = [
         "--node-id=four".to_owned(),
@@ -73,7 +75,7 @@ fn start_fourth(program: &Path, core: usize, member: &Server) -> Result<Server> 
     Server::start("four", Kind::Velodrome, program, &[core], &flags)
 }
 
-/// Waits until the cluster has this many nodes, and nothing moves any more.
+/// Waits until the cluster has this many nodes and rebalancing has finished.
 fn wait(member: &Server, nodes: usize) -> Result<()> {
     let deadline = Instant::now() + JOIN_WAIT_MAX;
     loop {
@@ -83,12 +85,12 @@ fn wait(member: &Server, nodes: usize) -> Result<()> {
             return Ok(());
         }
         signals::check()?;
-        ensure!(Instant::now() < deadline, "the move did not end in time: {status}");
+        ensure!(Instant::now() < deadline, "rebalancing timed out: {status}");
         std::thread::sleep(LOOK_EVERY);
     }
 }
 
-/// Writes to keys all the time until `change` is over.
+/// Writes continuously until `change` returns.
 fn pause_during(nodes: &[Server], change: impl FnOnce() -> Result<()>) -> Result<f64> {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -100,7 +102,7 @@ fn pause_during(nodes: &[Server], change: impl FnOnce() -> Result<()>) -> Result
     })
 }
 
-/// Returns the longest time without an acknowledged write that 99 % of the keys have seen, in milliseconds.
+/// Returns the p99, over keys, of the longest gap between acknowledged writes, in milliseconds.
 fn write_until(nodes: &[Server], is_over: &AtomicBool) -> Result<f64> {
     let writer =
         |group: u16| Writer::new(&nodes[usize::from(group) / GROUPS_A_WRITER % nodes.len()], group);
@@ -122,7 +124,7 @@ fn write_until(nodes: &[Server], is_over: &AtomicBool) -> Result<f64> {
     Ok(longest[longest.len() * 99 / 100].as_secs_f64() * 1000.0)
 }
 
-/// A client that writes one key, and asks again when it is refused.
+/// A client that writes one key in a loop and retries after errors.
 struct Writer {
     stream: TcpStream,
     request: Vec<u8>,
@@ -135,7 +137,7 @@ impl Writer {
     fn new(node: &Server, group: u16) -> Result<Writer> {
         let keys = (0..).map(|number: u32| format!("pause:{number}"));
         let key = keys.into_iter().find(|key| slot_of(key.as_bytes()) / SLOTS_PER_GROUP == group);
-        let key = key.context("a group without keys")?;
+        let key = key.context("no key hashes to this group")?;
         let mut request = Vec::new();
         encode_command(&mut request, &[b"SET", key.as_bytes(), b"value"]);
         let mut stream = TcpStream::connect(node.address())?;
@@ -146,14 +148,14 @@ impl Writer {
         Ok(Writer { stream, request, answer, acknowledged: Instant::now(), longest })
     }
 
-    /// Takes the answer if there is one, and writes again. Returns whether it did.
+    /// Consumes the reply if it is complete and sends the next write. Returns whether it did.
     fn go_on(&mut self) -> Result<bool> {
         let mut bytes = [0; 256];
         match self.stream.read(&mut bytes) {
             Ok(0) => bail!("a node has closed a connection"),
             Ok(count) => self.answer.extend_from_slice(&bytes[..count]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                ensure!(self.acknowledged.elapsed() < ANSWER_WAIT_MAX, "a key cannot be written");
+                ensure!(self.acknowledged.elapsed() < ANSWER_WAIT_MAX, "timed out writing a key");
                 return Ok(false);
             }
             Err(error) => return Err(error.into()),

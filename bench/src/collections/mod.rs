@@ -1,7 +1,7 @@
-//! Measures what commands on collections and scripts cost, beside another server: processor time, by redis-benchmark,
-//! and memory.
+//! Benchmarks collection commands and scripts against another server: CPU time, with
+//! redis-benchmark as the client, and memory.
 //!
-//! Each collection has a million elements, so most commands meet memory that is not in the processor's caches.
+//! Each collection has a million elements, so most commands miss the CPU caches.
 
 mod weights;
 
@@ -17,8 +17,8 @@ use crate::server::{Cores, Kind, Server};
 use crate::signals;
 use crate::units::count;
 
-/// Commands with the most processor time that we want them to take, as a share of Valkey's. `#` is a random number
-/// below the number of elements.
+/// Each command with its target CPU time as a fraction of Valkey's. `#` stands for a random number
+/// below the element count.
 const COMMANDS: &[(&str, f64)] = &[
     ("SADD set #", 0.85),
     ("SISMEMBER set #", 0.85),
@@ -34,11 +34,11 @@ const COMMANDS: &[(&str, f64)] = &[
     ("XADD stream * field #", 0.6),
     (RENEWAL, 0.7),
 ];
-/// A script that renews a lock if that is the client's own: GET, a comparison and PEXPIRE. It has no blanks, which separate
-/// arguments.
+/// A script that extends a lock if the client owns it: GET, compare, PEXPIRE. It contains no
+/// spaces, because spaces separate arguments.
 const RENEWAL: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]and(redis.call('pexpire',KEYS[1],ARGV[2]))or(0)) \
                        1 lock# token 900000";
-/// What fills them.
+/// The commands that preload the collections.
 const FILLS: &[&str] = &[
     "SET lock# token",
     "SADD set #",
@@ -47,30 +47,30 @@ const FILLS: &[&str] = &[
     "RPUSH list #",
     "XADD stream * field #",
 ];
-/// Fillings have so many requests for an element, as some numbers come again.
+/// Preload requests per element. Random numbers repeat, so one request each would leave gaps.
 const FILLS_EACH: u64 = 3;
 
 #[derive(Args, Debug)]
 pub struct Collections {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// The server to compare with
+    /// Server to compare against
     #[arg(long, default_value = "valkey")]
     peer: Kind,
-    /// Only commands that begin like this
+    /// Run only the commands that start with one of these prefixes
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Number of rounds
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Elements of each collection
+    /// Number of elements per collection
     #[arg(long, default_value = "1m", value_parser = count)]
     elements: u64,
-    /// Requests of one measurement
+    /// Number of requests per measurement
     #[arg(long, default_value = "500k", value_parser = count)]
     requests: u64,
-    /// Requests that a connection sends before it waits for their answers
+    /// Pipeline depth: requests in flight per connection
     #[arg(short = 'P', long, default_value_t = 16)]
     pipeline: usize,
     #[command(flatten)]
@@ -81,7 +81,7 @@ pub struct Collections {
 
 impl Collections {
     /// # Errors
-    /// If a server does not start, or answers wrongly.
+    /// If a server fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         let commands: Vec<_> = COMMANDS.iter().filter(|(name, _)| self.is_wanted(name)).collect();
         ensure!(
@@ -92,7 +92,7 @@ impl Collections {
         servers.iter().try_for_each(|server| self.fill(server))?;
         let peer = format!("{:?}", self.peer).to_lowercase();
         let title =
-            format!("ns/op of commands on {} elements, {} at once", self.elements, self.pipeline);
+            format!("ns/op of commands on {} elements, pipeline {}", self.elements, self.pipeline);
         let columns = ["command", "velodrome", &peer, "ratio", "range", "goal"];
         let mut table = Table::new(&title, columns);
         for (command, goal) in commands {
@@ -124,7 +124,7 @@ impl Collections {
         self.only.is_empty() || self.only.iter().any(|start| command.starts_with(start.as_str()))
     }
 
-    /// Our server and the peer, both empty.
+    /// Starts Velodrome and the peer, both empty.
     fn start(&self) -> Result<[Server; 2]> {
         let start = |name, kind, program| {
             Server::start(name, kind, program, &[self.cores.server_core], &[])
@@ -135,14 +135,14 @@ impl Collections {
 
     fn fill(&self, server: &Server) -> Result<()> {
         let name = &server.name;
-        // Only what the wanted commands use.
+        // Preload only the keys that the selected commands use.
         let key = |command: &str| command.split(' ').nth(1).unwrap_or_default().to_owned();
         let is_used = |fill: &&&str| {
             COMMANDS.iter().any(|(it, _)| self.is_wanted(it) && it.contains(&key(fill)))
         };
         for command in FILLS.iter().filter(is_used) {
             let requests = self.elements * FILLS_EACH;
-            eprintln!("filling {name}: {command}");
+            eprintln!("preloading {name}: {command}");
             let flags = self.flags(command, 64, requests);
             run(server, self.cores.load_core, &flags)
                 .with_context(|| format!("{name}: {command}"))?;

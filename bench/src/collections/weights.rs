@@ -1,4 +1,4 @@
-//! What an element of a collection takes beside its own bytes.
+//! Measures the memory overhead per collection element.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -13,8 +13,8 @@ use crate::signals;
 const ELEMENTS: u64 = 1_000_000;
 const AT_ONCE: u64 = 1000;
 
-/// A name, the command that adds an element, the number of keys, and the most bytes that we want. `E` is an element of 16
-/// bytes, `S` a score, which counts as 8.
+/// Name, command that adds an element, number of keys, and target overhead in bytes. `E` is a
+/// 16-byte element; `S` is a score, which counts as 8 bytes.
 const CASES: [(&str, &str, u64, f64); 6] = [
     ("set", "SADD K E", 1, 5.5),
     ("hash, 16 + 16", "HSET K E E", 1, 8.5),
@@ -24,9 +24,9 @@ const CASES: [(&str, &str, u64, f64); 6] = [
     ("100,000 sets of 10", "SADD K E", ELEMENTS / 10, 5.0),
 ];
 
-/// Weighs each case in servers of its own: ours and the peer.
+/// Measures each case on a fresh Velodrome and a fresh peer.
 pub(super) fn table(peer: &str, start: impl Fn() -> Result<[Server; 2]>) -> Result<Table> {
-    let title = "Bytes of used_memory for an element beside its own, with a million of 16 bytes";
+    let title = "Overhead per element in bytes of used_memory, one million 16-byte elements";
     let mut table = Table::new(title, ["collection", "velodrome", peer, "goal"]);
     for (name, command, keys, goal) in CASES {
         let [own, other] = start()?.map(|server| weigh(&server, command, keys));
@@ -56,7 +56,7 @@ fn weigh(server: &Server, command: &str, keys: u64) -> Result<f64> {
         stream.get_mut().write_all(&requests)?;
         for line in (&mut stream).lines().take(AT_ONCE as usize) {
             let line = line?;
-            ensure!(line.starts_with(':'), "{} answered {line}", server.name);
+            ensure!(line.starts_with(':'), "{} replied {line}", server.name);
         }
     }
     let own = 16 * command.matches(" E").count() + 8 * command.matches(" S").count();

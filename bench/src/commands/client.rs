@@ -1,4 +1,4 @@
-//! A client that sends requests which were encoded before, and only looks whether they are refused.
+//! A client that sends pre-encoded requests and checks replies only for errors.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -13,7 +13,7 @@ use crate::server::Server;
 pub(super) struct Client {
     connections: Vec<TcpStream>,
     block: Vec<u8>,
-    /// How many replies one request gets: several if it is a transaction.
+    /// Replies per request: more than one for a transaction.
     replies_each: usize,
 }
 
@@ -33,7 +33,8 @@ impl Client {
         Ok(Client { connections, block: vec![0; 256 << 10], replies_each })
     }
 
-    /// Sends `pipeline` requests on each connection. Each gets the next ones once it has their answers.
+    /// Sends `requests` in batches of `pipeline`, round-robin over the connections. A connection
+    /// gets its next batch once the previous one is complete.
     pub(super) fn exchange(&mut self, requests: &[Vec<u8>], pipeline: usize) -> Result<()> {
         let count = self.connections.len();
         let mut owed = vec![0; count];
@@ -57,13 +58,13 @@ impl Client {
                 continue;
             };
             let answer = &bytes[start..start + skipped.consumed];
-            ensure!(!answer.starts_with(b"-"), "the answer was {}", answer.escape_ascii());
+            ensure!(!answer.starts_with(b"-"), "the server replied {}", answer.escape_ascii());
             (start, answers) = (start + answer.len(), answers - 1);
         }
         Ok(())
     }
 
-    /// Whether the first connection has received something.
+    /// Whether the first connection is readable.
     fn has_answer(&self) -> Result<bool> {
         let stream = &self.connections[0];
         stream.set_nonblocking(true)?;
@@ -73,7 +74,8 @@ impl Client {
     }
 }
 
-/// Sends one request. Until its answer begins, another client reads key after key. Returns the longest of those reads.
+/// Measures head-of-line blocking: sends one request while a second client issues GETs until the
+/// reply starts to arrive. Returns the highest GET latency.
 pub(super) fn longest_wait_us(server: &Server, request: &[u8], replies: usize) -> Result<f64> {
     let (mut one, mut other) =
         (Client::connect(server, 1, replies)?, Client::connect(server, 1, 1)?);

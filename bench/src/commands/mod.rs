@@ -1,6 +1,7 @@
-//! Measures commands on strings other than GET and SET beside another server, with one key and with many.
+//! Benchmarks single-key and multi-key string commands, other than GET and SET, against another
+//! server.
 //!
-//! Each measurement takes the next keys of a million in random order, so they are not in the processor's caches.
+//! Each measurement draws its keys at random from a million, so they miss the CPU caches.
 
 mod client;
 
@@ -25,7 +26,7 @@ use crate::units::count;
 const VALUE: &[u8] = b"a value with thirty-two bytes...";
 /// A rate limiter's transaction, as redis-py's `pipeline()` sends it.
 const TRANSACTION: &str = "MULTI INCR EXPIRE EXEC";
-/// Commands on one key, and what stands behind the key.
+/// Single-key commands, with the arguments that follow the key.
 const SINGLES: &[(&str, &[&[u8]])] = &[
     ("TTL", &[]),
     ("GETRANGE", &[b"4", b"19"]),
@@ -33,34 +34,35 @@ const SINGLES: &[(&str, &[&[u8]])] = &[
     ("PUBLISH", &[VALUE]),
     (TRANSACTION, &[]),
 ];
-/// The same for commands on many keys. MSET brings back what DEL has removed.
+/// Multi-key commands, with the arguments that follow each key. MSET restores what DEL removed.
 const MULTIPLES: &[(&str, &[&[u8]])] =
     &[("MGET", &[]), ("EXISTS", &[]), ("DEL", &[]), ("MSET", &[VALUE])];
-/// Our goal for these: the most processor time for a key, as a share of the peer's.
+/// Target CPU time per key for multi-key commands, as a fraction of the peer's.
 const GOAL: f64 = 0.5;
-/// Keys of one measurement, unless one request has more.
+/// Keys per measurement, unless a single request has more.
 const KEYS_MEASURED: usize = 100_000;
-/// A server has done what requests left for later once it works for less than a tenth of the time. After so many looks it
-/// counts as done anyway.
+/// Most polls while waiting for a server to finish background work, which is when its CPU use drops
+/// below 10 %.
 const LOOKS_MAX: usize = 100;
-/// About so many keys are asked for at a time, in up to 16 requests on each of up to 50 connections.
+/// Approximate number of keys in flight, over up to 50 connections with a pipeline depth of up to
+/// 16.
 const KEYS_AT_ONCE: usize = 8_000;
 
 #[derive(Args, Debug)]
 pub struct Commands {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// The server to compare with
+    /// Server to compare against
     #[arg(long, default_value = "valkey")]
     peer: Kind,
-    /// Numbers of keys in one request; 1 measures the commands on one key
+    /// Keys per request, comma-separated; 1 selects the single-key commands
     #[arg(long, value_delimiter = ',', default_value = "10,100,1k,10k,100k,1", value_parser = count)]
     counts: Vec<u64>,
     /// Number of rounds
     #[arg(long, default_value_t = 7)]
     rounds: usize,
-    /// Number of keys in each server
+    /// Number of keys to preload into each server
     #[arg(long, default_value = "1m", value_parser = count)]
     keys: u64,
     #[command(flatten)]
@@ -69,7 +71,7 @@ pub struct Commands {
     output: Output,
 }
 
-/// A command with so many keys.
+/// A command and its number of keys.
 #[derive(Clone, Copy)]
 struct Request {
     name: &'static str,
@@ -81,13 +83,13 @@ struct Request {
 #[derive(Clone, Copy)]
 struct Cost {
     ns_per_key: f64,
-    /// The longest wait of another client while one such request runs.
+    /// The highest latency that another client sees while one such request runs.
     wait_us: f64,
 }
 
 impl Commands {
     /// # Errors
-    /// If a server does not start, or refuses a request.
+    /// If a server fails to start or rejects a request.
     pub fn run(&self) -> Result<()> {
         let fits = |count: &u64| (1..=self.keys).contains(count);
         ensure!(self.counts.iter().all(fits), "--counts must be 1 to --keys");
@@ -104,13 +106,13 @@ impl Commands {
         let mut keys: Vec<u64> = (0..self.keys).collect();
         let fill = Request { name: "MSET", behind_key: &[VALUE], keys: 100 }.encode(&keys);
         for server in &servers {
-            eprintln!("filling {}", server.name);
+            eprintln!("preloading {}", server.name);
             Client::connect(server, 1, 1)?.exchange(&fill, 16)?;
         }
         let mut rng = SmallRng::seed_from_u64(1);
         let peer = format!("{:?}", self.peer).to_lowercase();
         let columns =
-            ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "others wait µs", &peer];
+            ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "max stall µs", &peer];
         let mut table = Table::new(&format!("Commands on {} strings", self.keys), columns);
         for count in self.counts.iter().map(|count| *count as usize) {
             let commands = if count == 1 { SINGLES } else { MULTIPLES };
@@ -140,7 +142,7 @@ impl Commands {
 }
 
 impl Request {
-    /// As many requests as these keys need.
+    /// Encodes as many requests as it takes to cover `keys`.
     fn encode(self, keys: &[u64]) -> Vec<Vec<u8>> {
         let encode = |keys: &[u64]| {
             if self.name == TRANSACTION {
@@ -159,7 +161,8 @@ impl Request {
         keys.chunks(self.keys).map(encode).collect()
     }
 
-    /// Sends the last request alone, to see how long others wait, and the rest as fast as they are answered.
+    /// Sends all requests but the last at full speed to measure CPU time, then the last on its own
+    /// to measure how long it stalls other clients.
     fn measure(self, server: &Server, requests: &[Vec<u8>]) -> Result<Cost> {
         signals::check()?;
         let (last, rest) =
@@ -190,7 +193,7 @@ impl Request {
     }
 }
 
-/// [`TRANSACTION`] on the counter of this number.
+/// Encodes [`TRANSACTION`] for counter `number`.
 fn transaction(number: u64) -> Vec<u8> {
     let (key, mut request) = (format!("hits:{number:020}").into_bytes(), Vec::new());
     let commands: [&[&[u8]]; 4] =
@@ -199,9 +202,9 @@ fn transaction(number: u64) -> Vec<u8> {
     request
 }
 
-/// A server's processor time once it has nothing left to do, such as freeing memory.
+/// The server's CPU time once it has finished background work, such as freeing memory.
 fn spent_at_rest_ns(server: &Server) -> Result<u64> {
-    let spent_ns = || cpu_ns(server.pid()).context("the server ended");
+    let spent_ns = || cpu_ns(server.pid()).context("the server exited");
     let mut last_ns = spent_ns()?;
     for _ in 0..LOOKS_MAX {
         std::thread::sleep(LOOK_EVERY);
@@ -219,7 +222,7 @@ mod tests {
     use crate::server::ask;
 
     #[test]
-    fn every_request_is_sent_once_and_a_refusal_is_an_error() {
+    fn sends_each_request_once_and_fails_on_an_error_reply() {
         let kind = Kind::Redis;
         if !kind.is_installed() {
             return println!("skipped: {} is not installed", kind.program());

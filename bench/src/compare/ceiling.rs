@@ -1,15 +1,13 @@
-//! Searches for the highest rate that a server can answer in time.
+//! Searches for the highest request rate that a server sustains within a latency bound.
 
 use anyhow::Result;
 
 /// The first rate tried, in requests per second. The search gives up below an eighth of it.
 const START: u64 = 100_000;
-/// The search ends when the highest rate served and the lowest rate not served differ by less than
-/// this factor.
+/// The search ends when the highest passing and the lowest failing rate are within this factor.
 const CLOSE: f64 = 1.03;
 
-/// Raises the rate by half until one is not served, then halves the gap. Returns 0 if no rate is
-/// served.
+/// Raises the rate by 50 % until it fails, then bisects. Returns 0 if no rate passes.
 pub(super) fn search(mut is_served: impl FnMut(u64) -> Result<bool>) -> Result<u64> {
     let (mut served, mut refused) = (0, None);
     loop {
@@ -34,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_search_comes_close_in_few_measurements() {
+    fn search_converges_in_few_measurements() {
         for ceiling in [0, 60_000, 100_000, 123_456, 999_999, 4_000_000] {
             let mut measurements = 0;
             let found = search(|rate| {

@@ -1,8 +1,8 @@
 //! Compares Velodrome with other servers, or with another build of itself.
 //!
-//! All servers are started and filled side by side. They take turns for each load, and each round
-//! begins with a different server. So drift of the machine affects all of them alike. Only ratios
-//! within one round count.
+//! All servers are started and preloaded up front. Each workload runs on them in turn, and each
+//! round starts with a different server, so drift in machine speed affects all alike. Only ratios
+//! within one round are meaningful.
 
 mod ceiling;
 pub(crate) mod redis_benchmark;
@@ -20,51 +20,51 @@ use crate::server::{Cores, Kind, Server};
 use crate::signals;
 use crate::units::{count, seconds};
 
-/// If more than this percentage of reads finds nothing, the figures mean nothing.
+/// A measurement with a higher miss ratio than this, in percent, is invalid.
 const MISSING_PERCENT_MAX: f64 = 1.0;
-/// A rate counts as not served only after this many attempts, because a virtual machine may be
-/// stopped for a millisecond at any time.
+/// A rate fails only after this many attempts, because a virtual machine can be paused for a
+/// millisecond at any time.
 const TRIES: u32 = 5;
 
 #[derive(Args, Debug)]
 pub struct Compare {
-    /// Servers to compare with Velodrome; by default all that are installed
+    /// Servers to compare against [default: all that are installed]
     #[arg(long, value_delimiter = ',')]
     peers: Vec<Kind>,
-    /// The velodrome binary; others, separated by commas, are compared with the first
+    /// Path of the velodrome binary; further comma-separated builds are compared with the first
     #[arg(long, value_delimiter = ',', default_value = Kind::Velodrome.program())]
     velodrome: Vec<PathBuf>,
-    /// A flag for velodrome, such as --velodrome-arg=--driver=epoll; can be repeated
+    /// Extra flag for velodrome, such as --velodrome-arg=--driver=epoll; repeatable
     #[arg(long, value_name = "FLAG")]
     velodrome_arg: Vec<String>,
-    /// Compare with memcached in one of its own protocols: text, meta or binary
+    /// Compare against memcached over one of its protocols: text, meta or binary
     #[arg(long, value_name = "PROTOCOL", value_parser = memcached_protocol, conflicts_with = "peers")]
     memcached: Option<Protocol>,
-    /// Compare a node of two shards, on both cores, with one of one shard
+    /// Compare a two-shard node, running on both cores, with a single-shard node
     #[arg(long, conflicts_with = "peers")]
     two_shards: bool,
-    /// Encrypt all connections, and also measure handshakes
+    /// Use TLS on all connections, and also measure handshakes
     #[arg(long, conflicts_with_all = ["memcached", "redis_benchmark"])]
     tls: bool,
-    /// Only loads whose names contain these words, such as P16 or "GET 32"
+    /// Run only the workloads whose names contain these words, such as P16 or "GET 32"
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Number of rounds; each runs every load once on every server
+    /// Number of rounds; each round runs every workload once on every server
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// Duration of one measurement
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = seconds)]
     seconds: f64,
-    /// Send every server this many requests per second, rather than as many as it answers
+    /// Run an open loop at this many requests per second instead of saturating the servers
     #[arg(long, value_parser = count)]
     rate: Option<u64>,
-    /// Search for the highest rate that each server answers with a p99 below this, such as 1ms
+    /// Find the highest rate that each server sustains with a p99 latency below TIME, such as 1ms
     #[arg(long, value_name = "TIME", value_parser = seconds, conflicts_with = "rate")]
     p99: Option<f64>,
-    /// Let redis-benchmark generate the load (GET and SET only)
+    /// Use redis-benchmark as the load generator (GET and SET only)
     #[arg(long, conflicts_with_all = ["rate", "p99"])]
     redis_benchmark: bool,
-    /// Factor on the number of keys
+    /// Multiplier for the number of keys
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     #[command(flatten)]
@@ -73,17 +73,17 @@ pub struct Compare {
     output: Output,
 }
 
-/// For example, `GET 32 c50 P16` reads values of 32 bytes over 50 connections, with 16 requests at
-/// a time on each.
+/// A named workload. `GET 32 c50 P16` reads 32-byte values over 50 connections at pipeline depth
+/// 16.
 struct Load {
     name: String,
     plan: Plan,
-    /// Our goal: the most processor time per operation, relative to Redis and Valkey.
+    /// Target CPU time per operation, as a fraction of Redis's or Valkey's.
     goal: f64,
 }
 
 impl Load {
-    /// Our goal beside this server.
+    /// The target ratio against this kind of server; NaN if there is none.
     fn goal_beside(&self, kind: Kind, in_its_protocol: bool) -> f64 {
         match (kind, self.plan.pipeline) {
             (Kind::Redis | Kind::Valkey, _) => self.goal,
@@ -104,13 +104,13 @@ fn memcached_protocol(name: &str) -> Result<Protocol, String> {
     }
 }
 
-/// A load, with the figures of every server in every round.
+/// A workload with its results, by round and then by server.
 struct Row {
     load: Load,
     rounds: Vec<Vec<Figures>>,
 }
 
-/// The loads. Those that use the same dataset are next to each other.
+/// All workloads. Those that share a dataset are adjacent.
 fn loads(scale: f64) -> Vec<Load> {
     let load = |(operation, size, connections, pipeline, goal)| {
         let (keys, mix) = match operation {
@@ -140,7 +140,7 @@ fn loads(scale: f64) -> Vec<Load> {
     loads.map(load).into()
 }
 
-/// The loads over TLS. In the last one, each connection has its handshake, reads once and ends.
+/// The TLS workloads. In the last, each connection does a full handshake and one read, then closes.
 fn encrypted_loads(scale: f64) -> Vec<Load> {
     let is_wanted =
         |load: &Load| load.name.ends_with("32 c50 P1") || load.name.ends_with("32 c50 P16");
@@ -175,7 +175,7 @@ impl Row {
     }
 }
 
-/// The median of the rounds' ratios, their range, and our goal.
+/// The median of the per-round ratios, their range, and the target.
 pub(crate) fn ratio_cells(ratios: impl Iterator<Item = f64> + Clone, goal: f64) -> [Cell; 3] {
     let (min, max) = (ratios.clone().fold(f64::MAX, f64::min), ratios.clone().fold(0.0, f64::max));
     [median(ratios).into(), Cell::Text(format!("{min:.2}..{max:.2}")), goal.into()]
@@ -183,7 +183,7 @@ pub(crate) fn ratio_cells(ratios: impl Iterator<Item = f64> + Clone, goal: f64) 
 
 impl Compare {
     /// # Errors
-    /// If a server does not start, answers wrongly or loses its keys.
+    /// If a server fails to start, sends a wrong reply or loses keys.
     pub fn run(&self) -> Result<()> {
         let mut loads = if self.tls { encrypted_loads(self.scale) } else { loads(self.scale) };
         let has = |name: &str, words: &String| format!("{name} ").contains(&format!("{words} "));
@@ -206,7 +206,7 @@ impl Compare {
         self.output.write(&record)
     }
 
-    /// Starts and fills all servers. The one under test comes first.
+    /// Starts and preloads all servers. The server under test comes first.
     fn servers(&self, load: &Load, tls: Option<&Certificate>) -> Result<Vec<(Kind, Server)>> {
         let installed = Kind::value_variants().iter().copied().filter(|kind| kind.is_installed());
         let peers = match self.memcached.is_none()
@@ -247,7 +247,7 @@ impl Compare {
                 (_, Some(it)) => Server::start_encrypted(it, &name, kind, &program, cores, flags)?,
                 (None, None) => Server::start(&name, kind, &program, cores, flags)?,
             };
-            eprintln!("filling {name} with {} keys", load.plan.workload.keys);
+            eprintln!("preloading {name} with {} keys", load.plan.workload.keys);
             if self.redis_benchmark {
                 redis_benchmark::fill(&server, load, self.cores.load_core)?;
             } else {
@@ -263,8 +263,8 @@ impl Compare {
         let (mut rows, mut names) = (Vec::new(), Vec::new());
         let mut loads = loads.into_iter().peekable();
         while let Some(first) = loads.next() {
-            // The length of the values decides the size of the dataset, so servers hold only one
-            // dataset at a time.
+            // The value size determines the dataset. Start fresh servers for each size, so that
+            // only one dataset is in memory at a time.
             let size = first.plan.workload.size.clone();
             let servers = self.servers(&first, tls)?;
             let mut group = vec![first];
@@ -327,16 +327,16 @@ impl Compare {
                 let points = tried.iter().map(|(rate, it)| (*rate as f64 / 1000.0, it.p99_us));
                 lines.push(Line { name: server.name.clone(), points: points.collect() });
             }
-            let title = format!("99th percentile against load, {}", load.name);
-            record.plots.push(Plot::new(&title, "thousand requests a second", "µs", lines));
+            let title = format!("p99 latency vs throughput, {}", load.name);
+            record.plots.push(Plot::new(&title, "thousand requests/s", "µs", lines));
         }
         record.tables.push(table);
         Ok(record)
     }
 }
 
-/// The first measurement in which the p99 is below `p99_us` and everything was sent; if there is
-/// none, the one with the lowest p99.
+/// Returns the first measurement that sent every request with a p99 below `p99_us`, and `true`. If
+/// none did, returns the one with the lowest p99, and `false`.
 fn best(load: &Load, server: &Server, rate: u64, p99_us: f64) -> Result<(Figures, bool)> {
     let mut best = Figures { p99_us: f64::MAX, ..Figures::default() };
     for _ in 0..TRIES {
@@ -356,12 +356,15 @@ fn measure(load: &Load, server: &Server, rate: Option<u64>) -> Result<Outcome> {
     measured.with_context(|| format!("{} on {}", load.name, server.name))
 }
 
-/// Measures once. Fails if the figures would mean nothing: an answer was wrong, or keys are gone.
+/// Measures once. Fails if the results are invalid because a reply was wrong or keys are missing.
 pub(crate) fn measure_soundly(plan: &Plan, target: &Target, rate: Option<u64>) -> Result<Outcome> {
     let outcome = run(plan, target, Stage::Measure { rate }, &mut |_| {})?;
     outcome.check()?;
     let missing = outcome.figures.missing_percent;
-    ensure!(missing < MISSING_PERCENT_MAX, "{missing:.1} % of the keys are gone");
+    ensure!(
+        missing < MISSING_PERCENT_MAX,
+        "{missing:.1} % of the reads missed; the server has lost keys"
+    );
     Ok(outcome)
 }
 
@@ -371,7 +374,7 @@ fn record(servers: &[(Kind, String)], rows: &[Row], as_memcached: bool) -> Recor
     for (peer, (kind, name)) in servers.iter().enumerate().skip(1) {
         let columns = ["k/s", "p50 µs", "p99 µs", "ns/op"].into_iter().flat_map(|it| [it, name]);
         let columns = ["load"].into_iter().chain(columns).chain(["ns/op ratio", "range", "goal"]);
-        let mut table = Table::new(&format!("{} beside {name}", servers[0].1), columns);
+        let mut table = Table::new(&format!("{} vs {name}", servers[0].1), columns);
         for row in rows {
             table.row(row.cells(peer, row.load.goal_beside(*kind, as_memcached)));
         }
@@ -387,7 +390,7 @@ fn record(servers: &[(Kind, String)], rows: &[Row], as_memcached: bool) -> Recor
     if lines[0].points.is_empty() {
         return record;
     }
-    let (x, y) = ("requests at once on each connection", "thousand answers a second");
+    let (x, y) = ("pipeline depth", "thousand requests/s");
     record.plots.push(Plot::new("Reads of 32 bytes over 50 connections", x, y, lines));
     record
 }
@@ -397,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_formed_round_by_round() {
+    fn ratios_are_computed_per_round() {
         // In each round both servers are twice as slow as in the last. The ratio must not change.
         let figures =
             |ns_per_op| Figures { ns_per_op, k_per_s: 1e3 / ns_per_op, ..Figures::default() };
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_one_each() {
+    fn workload_names_are_unique() {
         let names: std::collections::HashSet<_> =
             loads(1.0).into_iter().map(|it| it.name).collect();
         assert_eq!(names.len(), loads(0.1).len());

@@ -1,4 +1,5 @@
-//! Uses redis-benchmark, which most people have, instead of our own load generator. It knows every command.
+//! Drives redis-benchmark as an alternative load generator. It is widely installed and can send any
+//! command.
 
 use std::process::Command;
 
@@ -26,16 +27,17 @@ pub(super) fn measure(server: &Server, load: &Load, core: usize) -> Result<Figur
     measure_costs(server, core, requests, &flags_of(load, pipeline, requests, test))
 }
 
-/// Sends so many requests, as `flags` say, and measures the server's processor time.
+/// Runs redis-benchmark with `flags`, which must send `requests` requests, and measures the
+/// server's CPU time.
 pub(crate) fn measure_costs(
     server: &Server,
     core: usize,
     requests: u64,
     flags: &str,
 ) -> Result<Figures> {
-    let before_ns = cpu_ns(server.pid()).context("the server ended")?;
+    let before_ns = cpu_ns(server.pid()).context("the server exited")?;
     let found = run(server, core, flags)?;
-    let spent_ns = cpu_ns(server.pid()).context("the server ended")?.saturating_sub(before_ns);
+    let spent_ns = cpu_ns(server.pid()).context("the server exited")?.saturating_sub(before_ns);
     Ok(Figures { ns_per_op: spent_ns as f64 / requests as f64, ..found })
 }
 
@@ -53,7 +55,7 @@ pub(crate) fn run(server: &Server, core: usize, flags: &str) -> Result<Figures> 
     let text = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "redis-benchmark failed: {text}{errors}");
-    figures(&text).with_context(|| format!("redis-benchmark said {text:?}"))
+    figures(&text).with_context(|| format!("cannot parse the output of redis-benchmark: {text:?}"))
 }
 
 /// Parses the line of `"test","rps","avg","min","p50","p95","p99","max"`. Times are in
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_of_figures_is_read() {
+    fn parses_csv_output() {
         let head = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\
                     \"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"";
         let line = "\"GET\",\"200000.50\",\"3.8\",\"0.2\",\"2.25\",\"7.5\",\"7.5\",\"7.625\"";

@@ -1,8 +1,6 @@
-//! Measures how much memory an item takes in addition to its key and value, in a new store and
-//! after many replacements.
+//! Measures the memory overhead per item, in a fresh engine and after churn.
 //!
-//! Each case runs in its own process, `velodrome-bench weigh`, and the growth of that process is
-//! the result.
+//! Each case runs in its own process, `velodrome-bench weigh`, whose RSS growth is the result.
 
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
@@ -21,34 +19,34 @@ use crate::units::{count, lengths};
 use crate::workload::slot_of;
 
 const VALUES: [&str; 4] = ["32", "100", "1000", "1-600"];
-/// At some of these counts the tables of the index are full, at others half empty.
+/// Chosen so that the index tables are full at some counts and half empty at others.
 const ITEMS: [u64; 3] = [3_700_000, 5_000_000, 7_000_000];
 const KEY_LEN: usize = 24;
 const NOW_MS: u64 = 1_800_000_000_000;
 const DAY_MS: u64 = 86_400_000;
 /// More than any case needs.
 const MEMORY_BYTES: u64 = 16 << 30;
-/// Writes between two rounds of upkeep.
+/// Writes between two maintenance passes.
 const UPKEEP_EVERY: u64 = 16;
 /// A prime above every count. Multiplying by it, modulo the count, visits every item once.
 const PRIME: u64 = 4_294_967_311;
 
 #[derive(Args, Debug)]
 pub struct Density {
-    /// How often all items are replaced
+    /// How many times to replace all items
     #[arg(long, default_value_t = 10)]
     turnovers: u64,
-    /// Only these sizes of values: 32, 100, 1000 or 1-600 bytes
+    /// Value sizes to measure, in bytes: 32, 100, 1000 or 1-600
     #[arg(long, value_delimiter = ',', default_values = VALUES)]
     size: Vec<String>,
-    /// Factor on the numbers of items; the largest needs 8 GB of memory
+    /// Multiplier for the item counts; at 1, the largest case needs 8 GB of memory
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     #[command(flatten)]
     output: Output,
 }
 
-/// One case, measured in this process, which must not have done anything before.
+/// Measures one case. Must run in a fresh process
 #[derive(Args, Clone, Debug)]
 pub struct Weigh {
     #[arg(value_parser = lengths)]
@@ -56,7 +54,7 @@ pub struct Weigh {
     #[arg(value_parser = count)]
     items: u64,
     turnovers: u64,
-    /// Whether items have deadlines
+    /// Give every item a TTL
     #[arg(long)]
     dated: bool,
 }
@@ -65,9 +63,8 @@ impl Density {
     /// # Errors
     /// If a case does not fit into memory.
     pub fn run(&self) -> Result<()> {
-        let title =
-            format!("Bytes an item beside key and value, after {} turnovers", self.turnovers);
-        let columns = ["value", "items", "deadlines", "fresh", "turned over"];
+        let title = format!("Overhead per item in bytes, after {} turnovers", self.turnovers);
+        let columns = ["value", "items", "TTL", "fresh", "after churn"];
         let mut table = Table::new(&title, columns);
         let own = std::env::current_exe()?;
         for size in &self.size {
@@ -78,11 +75,14 @@ impl Density {
                     let mut command = Command::new(&own);
                     command.args(["weigh", size, &items, &turnovers]).args(flag);
                     let output = command.stderr(Stdio::inherit()).output()?;
-                    ensure!(output.status.success(), "cannot weigh {items} values of {size} bytes");
+                    ensure!(
+                        output.status.success(),
+                        "cannot measure {items} values of {size} bytes"
+                    );
                     let text = String::from_utf8(output.stdout)?;
                     let text = text.trim();
-                    eprintln!("{items} values of {size} bytes, deadlines {has_deadlines}: {text}");
-                    let (fresh, turned) = text.split_once(' ').context("two figures")?;
+                    eprintln!("{items} values of {size} bytes, TTL {has_deadlines}: {text}");
+                    let (fresh, turned) = text.split_once(' ').context("expected two numbers")?;
                     let texts = [size.as_str(), &items, has_deadlines].map(Cell::from);
                     let figures: [f64; 2] = [fresh.parse()?, turned.parse()?];
                     table.row(texts.into_iter().chain(figures.map(Cell::from)));
@@ -94,11 +94,10 @@ impl Density {
 }
 
 impl Weigh {
-    /// Prints the bytes per item in addition to key and value, before and after all items were
-    /// replaced.
+    /// Prints the overhead per item in bytes, before and after churn.
     ///
     /// # Errors
-    /// If the system refuses memory.
+    /// If memory cannot be allocated.
     pub fn run(&self) -> Result<()> {
         let (fresh, turned) = self.measure()?;
         println!("{fresh:.2} {turned:.2}");
@@ -125,7 +124,7 @@ impl Weigh {
             for place in 0..self.items {
                 let old = turnover * self.items + place * PRIME % self.items;
                 let bytes = key_of(old);
-                ensure!(engine.delete(&key(&hasher, &bytes), NOW_MS), "an item is gone");
+                ensure!(engine.delete(&key(&hasher, &bytes), NOW_MS), "an item is missing");
                 payload -= self.value_len(old) as u64;
                 payload += self.set(&mut engine, old + self.items)?;
             }
@@ -171,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_weigh_more_than_their_keys_and_values() {
+    fn items_have_measurable_overhead() {
         let case = Weigh { size: 1..=600, items: 100_000, turnovers: 2, dated: true };
         let (fresh, turned) = case.measure().unwrap();
         assert!(fresh > 20.0 && turned > 20.0, "{fresh} {turned}");

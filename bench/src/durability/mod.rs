@@ -1,5 +1,5 @@
-//! Measures what a log and snapshots cost, beside Redis with its AOF: writes, a start with a lot of data, and
-//! what clients feel while a snapshot is written.
+//! Benchmarks persistence against Redis: write throughput with the append-only log (AOF), restart
+//! time with a large dataset, and the impact of a snapshot on clients.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,22 +22,23 @@ use crate::signals;
 use crate::units::{count, seconds};
 
 const KINDS: [Kind; 2] = [Kind::Velodrome, Kind::Redis];
-const MODES: [&str; 3] = ["no log", "everysec", "always"];
-/// With `everysec` a pipeline shows the log's work, with `always` many clients share each sync.
+const MODES: [&str; 3] = ["off", "everysec", "always"];
+/// With `everysec`, pipelining exposes the CPU cost of the AOF. With `always`, many clients share
+/// each fsync (group commit).
 const PIPELINE: &str = "-c 50 -P 16 --size 32 --read 0 --keys 1m";
 const SINGLE: &str = "-c 50 -P 1 --size 32 --read 0 --keys 1m";
-/// Half of the commands during a snapshot change something, so that a fork has pages to copy.
+/// Half of the commands during a snapshot are writes, so that a fork incurs copy-on-write.
 const BESIDE: &str = "-c 50 -P 1 --size 100 --read 0.5";
-/// The share of its peak at which a server works then.
+/// The request rate during a snapshot, as a fraction of peak throughput.
 const SHARE: f64 = 0.2;
 const WEIGH_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug)]
 pub struct Durability {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// Where the servers write; choose a real disk
+    /// Directory for the servers' data; it should be on a real disk
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     /// Number of rounds
@@ -46,7 +47,7 @@ pub struct Durability {
     /// Duration of one measurement
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = seconds)]
     seconds: f64,
-    /// How many keys are loaded at a start, and stand in a snapshot
+    /// Number of keys for the restart and snapshot benchmarks
     #[arg(long, default_value = "5m", value_parser = count)]
     keys: u64,
     #[command(flatten)]
@@ -55,20 +56,20 @@ pub struct Durability {
     output: Output,
 }
 
-/// What clients, and the machine, feel of a snapshot.
+/// Client-visible latency and resource use during one measurement.
 #[derive(Clone, Copy, Debug)]
 struct Felt {
-    /// Processor time of the threads that serve clients, for each command.
+    /// CPU time of the serving threads per command.
     cpu_ns: f64,
-    /// What the server says of SET.
+    /// The p99 latency of SET, as reported by the server.
     p99_us: f64,
-    /// The most memory that the server and its children had together.
+    /// Peak memory of the server and its child processes.
     mib: f64,
 }
 
 impl Durability {
     /// # Errors
-    /// If a server does not start, or answers wrongly.
+    /// If a server fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
         let tables = vec![self.writes()?, self.starts()?, self.snapshots()?];
@@ -81,7 +82,7 @@ impl Durability {
         plan
     }
 
-    /// Starts a server that keeps its data in `folder`.
+    /// Starts a server that stores its data in `dir`.
     fn start(&self, kind: Kind, mode: &str, folder: &Path) -> Result<Server> {
         let folder = fs::canonicalize(folder)?.display().to_string();
         let (program, dir) = match kind {
@@ -90,7 +91,7 @@ impl Durability {
         };
         let mut flags: Vec<String> = dir.split(' ').map(str::to_owned).collect();
         if mode != MODES[0] {
-            // Redis wants a value, and here the flag alone is enough.
+            // Redis needs `--appendonly yes`; Velodrome takes the flag without a value.
             let yes = (kind != Kind::Velodrome).then_some("yes");
             let all = ["--appendonly"].into_iter().chain(yes).chain(["--appendfsync", mode]);
             flags.extend(all.map(str::to_owned));
@@ -103,13 +104,13 @@ impl Durability {
     }
 
     fn writes(&self) -> Result<Table> {
-        let columns = ["log", "load", "velodrome k/s", "redis k/s", "ratio", "of no log"];
-        let mut table = Table::new("SET with a log", columns);
+        let columns = ["AOF", "load", "velodrome k/s", "redis k/s", "ratio", "vs AOF off"];
+        let mut table = Table::new("SET with the append-only log", columns);
         for (mode, load, flags) in
-            [(MODES[1], "50 clients, 16 at once", PIPELINE), (MODES[2], "50 clients", SINGLE)]
+            [(MODES[1], "50 clients, pipeline 16", PIPELINE), (MODES[2], "50 clients", SINGLE)]
         {
             let modes = [MODES[0], mode];
-            // By mode and server. They take turns, so that all meet the same noise.
+            // Indexed by mode, then server. Runs are interleaved so that noise affects all alike.
             let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
             for round in 0..self.rounds {
                 for step in 0..4 {
@@ -132,9 +133,9 @@ impl Durability {
         Ok(table)
     }
 
-    /// How long a killed server needs until it answers again.
+    /// Measures how long a killed server takes to serve requests again.
     fn starts(&self) -> Result<Table> {
-        let title = format!("Seconds to load {} keys from the log", self.keys);
+        let title = format!("Seconds to load {} keys from the append-only log", self.keys);
         let mut table = Table::new(&title, ["server", "seconds"]);
         for kind in KINDS {
             let folder = self.folder()?;
@@ -142,7 +143,7 @@ impl Durability {
             let mut plan = self.plan(PIPELINE);
             plan.workload.keys = self.keys;
             plan.fill(&Target::of(&server))?;
-            // What was written in the last second might still be under way.
+            // Writes from the last second may not be on disk yet.
             thread::sleep(Duration::from_secs(2));
             drop(server);
             let mut times = Vec::new();
@@ -151,7 +152,7 @@ impl Durability {
                 let server = self.start(kind, MODES[1], folder.path())?;
                 while ask(server.address(), &[b"PING"]).is_err() {
                     signals::check()?;
-                    ensure!(began.elapsed() < LOADED_WITHIN_MAX, "it loads for too long");
+                    ensure!(began.elapsed() < LOADED_WITHIN_MAX, "timed out loading the AOF");
                     thread::sleep(LOOK_EVERY);
                 }
                 times.push(began.elapsed().as_secs_f64());
@@ -164,8 +165,8 @@ impl Durability {
     }
 
     fn snapshots(&self) -> Result<Table> {
-        let columns = ["server", "figure", "unit", "meanwhile", "otherwise", "ratio"];
-        let mut table = Table::new("Clients and memory while a snapshot is written", columns);
+        let columns = ["server", "metric", "unit", "snapshot", "baseline", "ratio"];
+        let mut table = Table::new("Impact of a snapshot", columns);
         for kind in KINDS {
             let folder = self.folder()?;
             let server = self.start(kind, MODES[1], folder.path())?;
@@ -186,7 +187,7 @@ impl Durability {
                 let texts = [name_of(kind), name, unit].map(Cell::from);
                 table.row(texts.into_iter().chain([with, without, ratio].map(Cell::from)));
             };
-            row("processor time of the serving threads", "ns/op", |it| it.cpu_ns);
+            row("CPU time of the serving threads", "ns/op", |it| it.cpu_ns);
             row("p99 of SET on the server", "µs", |it| it.p99_us);
             row("memory", "MiB", |it| it.mib);
         }
@@ -204,20 +205,20 @@ fn measure(plan: &Plan, server: &Server, rate: Option<u64>) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Sends commands at this rate, and has one snapshot after the other written if told to.
+/// Sends commands at `rate`. With `saves`, the server writes snapshots back to back meanwhile.
 fn feel(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Result<Felt> {
     let (node, pid, is_over, bytes) =
         (server.address(), server.pid(), AtomicBool::new(false), AtomicU64::new(0));
     ask(node, &[b"CONFIG", b"RESETSTAT"])?;
-    // Redis serves its clients in its first thread.
+    // Redis serves clients on its main thread.
     let cpu = || cpu_ns_of(pid, "shard").filter(|ns| *ns > 0).or(cpu_ns_of(pid, "redis-server"));
-    let before = cpu().context("the server has ended")?;
+    let before = cpu().context("the server has exited")?;
     let outcome = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 bytes.fetch_max(memory_bytes(pid), Ordering::Relaxed);
                 if saves {
-                    // It is refused while the last one is being written.
+                    // BGSAVE fails while the previous snapshot is still being written.
                     let _ = ask(node, &[b"BGSAVE"]);
                 }
                 thread::sleep(WEIGH_EVERY);
@@ -227,7 +228,7 @@ fn feel(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Result<Felt> {
         is_over.store(true, Ordering::Relaxed);
         outcome
     })?;
-    let cpu_ns = (cpu().context("the server has ended")? - before) as f64;
+    let cpu_ns = (cpu().context("the server has exited")? - before) as f64;
     let felt = Felt {
         cpu_ns: cpu_ns / outcome.answered as f64,
         p99_us: p99_of_set(node)?,
@@ -244,10 +245,10 @@ fn p99_of_set(node: SocketAddr) -> Result<f64> {
     let info = ask(node, &[b"INFO", b"latencystats"])?;
     let line = info.lines().find_map(|line| line.strip_prefix("latency_percentiles_usec_set:"));
     let p99 = line.and_then(|line| line.split(',').find_map(|part| part.strip_prefix("p99=")));
-    Ok(p99.context("the server does not tell how long a SET takes")?.parse()?)
+    Ok(p99.context("INFO latencystats has no p99 for SET")?.parse()?)
 }
 
-/// The memory of a process and its children. What they share counts once.
+/// The proportional set size (PSS) of a process and its children, so shared pages count once.
 fn memory_bytes(pid: u32) -> u64 {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let children = children.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Counts and latencies, and the figures computed from them.
+//! Counters and latency histograms, and the metrics derived from them.
 
 use hdrhistogram::Histogram;
 
@@ -9,14 +9,14 @@ use crate::report::Cell;
 /// Latencies that differ by less than this count as equal.
 const RESOLUTION_NS: u64 = 64;
 
-/// What some threads observed in some period.
+/// The counters and latencies of one or more threads over an interval.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
     latencies: [Option<Box<Histogram<u64>>>; Command::ALL.len()],
     pub(super) answered: u64,
-    /// Answers saying that the key does not exist.
+    /// Cache misses.
     pub(super) missing: u64,
-    /// Requests that were refused, answered wrongly or never answered.
+    /// Requests that got an error, a wrong reply or no reply.
     pub(super) failed: u64,
     /// Requests of an open loop that were due but could not be sent in time.
     pub(super) unsent: u64,
@@ -24,19 +24,19 @@ pub(super) struct Tally {
     pub(super) trouble: Option<String>,
 }
 
-/// The figures of a measurement. Unknown ones are NaN.
+/// The metrics of a measurement. Unknown values are NaN.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
-    /// Thousands of answers per second.
+    /// Throughput, in thousands of requests per second.
     pub k_per_s: f64,
     pub p50_us: f64,
     pub p90_us: f64,
     pub p99_us: f64,
     pub p999_us: f64,
     pub max_us: f64,
-    /// Percentage of answers saying that the key does not exist.
+    /// The miss ratio, in percent.
     pub missing_percent: f64,
-    /// Processor time of all the server's threads, per answer.
+    /// CPU time of all server threads per request.
     pub ns_per_op: f64,
     /// Cores the server kept busy.
     pub cores: f64,
@@ -44,7 +44,7 @@ pub struct Figures {
     pub mib: f64,
 }
 
-/// What a server's process used during some period, and its memory afterwards.
+/// The server's CPU time over an interval, and its RSS at the end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
     pub(super) cpu_ns: u64,
@@ -56,7 +56,7 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Tally {
-    /// Counts one answer.
+    /// Counts one reply.
     #[inline]
     pub(super) fn record(&mut self, command: Command, latency_ns: u64) {
         self.answered += 1;
@@ -75,7 +75,9 @@ impl Tally {
     pub(super) fn add(&mut self, other: &Tally) {
         for (own, other) in self.latencies.iter_mut().zip(&other.latencies) {
             if let Some(other) = other {
-                own.get_or_insert_with(|| Box::new(histogram())).add(&**other).expect("one range");
+                own.get_or_insert_with(|| Box::new(histogram()))
+                    .add(&**other)
+                    .expect("all histograms have the same bounds");
             }
         }
         self.answered += other.answered;
@@ -87,7 +89,7 @@ impl Tally {
         }
     }
 
-    /// The latencies of each command that was answered, by name.
+    /// The metrics of each command that got at least one reply, by name.
     pub(super) fn of_commands(&self, seconds: f64) -> Vec<(&'static str, Figures)> {
         let figures = |command: Command| {
             let latencies = self.latencies[command as usize].as_deref()?;
@@ -96,10 +98,13 @@ impl Tally {
         Command::ALL.into_iter().filter_map(figures).collect()
     }
 
-    /// The figures of all commands together.
+    /// The metrics over all commands.
     pub(super) fn figures(&self, seconds: f64, cost: Option<Cost>) -> Figures {
         let mut latencies = histogram();
-        self.latencies.iter().flatten().for_each(|it| latencies.add(&**it).expect("one range"));
+        self.latencies
+            .iter()
+            .flatten()
+            .for_each(|it| latencies.add(&**it).expect("all histograms have the same bounds"));
         let answered = self.answered.max(1) as f64;
         let mut figures = Figures::new(&latencies, seconds);
         figures.missing_percent = self.missing as f64 / answered * 100.0;
@@ -113,7 +118,7 @@ impl Tally {
 }
 
 impl Figures {
-    /// Headings of the columns that [`Figures::cells`] fills.
+    /// Headings of the columns that [`Metrics::cells`] fills.
     pub const COLUMNS: [&str; 10] = [
         "k/s",
         "p50 µs",
@@ -121,7 +126,7 @@ impl Figures {
         "p99 µs",
         "p99.9 µs",
         "max µs",
-        "missing %",
+        "miss %",
         "ns/op",
         "cores",
         "MiB",
@@ -170,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_is_the_sum_of_its_parts() {
+    fn merged_tallies_add_up() {
         let (mut one, mut two) = (Tally::default(), Tally::default());
         (1..=99).for_each(|us| one.record(Command::Get, us * 1000));
         two.record(Command::Set, 5_000_000);
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_is_within_a_thousandth() {
+    fn percentiles_are_accurate_to_a_thousandth() {
         for ns in [200_000_u64, 1_234_567, 98_765_432_100] {
             let mut tally = Tally::default();
             tally.record(Command::Get, ns);

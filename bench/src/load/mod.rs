@@ -1,8 +1,8 @@
-//! The load generator: sends requests over many connections and checks the answers.
+//! The load generator: sends requests over many connections and verifies the replies.
 //!
-//! A closed loop sends the next requests on a connection after the last ones were answered. An open
-//! loop sends at a fixed rate, whatever the server does, and measures latency from the time at
-//! which a request was due. `compare` and `suite` use the same flags and the same code.
+//! A closed loop sends a connection's next batch once the previous one has completed. An open loop
+//! sends at a fixed rate regardless of the server, and measures latency from the time a request was
+//! due, which avoids coordinated omission. `compare` and `suite` use the same flags and code.
 
 mod figures;
 mod requests;
@@ -28,10 +28,11 @@ use crate::workload::Workload;
 
 #[derive(Args, Debug)]
 pub struct Load {
-    /// The server: host:port, redis://host:port, memcached://host:port, http://host:port or unix:/path
+    /// Server address: host:port, redis://host:port, memcached://host:port, http://host:port or
+    /// unix:/path
     #[arg(long, default_value = "127.0.0.1:6379", value_parser = Target::parse)]
     url: Target,
-    /// The server's process on this host, to measure its processor time and memory
+    /// Process id of a local server, to measure its CPU time and memory
     #[arg(long)]
     pid: Option<u32>,
     #[command(flatten)]
@@ -40,10 +41,10 @@ pub struct Load {
     output: Output,
 }
 
-/// The flags that say what is sent, and how.
+/// The flags that define the workload and how it is sent.
 #[derive(Args, Clone, Debug)]
 pub struct Plan {
-    /// Number of connections, over all threads
+    /// Total number of connections, over all threads
     #[arg(short, long, default_value_t = 10)]
     pub connections: usize,
     /// Number of threads, each with its own event loop
@@ -52,32 +53,32 @@ pub struct Plan {
     /// CPU cores of the threads, in order.
     #[arg(skip)]
     pub cores: Vec<usize>,
-    /// Requests that a connection sends before it waits for their answers
+    /// Pipeline depth: requests in flight per connection
     #[arg(short = 'P', long, default_value_t = 1)]
     pub pipeline: usize,
     /// Duration of the measurement
     #[arg(short, long, default_value = "30s", value_parser = seconds)]
     pub duration: f64,
-    /// Send this many requests instead
+    /// Stop after this many requests instead of after --duration
     #[arg(short = 'n', long, value_parser = count)]
     pub requests: Option<u64>,
-    /// Requests per second, whatever the server does; several rates, such as 100k,200k, are
-    /// measured one after the other
+    /// Run an open loop at this many requests per second; several rates, such as 100k,200k, are
+    /// measured in sequence
     #[arg(long, value_delimiter = ',', value_parser = count)]
     pub rate: Vec<u64>,
-    /// First write every key once
+    /// Write every key once before measuring
     #[arg(long)]
     pub preload: bool,
     #[command(flatten)]
     pub workload: Workload,
-    /// The server counts as dead after this long without an answer
+    /// Fail if the server sends no reply for this long
     #[arg(long, default_value = "10s", value_parser = seconds)]
     pub timeout: f64,
-    /// Open lost connections again and continue
+    /// Reconnect after a lost connection and continue
     #[arg(long)]
     pub reconnect: bool,
-    /// Replace a connection after this many answers
-    #[arg(long, value_name = "ANSWERS")]
+    /// Close and reopen each connection after this many replies
+    #[arg(long, value_name = "REPLIES")]
     pub reconnect_after: Option<u64>,
 }
 
@@ -88,12 +89,12 @@ pub struct Target {
     pub protocol: Protocol,
     /// The server's process, if it runs on this host.
     pub pid: Option<u32>,
-    /// Set if the address speaks TLS.
+    /// Set if the address uses TLS.
     pub tls: Option<TlsClient>,
 }
 
 impl Target {
-    /// A server of which nothing else is known.
+    /// A target without TLS whose process id is unknown.
     pub fn at(address: Address, protocol: Protocol) -> Target {
         Target { address, protocol, pid: None, tls: None }
     }
@@ -140,10 +141,10 @@ impl Plan {
         Flags::try_parse_from(flags.split_ascii_whitespace()).expect("flags of `load`").plan
     }
 
-    /// Fills the server if that was requested, then measures once, or once for each rate.
+    /// Preloads the server if requested, then measures once, or once for each rate.
     ///
     /// # Errors
-    /// If the plan is impossible, the server cannot be reached, or it refuses to be filled.
+    /// If the plan is invalid, the server is unreachable, or preloading fails.
     pub fn measure(
         &self,
         target: &Target,
@@ -162,9 +163,9 @@ impl Plan {
     /// Writes every key once.
     ///
     /// # Errors
-    /// If the server cannot be reached or refuses a write.
+    /// If the server is unreachable or rejects a write.
     pub fn fill(&self, target: &Target) -> Result<()> {
-        run(self, target, Stage::Fill, &mut |_| {})?.check().context("filling the server")
+        run(self, target, Stage::Fill, &mut |_| {})?.check().context("preloading the server")
     }
 
     fn check(&self, protocol: Protocol) -> Result<()> {
@@ -185,8 +186,7 @@ impl Plan {
 }
 
 impl Outcome {
-    /// Returns an error if the server died, fell silent or answered wrongly, because the figures
-    /// then mean nothing.
+    /// Returns an error if any request failed, which invalidates the results.
     pub fn check(&self) -> Result<()> {
         let trouble = self.trouble.as_deref().unwrap_or_default();
         ensure!(self.failed == 0, "{} requests failed; the first: {trouble}", self.failed);
@@ -208,7 +208,10 @@ impl Load {
         self.output.write(&self.record(&outcomes))?;
         for outcome in &outcomes {
             if outcome.unsent > 0 {
-                eprintln!("overloaded: {} requests came due and were not sent", outcome.unsent);
+                eprintln!(
+                    "overloaded: {} requests were due but could not be sent; lower --rate",
+                    outcome.unsent
+                );
             }
         }
         outcomes.iter().try_for_each(Outcome::check)
@@ -231,12 +234,7 @@ impl Load {
             Line { name: name.to_owned(), points: points.collect() }
         };
         let lines = vec![line("p50", |it| it.p50_us), line("p99", |it| it.p99_us)];
-        record.plots.push(Plot::new(
-            "Latency against load",
-            "thousand answers a second",
-            "µs",
-            lines,
-        ));
+        record.plots.push(Plot::new("Latency vs throughput", "thousand requests/s", "µs", lines));
         record
     }
 }
@@ -250,7 +248,7 @@ fn over_time(name: &str, seconds: &[Figures]) -> Vec<Plot> {
     let plot =
         |what: &str, unit: &str, lines| Plot::new(&format!("{what}, {name}"), "s", unit, lines);
     vec![
-        plot("Throughput", "thousand answers a second", vec![line("answers", |it| it.k_per_s)]),
+        plot("Throughput", "thousand requests/s", vec![line("requests", |it| it.k_per_s)]),
         plot(
             "Latency",
             "µs",
@@ -261,16 +259,12 @@ fn over_time(name: &str, seconds: &[Figures]) -> Vec<Plot> {
                 line("max", |it| it.max_us),
             ],
         ),
-        plot(
-            "Processor time of the server",
-            "ns an answer",
-            vec![line("server", |it| it.ns_per_op)],
-        ),
-        plot("Resident memory of the server", "MiB", vec![line("server", |it| it.mib)]),
+        plot("Server CPU time", "ns/op", vec![line("server", |it| it.ns_per_op)]),
+        plot("Server RSS", "MiB", vec![line("server", |it| it.mib)]),
     ]
 }
 
-/// Raises the limit on file descriptors. If that is refused, opening the connections will fail.
+/// Raises the file descriptor limit. If that fails, opening the connections reports the error.
 pub fn raise_descriptors(connections: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let found = getrlimit(Resource::Nofile);
@@ -285,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_say_where_and_how() {
+    fn urls_determine_address_and_protocol() {
         let check = |url: &str, address: &str, protocol| {
             let address = Address::Tcp(address.parse().unwrap());
             assert_eq!(Target::parse(url), Ok(Target::at(address, protocol)), "{url}");
@@ -302,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_plans_are_refused_by_name() {
+    fn invalid_plans_are_rejected_with_the_flag_name() {
         let check = |flags: &str, protocol, expected: &str| {
             let error = Plan::of(flags).check(protocol).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

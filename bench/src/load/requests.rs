@@ -1,9 +1,9 @@
-//! Encodes requests, and checks their answers.
+//! Encodes requests and verifies their replies.
 
 use crate::protocol::{Answer, Command, Protocol, Request};
 use crate::workload::{Draws, MANY, Workload, write_value};
 
-/// A request that was sent and not answered yet.
+/// A request that is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) command: Command,
@@ -12,13 +12,13 @@ pub(super) struct Asked {
     pub(super) at_ns: u64,
 }
 
-/// The result of checking an answer.
+/// The result of checking a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Right,
     /// The key, or one of the keys, does not exist.
     Missing,
-    /// The answer has another key's value, belongs to another request, or is a refusal.
+    /// The reply is an error, has another key's value, or belongs to another request.
     Wrong,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Requests<'a> {
         Requests { workload, protocol, draws, key: Vec::new(), value: Vec::new() }
     }
 
-    /// Appends the next request to `out`: number `fill` of the filling stage, or one from the mix.
+    /// Appends the next request to `out`: preload request number `fill`, or else one from the mix.
     #[inline]
     pub(super) fn ask(&mut self, fill: Option<u64>, at_ns: u64, out: &mut Vec<u8>) -> Asked {
         let wanted = match fill {
@@ -82,7 +82,7 @@ impl<'a> Requests<'a> {
         Asked { command: wanted.command, key: wanted.key, at_ns }
     }
 
-    /// Checks an answer against its request.
+    /// Checks a reply against its request.
     #[inline]
     pub(super) fn judge(&mut self, asked: Asked, answer: &Answer<'_>) -> Verdict {
         let right = match (asked.command, answer) {
@@ -112,7 +112,7 @@ impl<'a> Requests<'a> {
         if values.contains(&None) { Verdict::Missing } else { Verdict::Right }
     }
 
-    /// Checks an answer of memcached, which lists only the values that exist.
+    /// Verifies a memcached multi-get reply, which omits missing keys.
     fn judge_named(&mut self, first: u64, named: &[(&[u8], &[u8])]) -> Verdict {
         let value_of = |number| {
             self.workload.write_key(number, &mut self.key);
@@ -132,7 +132,7 @@ mod tests {
     use crate::load::Plan;
 
     #[test]
-    fn only_the_keys_own_value_is_right() {
+    fn only_the_value_of_the_requested_key_is_correct() {
         let workload = Plan::of("--keys 100 --size 20").workload;
         let value = |key| {
             let mut bytes = Vec::new();

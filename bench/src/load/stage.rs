@@ -1,4 +1,4 @@
-//! One stage of a load. All threads begin together, and their counts are added up.
+//! One stage of a benchmark. All threads start together, and their counters are merged.
 
 use std::collections::VecDeque;
 use std::sync::Barrier;
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub enum Stage {
     /// Writes every key once.
     Fill,
-    /// Sends the mix, either as fast as it is answered or at a fixed rate.
+    /// Sends the command mix, in a closed loop or at a fixed rate.
     Measure { rate: Option<u64> },
 }
 
@@ -33,21 +33,21 @@ pub struct Outcome {
     pub figures: Figures,
     /// Latencies by command.
     pub commands: Vec<(&'static str, Figures)>,
-    /// The figures of each second.
+    /// The metrics of each second.
     pub seconds: Vec<Figures>,
     pub answered: u64,
-    /// Requests that were refused, answered wrongly or never answered.
+    /// Requests that got an error, a wrong reply or no reply.
     pub failed: u64,
     /// Why the first of them failed.
     pub trouble: Option<String>,
     /// Requests of an open loop that were due but could not be sent in time.
     pub unsent: u64,
-    /// The busiest thread's share of its core. Near 1 in a closed loop, the load generator is the
+    /// CPU utilisation of the busiest thread. Near 1 in a closed loop, the load generator is the
     /// bottleneck, not the server. In an open loop it is always near 1, because the thread spins.
     pub load_busy: f64,
 }
 
-/// Seconds that not every thread has reported yet.
+/// Merges the threads' per-second tallies. A second is pending until every thread has reported it.
 struct Seconds {
     pending: VecDeque<(usize, Tally)>,
     whole: Tally,
@@ -66,7 +66,7 @@ impl Seconds {
         if self.pending[0].0 < threads {
             return false;
         }
-        let (_, tally) = self.pending.pop_front().expect("it was just added to");
+        let (_, tally) = self.pending.pop_front().expect("the entry was just updated");
         let before_ns = std::mem::replace(&mut self.cpu_ns, pid.and_then(cpu_ns));
         self.series.push(tally.figures(1.0, cost(before_ns, pid)));
         self.whole.add(&tally);
@@ -74,14 +74,14 @@ impl Seconds {
     }
 }
 
-/// What the process used since `before_ns`; `None` if it has ended.
+/// The process's resource use since `before_ns`; `None` if it has exited.
 fn cost(before_ns: Option<u64>, pid: Option<u32>) -> Option<Cost> {
     let cpu_ns = cpu_ns(pid?)?.checked_sub(before_ns?)?;
     Some(Cost { cpu_ns, resident_bytes: resident_bytes(pid?)? })
 }
 
-/// Runs one stage. A server that dies or answers wrongly is a result, not an error. `watch` is
-/// called after every full second.
+/// Runs one stage. Failed requests are reported in the outcome, not as an error. `watch` is called
+/// after every full second.
 ///
 /// # Errors
 /// If the server cannot be reached, or a signal arrived.
@@ -123,7 +123,7 @@ pub fn run(
         let cost = cost(before_ns, target.pid);
         let ends = workers.into_iter().map(|worker| match worker.join() {
             Ok(end) => end,
-            Err(_) => bail!("a thread of the load panicked"),
+            Err(_) => bail!("a load generator thread panicked"),
         });
         let ends = ends.collect::<Result<Vec<End>>>()?;
         signals::check()?;
@@ -155,7 +155,7 @@ mod tests {
     use crate::protocol::Command;
 
     #[test]
-    fn a_second_is_told_when_every_thread_has() {
+    fn a_second_completes_once_every_thread_has_reported_it() {
         let (pending, whole, series) = (VecDeque::new(), Tally::default(), Vec::new());
         let mut seconds = Seconds { pending, whole, series, cpu_ns: None };
         let mut tally = Tally::default();

@@ -1,7 +1,7 @@
-//! One thread of the load: an event loop and its connections.
+//! One load generator thread: an event loop and its connections.
 //!
-//! Each turn enters the kernel once, handles what arrived, and sends new requests. The server
-//! answers in the order of the requests. Every request is either answered or counted as failed.
+//! Each turn polls the kernel once, handles the events, and sends new requests. Replies arrive in
+//! request order. Every request either gets a reply or is counted as failed.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ pub(super) struct Worker<'a> {
     places: Vec<usize>,
     /// The schedule of an open loop.
     schedule: Option<Schedule>,
-    /// Most unanswered requests per connection.
+    /// Most requests in flight per connection.
     pipeline: usize,
     /// Requests that may still be sent; zero until the stage begins.
     left: u64,
@@ -51,9 +51,9 @@ pub(super) struct Worker<'a> {
     last_answer_ns: u64,
     connecting: usize,
     open: usize,
-    /// Requests without an answer.
+    /// Requests in flight.
     outstanding: u64,
-    /// Requests written since the last entry into the kernel.
+    /// Requests encoded since the last poll.
     unflushed: usize,
     /// The connection that an open loop will use next.
     cursor: usize,
@@ -65,7 +65,7 @@ pub(super) struct End {
     /// Counts since the last full second.
     pub(super) tally: Tally,
     pub(super) last_answer_ns: u64,
-    /// Processor time of the thread.
+    /// CPU time of the thread.
     pub(super) busy_ns: u64,
 }
 
@@ -74,14 +74,14 @@ struct Connection {
     id: Option<ConnId>,
     is_open: bool,
     parser: AnswerParser,
-    /// The received beginning of an answer.
+    /// The buffered prefix of an incomplete reply.
     rest: Vec<u8>,
     asked: VecDeque<Asked>,
     answered: u64,
 }
 
-/// The times at which requests of an open loop are due. They depend only on the rate, never on the
-/// server. A request that is sent late keeps its time, and its latency counts from there.
+/// The due times of an open loop: a Poisson process that depends only on the rate, never on the
+/// server. A request that is sent late keeps its due time, and its latency is measured from it.
 struct Schedule {
     next_ns: f64,
     gap_ns: Exp<f64>,
@@ -90,7 +90,7 @@ struct Schedule {
 
 impl Schedule {
     fn new(rate_per_s: f64, seed: u64) -> Schedule {
-        let gap_ns = Exp::new(rate_per_s / 1e9).expect("a rate is above zero");
+        let gap_ns = Exp::new(rate_per_s / 1e9).expect("the rate is positive");
         Schedule { next_ns: 0.0, gap_ns, rng: SmallRng::seed_from_u64(seed) }
     }
 
@@ -169,10 +169,12 @@ impl<'a> Worker<'a> {
             }
             self.turn()?;
             if let Some(trouble) = &self.tally.trouble {
-                bail!("cannot reach the server: {trouble}; is it running, is the address right?");
+                bail!(
+                    "cannot reach the server: {trouble}; is it running, and is the address correct?"
+                );
             }
             let open = self.open;
-            ensure!(self.now_ns < deadline_ns, "{open} of {count} connections accepted in time");
+            ensure!(self.now_ns < deadline_ns, "timed out with {open} of {count} connections open");
         }
         Ok(())
     }
@@ -197,7 +199,7 @@ impl<'a> Worker<'a> {
             }
         }
         if self.outstanding > 0 && !self.stop.load(Ordering::Relaxed) {
-            self.tally.fail(self.outstanding, "the server fell silent".to_owned());
+            self.tally.fail(self.outstanding, "the server stopped responding".to_owned());
         }
         self.count_unsent();
         let busy_ns = thread_cpu_ns() - busy_before_ns;
@@ -224,7 +226,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Enters the kernel, handles everything that happened, then sends what is due.
+    /// Polls the kernel, handles all events, then sends the requests that are due.
     fn turn(&mut self) -> Result<()> {
         self.enter(self.wait())?;
         while let Some(event) = self.driver.next_event() {
@@ -234,16 +236,15 @@ impl<'a> Worker<'a> {
         self.send_due()
     }
 
-    /// Enters the kernel. The clock is read once each time.
+    /// Polls the kernel. The clock is read once per poll.
     fn enter(&mut self, wait: Wait) -> Result<()> {
         self.unflushed = 0;
-        self.driver.poll(wait).context("the load's event loop failed")?;
+        self.driver.poll(wait).context("the load generator's event loop failed")?;
         self.now_ns = mono_ns();
         Ok(())
     }
 
-    /// Passes many new requests to the kernel at once, so that the server need not wait for more of
-    /// them.
+    /// Submits pending requests once enough have accumulated, so that the server is not left idle.
     fn flush_if_many(&mut self) -> Result<()> {
         if self.unflushed >= REQUESTS_PER_ENTRY_MAX { self.enter(Wait::Now) } else { Ok(()) }
     }
@@ -253,7 +254,7 @@ impl<'a> Worker<'a> {
         let Some(schedule) = self.schedule.as_ref().filter(|_| self.may_send()) else {
             return Wait::Until(Some(latest_ns));
         };
-        // A shorter sleep would end too late, so the loop spins instead.
+        // A sleep shorter than this would overshoot, so the loop spins instead.
         let spin_ns = match self.driver.kind() {
             DriverKind::IoUring => 150_000,
             DriverKind::Epoll => 2_000_000,
@@ -319,7 +320,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Drops a lost connection and counts its unanswered requests as failed.
+    /// Drops a lost connection and counts its in-flight requests as failed.
     fn lost(&mut self, slot: usize, why: String) {
         let fresh = Connection::new(self.target.protocol);
         let lost = std::mem::replace(&mut self.connections[slot], fresh);
@@ -336,12 +337,12 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Replaces a connection on which every request was answered.
+    /// Closes and reopens a connection that has no requests in flight.
     fn renew(&mut self, slot: usize) {
         let fresh = Connection::new(self.target.protocol);
         let old = std::mem::replace(&mut self.connections[slot], fresh);
         self.open -= 1;
-        self.driver.close(old.id.expect("it answered"));
+        self.driver.close(old.id.expect("a connection that received replies has an id"));
         self.open_connection(slot);
     }
 
@@ -372,7 +373,7 @@ impl<'a> Worker<'a> {
             || is_silent()
     }
 
-    /// Closed loop: sends the next requests on a connection whose last ones were answered.
+    /// Closed loop: sends the next batch on a connection that has no requests in flight.
     fn ask_again(&mut self, slot: usize) {
         let connection = &self.connections[slot];
         if self.schedule.is_some() || !connection.is_open || !connection.asked.is_empty() {
@@ -384,12 +385,13 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Open loop: sends all requests that are due, as long as a connection has room.
+    /// Open loop: sends all requests that are due, as long as some connection's pipeline is not
+    /// full.
     fn send_due(&mut self) -> Result<()> {
         while let Some(due_ns) = self.due_ns() {
             let Some(slot) = self.connection_with_room() else { return Ok(()) };
             self.ask(slot, due_ns);
-            self.schedule.as_mut().expect("something was due").advance();
+            self.schedule.as_mut().expect("a request was due, so there is a schedule").advance();
             if self.connections[slot].asked.len() == self.pipeline {
                 self.cursor = slot + 1;
             }
@@ -428,8 +430,8 @@ impl<'a> Worker<'a> {
         let fill = matches!(self.stage, Stage::Fill)
             .then_some(self.sent * self.plan.threads as u64 + self.number);
         let (connection, mut nowhere) = (&mut self.connections[slot], Vec::new());
-        // A connection that the driver has given up accepts no output. Its closing event is on the
-        // way.
+        // A connection that the driver has aborted accepts no output. Its close event is still
+        // pending.
         let out = connection.id.and_then(|id| self.driver.output(id)).unwrap_or(&mut nowhere);
         connection.asked.push_back(self.requests.ask(fill, at_ns, out));
         self.sent += 1;
@@ -438,7 +440,7 @@ impl<'a> Worker<'a> {
         self.unflushed += 1;
     }
 
-    /// Handles every complete answer and keeps the beginning of the next one.
+    /// Handles every complete reply and buffers the remainder.
     #[inline]
     fn received(&mut self, slot: usize, bytes: &[u8]) {
         let mut rest = std::mem::take(&mut self.connections[slot].rest);
@@ -451,7 +453,7 @@ impl<'a> Worker<'a> {
         let connection = &mut self.connections[slot];
         connection.rest = rest;
         if let Err(trouble) = taken {
-            self.driver.abort(connection.id.expect("it received"));
+            self.driver.abort(connection.id.expect("a connection that received data has an id"));
             return self.lost(slot, trouble);
         }
         let is_worn = self.plan.reconnect_after.is_some_and(|after| connection.answered >= after);
@@ -462,12 +464,12 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Handles complete answers. Returns their length, or an error if the bytes are not an answer.
+    /// Handles all complete replies. Returns the bytes consumed, or an error for an invalid reply.
     #[inline]
     fn take_answers(&mut self, slot: usize, bytes: &[u8]) -> Result<usize, String> {
         let (connection, mut used) = (&mut self.connections[slot], 0);
         while used < bytes.len() {
-            let asked = *connection.asked.front().ok_or("bytes that answer nothing")?;
+            let asked = *connection.asked.front().ok_or("received a reply without a request")?;
             let next = connection.parser.next(&bytes[used..], asked.command);
             let Some((len, answer)) = next.map_err(|error| error.to_string())? else { break };
             used += len;
@@ -489,15 +491,15 @@ impl<'a> Worker<'a> {
 fn told(asked: Asked, answer: &Answer<'_>) -> String {
     let shown: String = match answer {
         Answer::Value(value) => {
-            format!("{} bytes that are not its value; --preload writes every key anew", value.len())
+            format!("{} bytes of an unexpected value; --preload rewrites every key", value.len())
         }
         Answer::Refused(bytes) => bytes[..bytes.len().min(80)].escape_ascii().to_string(),
         other => format!("{other:?}").chars().take(160).collect(),
     };
-    format!("{} of key {} was answered with {shown}", asked.command.name(), asked.key)
+    format!("{} of key {} returned {shown}", asked.command.name(), asked.key)
 }
 
-/// The part of `total` for one of `threads`.
+/// Thread `number`'s share of `total`.
 fn share(total: u64, number: usize, threads: usize) -> u64 {
     let (threads, number) = (threads as u64, number as u64);
     total / threads + u64::from(number < total % threads)
@@ -513,7 +515,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_sum_to_the_whole() {
+    fn thread_shares_add_up_to_the_total() {
         for (total, threads) in [(10, 3), (2, 3), (0, 1), (7, 7)] {
             let shares: Vec<u64> = (0..threads).map(|n| share(total, n, threads)).collect();
             assert_eq!(shares.iter().sum::<u64>(), total, "{shares:?}");
@@ -522,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_requests_come_due_as_the_rate_says() {
+    fn schedule_matches_the_rate() {
         let (mut schedule, mut due) = (Schedule::new(100_000.0, 4), 0_i64);
         while schedule.next_ns < 1e9 {
             schedule.advance();

@@ -1,4 +1,4 @@
-//! Velodrome's own HTTP routes, from the client's side, over connections that stay open.
+//! Client side of Velodrome's HTTP API, over keep-alive connections.
 //!
 //! ```text
 //! GET /cache/k           200 with the value, or 404
@@ -6,7 +6,7 @@
 //! DELETE /cache/k        200 or 404
 //! ```
 //!
-//! Values are sent and asked for as they are, without JSON.
+//! Values are sent and requested as raw bytes, not JSON.
 
 use std::io::Write;
 
@@ -24,7 +24,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         Request::Set(key, ..) => ("PUT", key),
         Request::Delete(key) => ("DELETE", key),
         Request::Incr(_) | Request::Mget(_) | Request::Mset(_) => {
-            unreachable!("their answers are JSON")
+            unreachable!("not supported over HTTP: the responses are JSON")
         }
     };
     out.extend_from_slice(method.as_bytes());
@@ -32,13 +32,13 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     for byte in key.iter() {
         match byte {
             b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b':' | b'-' | b'_' | b'.' => out.push(*byte),
-            _ => write!(out, "%{byte:02X}").expect("memory takes everything"),
+            _ => write!(out, "%{byte:02X}").expect("writing to a Vec cannot fail"),
         }
     }
     let mut words = |words: &[&[u8]]| words.iter().for_each(|word| out.extend_from_slice(word));
     match request {
         Request::Set(_, value, ttl_s) => {
-            // -1 means never, whatever the node's default is.
+            // -1 means no expiry, overriding the node's default TTL.
             let ttl_s = if *ttl_s == 0 { -1 } else { i64::from(*ttl_s) };
             words(&[b"?ttl=", ttl.format(ttl_s).as_bytes(), REST]);
             words(&[b"Content-Type: ", RAW, b"Content-Length: "]);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_the_route_it_stands_for() {
+    fn encodes_every_request() {
         let cases: [(Request<'_>, &str); 4] = [
             (
                 Request::Get(b"k"),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_wherever_they_are_cut() {
+    fn parses_replies_split_at_any_byte() {
         let cases: [(&str, Command, Answer<'_>); 5] = [
             (
                 "200 OK\r\nETag: \"1\"\r\ncontent-length: 3\r\n\r\nabc",

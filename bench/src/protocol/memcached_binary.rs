@@ -28,14 +28,16 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         }
         Request::Delete(key) => frame(out, DELETE, &[], key, &[]),
         Request::Incr(key) => {
-            // Adds one. If the counter does not exist, the request is refused and does not create
-            // it.
+            // Increments by one. With this expiry value, a missing counter is an error and is not
+            // created.
             let mut extras = [0; 20];
             extras[7] = 1;
             extras[16..].fill(0xff);
             frame(out, INCREMENT, &extras, key, &[]);
         }
-        Request::Mget(_) | Request::Mset(_) => unreachable!("one key a command"),
+        Request::Mget(_) | Request::Mset(_) => {
+            unreachable!("this protocol has no multi-key commands")
+        }
     }
 }
 
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_states_its_lengths() {
+    fn request_header_contains_the_lengths() {
         let mut out = Vec::new();
         encode(&Request::Set(b"key", b"value", 7), &mut out);
         assert_eq!(out.len(), HEADER_LEN + 8 + 3 + 5);
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_wherever_they_are_cut() {
+    fn parses_replies_split_at_any_byte() {
         let seven = 7_i64.to_be_bytes();
         let cases = [
             (response(GET, 0, &[0; 4], b"abc"), Command::Get, Answer::Value(b"abc")),

@@ -27,7 +27,9 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         }
         Request::Delete(key) => words(&[b"md ", key, b"\r\n"]),
         Request::Incr(key) => words(&[b"ma ", key, b" v\r\n"]),
-        Request::Mget(_) | Request::Mset(_) => unreachable!("one key a command"),
+        Request::Mget(_) | Request::Mset(_) => {
+            unreachable!("this protocol has no multi-key commands")
+        }
     }
 }
 
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_the_command_it_stands_for() {
+    fn encodes_every_request() {
         let cases: [(Request<'_>, &[u8]); 5] = [
             (Request::Get(b"k"), b"mg k v\r\n"),
             (Request::Set(b"k", b"val", 0), b"ms k 3\r\nval\r\n"),
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_wherever_they_are_cut() {
+    fn parses_replies_split_at_any_byte() {
         let cases: [(&[u8], Command, Answer<'_>); 9] = [
             (b"VA 4 f0\r\nHD\r\n\r\n", Command::Get, Answer::Value(b"HD\r\n")),
             (b"VA 0\r\n\r\n", Command::Get, Answer::Value(b"")),

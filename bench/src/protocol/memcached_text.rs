@@ -33,14 +33,14 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// How far a connection has read into an answer.
+/// Parser state for a partially received reply.
 #[derive(Debug, Default)]
 pub struct TextParser {
     /// Length of the complete values of a `get` that have already been seen.
     measured: usize,
 }
 
-/// One line of an answer.
+/// One line of a reply.
 enum Line<'a> {
     /// `VALUE`: the range of its bytes.
     Value {
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_the_command_it_stands_for() {
+    fn encodes_every_request() {
         let cases: [(Request<'_>, &[u8]); 6] = [
             (Request::Get(b"k"), b"get k\r\n"),
             (Request::Set(b"k", b"val", 0), b"set k 0 0 3\r\nval\r\n"),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_wherever_they_are_cut() {
+    fn parses_replies_split_at_any_byte() {
         let cases: [(&[u8], Command, Answer<'_>); 10] = [
             (b"VALUE k 0 5\r\nEND\r\n\r\nEND\r\n", Command::Get, Answer::Value(b"END\r\n")),
             (b"VALUE k 0 0\r\n\r\nEND\r\n", Command::Get, Answer::Value(b"")),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_answers_end_the_connection() {
+    fn malformed_replies_are_errors() {
         let long = vec![b'x'; LINE_LEN_MAX + 1];
         let cases: [&[u8]; 6] = [
             b"END\n",

@@ -1,7 +1,6 @@
-//! The client's side of all protocols: encodes requests and parses answers.
+//! Client side of all protocols: encodes requests and parses replies.
 //!
-//! Requests and answers look the same for all of them, so the caller need not know which protocol
-//! is used. Nothing here does I/O.
+//! The request and reply types are protocol-independent. This module does no I/O.
 
 mod http;
 mod memcached_binary;
@@ -17,7 +16,7 @@ use velodrome_protocol::resp::ReplyParser;
 
 /// Longest value, in bytes.
 pub const VALUE_LEN_MAX: usize = 64 << 20;
-/// Longest line of an answer, in bytes.
+/// Longest line of a reply, in bytes.
 const LINE_LEN_MAX: usize = 8_192;
 
 /// The protocol used with a server.
@@ -58,7 +57,7 @@ pub enum Command {
 pub enum Request<'a> {
     /// Read one value.
     Get(&'a [u8]),
-    /// Write one value with a lifetime in seconds, at most 30 days; 0 means no expiry.
+    /// Write one value with a TTL in seconds, at most 30 days; 0 means no expiry.
     Set(&'a [u8], &'a [u8], u32),
     /// Remove one key.
     Delete(&'a [u8]),
@@ -70,7 +69,7 @@ pub enum Request<'a> {
     Mset(&'a [&'a [u8]]),
 }
 
-/// One answer.
+/// One reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer<'a> {
     /// The request succeeded.
@@ -85,15 +84,15 @@ pub enum Answer<'a> {
     Values(Vec<Option<&'a [u8]>>),
     /// The values that exist, with their keys.
     Named(Vec<(&'a [u8], &'a [u8])>),
-    /// The server refused the request.
+    /// An error reply.
     Refused(&'a [u8]),
-    /// An answer that does not fit the request.
+    /// A reply of the wrong type for the request.
     Strange,
 }
 
 /// The bytes are not a valid answer, so the connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bytes that are no answer: {0}")]
+#[error("invalid reply: {0}")]
 pub struct NoAnswer(pub String);
 
 impl NoAnswer {
@@ -148,7 +147,7 @@ impl Protocol {
     /// Appends the bytes of `request` to `out`.
     ///
     /// # Panics
-    /// If the protocol does not have this request; see [`Protocol::knows`].
+    /// If the protocol does not support this request; see [`Protocol::supports`].
     #[inline]
     pub fn encode(self, request: &Request<'_>, out: &mut Vec<u8>) {
         match self {
@@ -172,7 +171,7 @@ impl Protocol {
     }
 }
 
-/// How far a connection has read into an answer.
+/// Parser state for a partially received reply.
 #[derive(Debug)]
 pub enum AnswerParser {
     /// RESP.
@@ -188,11 +187,11 @@ pub enum AnswerParser {
 }
 
 impl AnswerParser {
-    /// The answer to a `command` at the start of `bytes`, with its length. Returns `None` if the
-    /// answer is incomplete; then call again with the same bytes and more.
+    /// Parses the reply to `command` at the start of `bytes`, and returns it with its length.
+    /// Returns `None` if the reply is incomplete; call again with the same bytes and more.
     ///
     /// # Errors
-    /// If the bytes are not an answer.
+    /// If the bytes are not a reply.
     #[inline]
     pub fn next<'a>(
         &mut self,

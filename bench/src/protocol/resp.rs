@@ -1,4 +1,4 @@
-//! RESP, with Velodrome's own codec. Values are used where they were received, without a copy.
+//! RESP, using Velodrome's own codec. Values borrow from the receive buffer.
 
 use velodrome_protocol::resp::{ReplyKind, ReplyParser, Value, encode_command};
 
@@ -49,7 +49,7 @@ pub(super) fn next<'a>(
     Ok(Some((skipped.consumed, answer)))
 }
 
-/// Parses an answer with many values.
+/// Parses a reply with many values.
 fn aggregate(reply: &[u8]) -> Result<Answer<'_>, NoAnswer> {
     let value = ReplyParser::new().next(reply).map_err(|_| NoAnswer::of(reply))?;
     let Some((_, Value::Array(elements))) = value else { return Ok(Answer::Strange) };
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_request_is_the_command_it_stands_for() {
+    fn encodes_every_request() {
         let cases: [(Request<'_>, &str); 6] = [
             (Request::Get(b"k"), "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"),
             (Request::Set(b"k", b"v", 0), "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_wherever_they_are_cut() {
+    fn parses_replies_split_at_any_byte() {
         let cases: [(&[u8], Answer<'_>); 9] = [
             (b"$3\r\na\r\n\r\n", Answer::Value(b"a\r\n")),
             (b"$-1\r\n", Answer::Missing),

@@ -1,8 +1,8 @@
-//! Records of measurements, and the documents made from them.
+//! Benchmark records, and the documents generated from them.
 //!
-//! A record is one JSON file with tables, plots and their origin. Every command prints its tables,
-//! and writes the same record with `--json`. `report` updates those parts of a document that name
-//! such a file:
+//! A record is a JSON file with the tables, plots and provenance of one run. Every command prints
+//! its tables, and saves them as a record with `--json`. `report` regenerates each section of a
+//! document that references a record:
 //!
 //! ```text
 //! <!-- begin bench/records/redis.json -->
@@ -28,7 +28,7 @@ pub use table::{Cell, Table};
 const BEGIN: &str = "<!-- begin ";
 const END: &str = "<!-- end -->";
 
-/// The results of a run, and where it was made.
+/// The results of a run and its provenance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     /// The command line of the run.
@@ -45,17 +45,17 @@ pub struct Record {
 /// The output flags of every command that measures.
 #[derive(Args, Clone, Debug)]
 pub struct Output {
-    /// Write the record here, as JSON
+    /// Save the results to FILE as a JSON record
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write tables and plots here, as one HTML page
+    /// Save the tables and plots to FILE as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub struct Report {
-    /// The document to update
+    /// Markdown document to update
     #[arg(default_value = "PERFORMANCE.md")]
     document: PathBuf,
 }
@@ -90,7 +90,7 @@ impl Record {
         Ok(serde_json::from_str(&text)?)
     }
 
-    /// The origin of the figures, as text.
+    /// The provenance of the results, as one line.
     fn origin(&self) -> String {
         format!("`{}`, {}, commit {}, {}", self.command, self.date, self.commit, self.host)
     }
@@ -141,7 +141,7 @@ impl Output {
 
 impl Report {
     /// # Errors
-    /// If the document, or a record that it names, cannot be read.
+    /// If the document or a record that it references cannot be read.
     pub fn run(&self) -> Result<()> {
         let name = self.document.display();
         let text =
@@ -151,12 +151,13 @@ impl Report {
     }
 }
 
-/// The document, with each part that names a record updated.
+/// The document with every section that references a record regenerated.
 fn renewed(text: &str, folder: &Path) -> Result<String> {
     let mut parts = text.split(BEGIN);
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let (path, rest) = part.split_once(" -->").context("`<!-- begin` has no end")?;
+        let (path, rest) =
+            part.split_once(" -->").context("`<!-- begin` is not closed by ` -->`")?;
         let (_, after) = rest.split_once(END).with_context(|| format!("{path}: no `{END}`"))?;
         let record =
             Record::read(&folder.join(path)).with_context(|| format!("cannot read {path}"))?;
@@ -166,7 +167,7 @@ fn renewed(text: &str, folder: &Path) -> Result<String> {
     Ok(out)
 }
 
-/// Writes a file, and creates its folders.
+/// Writes a file, creating its parent directories.
 fn write_file(path: &Path, text: &str) -> Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     folder
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_document_are_renewed_and_the_rest_is_kept() {
+    fn regenerates_marked_sections_and_keeps_the_rest() {
         let folder = tempfile::tempdir().unwrap();
         let output = Output { json: Some(folder.path().join("r/x.json")), html: None };
         output.write(&record()).unwrap();
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_stands_alone_and_escapes() {
+    fn html_page_is_self_contained_and_escaped() {
         let page = record().html();
         assert!(page.contains("a&lt;b") && page.contains("<svg"));
         assert!(!page.contains("src=") && !page.contains("href="));

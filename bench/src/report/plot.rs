@@ -6,7 +6,7 @@ use plotters::prelude::*;
 use serde::{Deserialize, Serialize};
 
 const SIZE: (u32, u32) = (860, 320);
-/// Space for the names of the lines, to the right of the axes.
+/// Width of the legend, to the right of the axes.
 const NAMES_WIDTH: u32 = 130;
 const COLOURS: [RGBColor; 6] = [
     RGBColor(11, 114, 133),
@@ -70,7 +70,7 @@ impl Plot {
                 self.draw(&area, x.log_scale(), y.log_scale())
             }
         };
-        drawn.expect("a string takes every drawing");
+        drawn.expect("drawing to a String cannot fail");
         drop(area);
         Some(svg)
     }
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_drawn_on_axes_that_suit_them() {
+    fn draws_on_linear_and_logarithmic_axes() {
         let line = |points: &[(f64, f64)]| Line { name: "a<b".to_owned(), points: points.to_vec() };
         let svg = |points| Plot::new("t", "s", "µs", vec![line(points)]).svg();
         for points in [

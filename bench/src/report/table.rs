@@ -1,10 +1,9 @@
-//! A table of figures, in Markdown that is also readable in a terminal.
+//! A table of results, rendered as Markdown that is also readable in a terminal.
 
 use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 
-/// Rows of figures, each with a name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Table {
     pub title: String,
@@ -21,10 +20,12 @@ pub enum Cell {
 }
 
 impl From<f64> for Cell {
-    /// Keeps five digits, because no figure here is more precise.
+    /// Keeps five significant digits; no measurement here is more precise.
     fn from(number: f64) -> Cell {
         match number.is_finite() {
-            true => Cell::Number(format!("{number:.4e}").parse().expect("it was a number")),
+            true => {
+                Cell::Number(format!("{number:.4e}").parse().expect("a formatted float parses"))
+            }
             false => Cell::Text(String::new()),
         }
     }

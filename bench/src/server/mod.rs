@@ -19,16 +19,16 @@ use crate::protocol::Protocol;
 use crate::server::tls::{Certificate, TlsClient};
 use velodrome_protocol::resp::encode_command;
 
-/// Interval at which servers are checked while something must happen.
+/// Polling interval while waiting for a server.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Where a comparison runs.
+/// The CPU cores that a benchmark uses.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Cores {
-    /// CPU core of the servers
+    /// CPU core for the servers
     #[arg(long, default_value_t = 0)]
     pub server_core: usize,
-    /// CPU core of the load generator, and of a second shard where there is one
+    /// CPU core for the load generator, and for the second shard if there is one
     #[arg(long, default_value_t = 1)]
     pub load_core: usize,
 }
@@ -61,7 +61,7 @@ impl Kind {
         command.status().is_ok_and(|status| status.success())
     }
 
-    /// The protocol that the server speaks, if it speaks one only, or the one that it is known for.
+    /// The server's native protocol.
     fn protocol(self) -> Protocol {
         if self == Kind::Memcached { Protocol::MemcachedText } else { Protocol::Resp }
     }
@@ -97,7 +97,7 @@ pub struct Server {
     pub name: String,
     address: SocketAddr,
     protocol: Protocol,
-    /// Set if its address speaks TLS.
+    /// Set if the address uses TLS.
     tls: Option<TlsClient>,
     child: Child,
     /// Contains the server's output and its files.
@@ -120,7 +120,7 @@ impl Server {
         Server::start_speaking(kind.protocol(), name, kind, program, cores, more_flags)
     }
 
-    /// The same for a server that will be spoken to in this protocol.
+    /// Like [`Server::start`], for a server that is benchmarked over `protocol`.
     ///
     /// # Errors
     /// Those of [`Server::start`].
@@ -137,7 +137,7 @@ impl Server {
         let output = File::create(folder.path().join("output"))?;
         let cores: Vec<String> = cores.iter().map(usize::to_string).collect();
         let cores = cores.join(",");
-        // The server runs in another folder, where a relative path would not work.
+        // The server runs in another directory, where a relative path would not work.
         let is_path = program.components().count() > 1;
         let found = if is_path { fs::canonicalize(program) } else { Ok(program.to_owned()) };
         let found = found.with_context(|| format!("cannot find {}", program.display()))?;
@@ -146,21 +146,22 @@ impl Server {
             .arg(found)
             .args(kind.flags(protocol, address.port(), &cores).split(' '))
             .args(more_flags)
-            // A measurement that wants HTTP gives the flag, which outweighs the variable.
+            // Disable HTTP. A benchmark that needs it passes the flag, which overrides the
+            // variable.
             .env("VELODROME_HTTP_PORT", "0")
             .current_dir(folder.path())
             .stdin(Stdio::null())
             .stderr(output.try_clone()?)
             .stdout(output)
             .spawn()
-            .context("cannot run taskset, of util-linux")?;
+            .context("cannot run taskset; install util-linux")?;
         let mut server =
             Server { name: name.to_owned(), address, protocol, tls: None, child, folder };
         server.wait()?;
         Ok(server)
     }
 
-    /// The same for a server that will be spoken to in RESP over TLS.
+    /// Like [`Server::start`], for a server that is benchmarked over RESP with TLS.
     ///
     /// # Errors
     /// Those of [`Server::start`].
@@ -174,7 +175,7 @@ impl Server {
     ) -> Result<Server> {
         ensure!(
             kind.protocol() == Protocol::Resp && kind != Kind::Dragonfly,
-            "{name} is not measured with TLS"
+            "{name} cannot be benchmarked with --tls"
         );
         let address = free_address()?;
         let flags = [more_flags, &certificate.flags(address.port())].concat();
@@ -228,10 +229,10 @@ fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
-/// Sends one command that is answered with a status or a text.
+/// Sends one command whose reply is a simple or bulk string.
 ///
 /// # Errors
-/// If the node refuses it, or does not answer in time.
+/// On an error reply or a timeout.
 pub fn ask(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
     let (mut request, mut line) = (Vec::new(), String::new());
     encode_command(&mut request, words);
@@ -240,7 +241,7 @@ pub fn ask(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
     stream.write_all(&request)?;
     let mut answer = BufReader::new(stream);
     answer.read_line(&mut line)?;
-    ensure!(line.starts_with(['+', '$']), "the node answered {line:?}");
+    ensure!(line.starts_with(['+', '$']), "the node replied {line:?}");
     let Some(len) = line.strip_prefix('$') else { return Ok(line) };
     let mut text = vec![0; len.trim_end().parse()?];
     answer.read_exact(&mut text)?;
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_program_and_one_that_ends_are_clear_failures() {
+    fn reports_a_missing_program_and_an_early_exit() {
         let refused = |program: &str| {
             let started = Server::start("it", Kind::Redis, Path::new(program), &[0], &[]);
             format!("{:#}", started.err().unwrap())

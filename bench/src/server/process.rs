@@ -1,17 +1,17 @@
-//! What the kernel reports about a process. All functions return `None` after it has ended.
+//! Process statistics from `/proc`. All functions return `None` once the process has exited.
 
 use std::fs;
 
-/// Processor time of all live threads, in user and kernel mode, in nanoseconds. It is the first
+/// CPU time of all live threads, in user and kernel mode, in nanoseconds. It is the first
 /// field of `/proc/PID/task/*/schedstat`, and includes the kernel's threads for io_uring.
 pub fn cpu_ns(pid: u32) -> Option<u64> {
     cpu_ns_of(pid, "")
 }
 
-/// The same for threads whose names begin like this.
+/// Like [`cpu_ns`], for the threads whose names start with `threads`.
 pub fn cpu_ns_of(pid: u32, threads: &str) -> Option<u64> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-    // A thread may have ended since the folder was listed.
+    // A thread may have ended since the directory was listed.
     let texts = tasks.filter_map(|task| {
         let folder = task.ok()?.path();
         let name = fs::read_to_string(folder.join("comm")).ok()?;
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_of_any_thread_counts() {
+    fn cpu_time_includes_all_threads() {
         let own = std::process::id();
         let before_ns = cpu_ns(own).unwrap();
         let work = move || {

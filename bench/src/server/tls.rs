@@ -13,13 +13,13 @@ const NAME: &str = "localhost";
 const CERTIFICATE: &str = "server.pem";
 const KEY: &str = "server.key";
 
-/// A new certificate with a key on the curve P-256. Dropping it removes its files.
+/// A self-signed certificate with a P-256 key. Dropping it removes its files.
 pub struct Certificate {
     folder: TempDir,
     client: TlsClient,
 }
 
-/// Begins the encryption of connections. None resumes an earlier one, so each has a whole handshake.
+/// Creates TLS sessions. Resumption is disabled, so every connection does a full handshake.
 #[derive(Clone, Debug)]
 pub struct TlsClient(Arc<ClientConfig>);
 
@@ -38,7 +38,8 @@ impl Certificate {
         Ok(Certificate { folder, client: TlsClient(Arc::new(config)) })
     }
 
-    /// The flags that open a port with this certificate. Velodrome, Redis and Valkey have the same.
+    /// The flags that open a TLS port with this certificate; the same for Velodrome, Redis and
+    /// Valkey.
     pub(super) fn flags(&self, port: u16) -> Vec<String> {
         let file = |name| self.folder.path().join(name).display().to_string();
         let flags = [
@@ -57,7 +58,7 @@ impl Certificate {
 
 impl TlsClient {
     pub(crate) fn begin(&self) -> Result<Connection, rustls::Error> {
-        let name = NAME.try_into().expect("it is a name");
+        let name = NAME.try_into().expect("a valid server name");
         ClientConnection::new(self.0.clone(), name).map(Into::into)
     }
 }

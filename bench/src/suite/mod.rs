@@ -19,32 +19,32 @@ use crate::units::seconds;
 
 #[derive(Args, Debug)]
 pub struct Suite {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// A flag for velodrome, such as --velodrome-arg=--driver=epoll; can be repeated
+    /// Extra flag for velodrome, such as --velodrome-arg=--driver=epoll; repeatable
     #[arg(long, value_name = "FLAG")]
     velodrome_arg: Vec<String>,
-    /// Only these scenarios
+    /// Run only these scenarios
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Duration of every measurement, instead of the scenario's own
+    /// Duration of each measurement [default: set by the scenario]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     seconds: Option<f64>,
-    /// Factor on the number of keys
+    /// Multiplier for the number of keys
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// CPU cores of the nodes; a scenario with two shards uses two
+    /// CPU cores for the node; only two-shard scenarios use the second
     #[arg(long, value_delimiter = ',', default_value = "0,1")]
     server_cores: Vec<usize>,
-    /// CPU core of the load generator
+    /// CPU core for the load generator
     #[arg(long, default_value_t = 1)]
     load_core: usize,
     #[command(flatten)]
     output: Output,
 }
 
-/// What else happens during the load.
+/// A disturbance that runs concurrently with the workload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Beside {
     Nothing,
@@ -60,7 +60,7 @@ struct Scenario {
     what: &'static str,
     shards: usize,
     max_memory: &'static str,
-    /// Flags of `velodrome-bench load`, appended to [`USUAL_LOAD`].
+    /// Flags of `velodrome-bench load`, appended to [`DEFAULT_LOAD`].
     load: &'static str,
     beside: Beside,
 }
@@ -74,11 +74,11 @@ const fn scenario(name: &'static str, what: &'static str, load: &'static str) ->
 const SCENARIOS: &[Scenario] = &[
     scenario("get-32-p1", "reads of 32 bytes", "--preload"),
     scenario("set-32-p1", "writes of 32 bytes", "--preload --read 0"),
-    scenario("get-32-p16", "reads, 16 at once", "--preload -P 16"),
-    scenario("set-32-p16", "writes, 16 at once", "--preload -P 16 --read 0"),
+    scenario("get-32-p16", "reads, pipeline 16", "--preload -P 16"),
+    scenario("set-32-p16", "writes, pipeline 16", "--preload -P 16 --read 0"),
     Scenario {
         shards: 2,
-        ..scenario("cross-shard-p16", "reads, two shards, half of them cross", "--preload -P 16")
+        ..scenario("cross-shard-p16", "reads, two shards, 50 % cross-shard", "--preload -P 16")
     },
     scenario("get-32-c5000", "reads over 5000 connections", "--preload -c 5000"),
     scenario("multi-key", "MGET and MSET of ten keys", "--preload --mix mget,mset"),
@@ -91,17 +91,17 @@ const SCENARIOS: &[Scenario] = &[
         beside: Beside::StalledReader,
         ..scenario(
             "slow-reader",
-            "readers beside one that stalls",
+            "reads while one client stalls",
             "--preload --keys 10k --size 16kib",
         )
     },
     scenario(
         "reconnect-storm",
-        "a new connection every ten reads",
+        "a new connection every 10 reads",
         "--preload --reconnect-after 10",
     ),
-    scenario("idle", "one read a second", "--preload -c 1 --keys 10 --rate 1 -d 20s"),
-    scenario("ttl-churn", "half writes that live 1 to 3 s", "-P 16 --read 0.5 --ttl 1s-3s"),
+    scenario("idle", "one read per second", "--preload -c 1 --keys 10 --rate 1 -d 20s"),
+    scenario("ttl-churn", "50 % writes with a TTL of 1 to 3 s", "-P 16 --read 0.5 --ttl 1s-3s"),
     scenario(
         "expiry-5m",
         "reads while 5 million keys expire",
@@ -111,7 +111,7 @@ const SCENARIOS: &[Scenario] = &[
         max_memory: "64mb",
         ..scenario(
             "eviction-churn",
-            "half writes, ten times the memory",
+            "50 % writes, dataset ten times the memory limit",
             "--preload -P 16 --draw zipf --size 100-1000 --read 0.5",
         )
     },
@@ -120,7 +120,7 @@ const SCENARIOS: &[Scenario] = &[
         max_memory: "144mib",
         ..scenario(
             "overwrite-limit",
-            "the same in just the memory they need",
+            "overwrites of 50-150 bytes at the memory limit",
             "--preload -P 16 --size 50-150 --read 0",
         )
     },
@@ -137,7 +137,7 @@ const SCENARIOS: &[Scenario] = &[
         max_memory: "256mb",
         ..scenario(
             "large-churn",
-            "half writes of 0.5-2 MiB, more than fit",
+            "50 % writes of 0.5-2 MiB, with eviction",
             "--preload -c 4 --keys 400 --size 512kib-2mib --read 0.5",
         )
     },
@@ -155,16 +155,16 @@ impl Scenario {
 
 impl Suite {
     /// # Errors
-    /// If a node does not start or answers wrongly.
+    /// If a node fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
         if let Some(name) = self.only.iter().find(|name| !names.contains(&name.as_str())) {
-            bail!("no scenario is called `{name}`; there are {}", names.join(", "));
+            bail!("unknown scenario `{name}`; expected one of {}", names.join(", "));
         }
         raise_descriptors(10_000);
         let turns = TURNS.map(|(_, column)| column);
-        let columns = ["scenario", "what"].into_iter().chain(Figures::COLUMNS).chain(turns);
-        let mut table = Table::new("One node in many situations", columns);
+        let columns = ["scenario", "description"].into_iter().chain(Figures::COLUMNS).chain(turns);
+        let mut table = Table::new("Single-node scenarios", columns);
         let is_wanted = |name: &str| self.only.is_empty() || self.only.iter().any(|it| it == name);
         for scenario in SCENARIOS.iter().filter(|scenario| is_wanted(scenario.name)) {
             eprintln!("{}: {}", scenario.name, scenario.what);
@@ -178,7 +178,8 @@ impl Suite {
         let mut flags = vec![format!("--max-memory={}", scenario.max_memory)];
         flags.extend(self.velodrome_arg.iter().cloned());
         let cores = self.server_cores.get(..scenario.shards);
-        let cores = cores.with_context(|| format!("it needs {} cores", scenario.shards))?;
+        let cores = cores
+            .with_context(|| format!("this scenario needs {} --server-cores", scenario.shards))?;
         let server = Server::start("velodrome", Kind::Velodrome, &self.velodrome, cores, &flags)?;
         let (node, target) = (server.address(), Target::of(&server));
 
@@ -197,9 +198,9 @@ impl Suite {
         let flush = (scenario.beside == Beside::Flush).then(|| flush_soon(node));
         let outcomes = plan.measure(&target, &mut |_| {})?;
         drop(stalled);
-        flush.map_or(Ok(()), |flush| flush.join().expect("it does not panic"))?;
+        flush.map_or(Ok(()), |flush| flush.join().expect("the FLUSHALL thread does not panic"))?;
 
-        let outcome = outcomes.last().expect("one measurement a rate");
+        let outcome = outcomes.last().expect("there is at least one measurement");
         outcome.check()?;
         let info = ask(node, &[b"INFO", b"turns"])?;
         let info: HashMap<&str, &str> =
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_has_a_name_of_its_own_and_flags_that_mean_something() {
+    fn scenarios_have_unique_names_and_valid_flags() {
         for (index, scenario) in SCENARIOS.iter().enumerate() {
             assert!(scenario.plan().workload.keys > 0);
             assert!(SCENARIOS[..index].iter().all(|other| other.name != scenario.name));

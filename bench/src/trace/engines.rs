@@ -1,4 +1,4 @@
-//! The engines of a node, run in this process. Each has its own keys and its part of the memory.
+//! One in-process engine per shard, each with its share of the keys and the memory.
 
 use anyhow::{Context, Result};
 use velodrome_engine::{Config, Engine, Forecast, Key, KeyHasher, Limits, Policy, Write};
@@ -6,7 +6,7 @@ use velodrome_engine::{Config, Engine, Forecast, Key, KeyHasher, Limits, Policy,
 use super::Objects;
 use crate::workload::slot_of;
 
-/// Writes between two rounds of upkeep, as in a shard's turn, and the steps in one round.
+/// Writes between two maintenance passes, as in a shard's turn, and the steps per pass.
 const WRITES_PER_UPKEEP: u64 = 16;
 const UPKEEP_STEPS: usize = 4;
 /// The current time, which never changes here.
@@ -15,7 +15,7 @@ const NOW_MS: u64 = 1_000_000;
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 const ITEM_BYTES_MAX: u64 = 512;
 
-/// The limit of a cache.
+/// The capacity of a cache.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Bound {
     Items(u64),
@@ -50,21 +50,21 @@ impl<'a> Engines<'a> {
             let config = Config::for_memory(memory, hasher.clone(), slot_of);
             let limits = Limits { items_max, ..config.limits };
             Engine::new(Config { limits, policy, seed: shard + 1, ..config }, ())
-                .with_context(|| format!("{bound:?} is too little for {shards} shards"))
+                .with_context(|| format!("{bound:?} is too small for {shards} shards"))
         };
         let engines = (0..shards).map(engine).collect::<Result<_>>()?;
         let value = vec![7; objects.value_len_max()];
         Ok(Engines { objects, engines, hasher, value, writes: 0 })
     }
 
-    /// Reads an object, and writes it if it is missing. Returns whether it was there.
+    /// Reads an object and writes it on a miss. Returns whether it was a hit.
     pub(super) fn access(&mut self, object: u32) -> bool {
         let (engine, key) = self.place(object);
         let engine = &mut self.engines[engine];
         if engine.get(&key, NOW_MS).is_some() {
             return true;
         }
-        // If the engine refuses an object, it will be missing the next time too.
+        // If the engine rejects the write, the next access misses too.
         let _ =
             engine.set(&key, Write::plain(&self.value[..self.objects.value_len(object)]), NOW_MS);
         self.writes += 1;
@@ -85,7 +85,7 @@ impl<'a> Engines<'a> {
         (usize::from(slot) % self.engines.len(), self.hasher.key(0, slot, key))
     }
 
-    /// What an item itself takes in addition to key and value, on average: without what any engine takes.
+    /// Average overhead of an item itself, excluding the engine's fixed overhead.
     pub(super) fn item_overhead_bytes(&self) -> u64 {
         let held = (0..self.objects.count()).filter_map(|object| {
             let (engine, key) = self.place(object);
@@ -94,7 +94,7 @@ impl<'a> Engines<'a> {
         held.clone().sum::<u64>() / held.count().max(1) as u64
     }
 
-    /// Average memory per item in addition to key and value.
+    /// Average overhead per item, including the engine's fixed overhead.
     pub(super) fn overhead_bytes(&self) -> u64 {
         let is_held = |object: &u32| {
             let (engine, key) = self.place(*object);

@@ -72,7 +72,7 @@ impl Trace {
                 }),
             };
             let (key, size) = record.with_context(|| {
-                format!("request {place} is cut or not of this format; see --format")
+                format!("request {place} is truncated or malformed; see --format")
             })?;
             if key.is_empty() {
                 continue;
@@ -85,7 +85,7 @@ impl Trace {
             });
             trace.requests.push(number);
         }
-        ensure!(!trace.requests.is_empty(), "there is no request in it");
+        ensure!(!trace.requests.is_empty(), "it contains no requests");
         if trace.sizes.len() < trace.keys.len() {
             trace.sizes.clear();
         }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_format_is_read_compressed_or_not() {
+    fn reads_every_format_with_and_without_compression() {
         let check = |name: &str, bytes: &[u8], format, size| {
             let trace = read(name, bytes, format).unwrap();
             assert_eq!(trace.requests, [0, 1, 0, 2, 0, 2], "{name}");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_files_are_refused_with_what_to_do() {
+    fn invalid_files_are_rejected_with_a_hint() {
         let check = |bytes: &[u8], format, expected: &str| {
             let error = read("x", bytes, format).unwrap_err();
             assert!(
@@ -186,9 +186,9 @@ mod tests {
                 "{error}"
             );
         };
-        check(&u32be()[..22], Format::U32be, "request 6 is cut or not of this format");
+        check(&u32be()[..22], Format::U32be, "request 6 is truncated or malformed");
         check(&u32be(), Format::Text, "see --format");
-        check(b"# nothing\n", Format::Text, "no request in it");
+        check(b"# nothing\n", Format::Text, "contains no requests");
         check(&[b'x'; 251], Format::Text, "more than 250 bytes");
         assert!(Trace::read(Path::new("/nowhere/x"), Format::Text).is_err());
     }

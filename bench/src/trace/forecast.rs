@@ -1,4 +1,4 @@
-//! Holds the forecast of an engine against exact LRU caches of other sizes.
+//! Validates the engine's estimated hit-ratio curve against exact LRU simulations.
 
 use anyhow::{Context, Result};
 use velodrome_engine::{KeyHasher, Policy};
@@ -7,12 +7,13 @@ use super::engines::{Bound, Engines};
 use super::{Objects, exact};
 use crate::report::{Cell, Table};
 
-/// The sizes that are compared, as shares of all objects.
+/// The cache sizes to compare, as fractions of the working set.
 const SHARES: [f64; 6] = [0.1, 0.2, 0.3, 0.5, 0.7, 1.0];
-/// Each run has other secrets, and so samples other keys.
+/// Each run uses a different hash seed, and so samples different keys.
 const RUNS: u64 = 10;
 
-/// What an engine with this bound forecasts, and by how much it errs in its worst run.
+/// Tabulates the hit ratios that an engine of this capacity estimates, with the worst error of any
+/// run.
 pub(super) fn compare(name: &str, objects: &Objects, bound: Bound) -> Result<Table> {
     let (mut forecasts, mut overhead) = (Vec::new(), 0);
     for run in 0..RUNS {
@@ -27,7 +28,7 @@ pub(super) fn compare(name: &str, objects: &Objects, bound: Bound) -> Result<Tab
     };
     let weight = |object| if by_bytes { objects.bytes(object) + overhead } else { 1 };
     let all: u64 = (0..objects.count()).map(weight).sum();
-    let title = format!("{name}: hits that a cache of {size} forecasts in {RUNS} runs, %");
+    let title = format!("{name}: hit ratio estimated by a cache of {size} over {RUNS} runs, %");
     let mut table = Table::new(&title, ["size, % of all", "exact", "mean", "largest error"]);
     for share in SHARES {
         let size = all as f64 * share;

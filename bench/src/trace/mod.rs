@@ -1,9 +1,9 @@
-//! Replays recorded traces and measures how many requests miss the cache.
+//! Replays recorded traces and measures miss ratios.
 //!
-//! Every policy gets the same requests for objects of the same sizes, and a missing object is
-//! written at once. With `--exact`, an exact simulation of each policy runs next to the engine. If
-//! the cache is limited by bytes, the simulation is charged the memory that the engine uses per
-//! object, so that the policies are compared, not the overheads.
+//! Every policy gets the same requests for objects of the same sizes, and a miss is followed at
+//! once by a write. With `--exact`, an exact simulation of each policy runs alongside the engine.
+//! If capacity is in bytes, the simulation is charged the engine's overhead per object, so that
+//! policies are compared, not overheads.
 
 mod engines;
 // The engine's tests use the same simulations.
@@ -34,21 +34,21 @@ const REQUESTS_PER_LOOK: usize = 1 << 14;
 
 #[derive(Args, Debug)]
 pub struct Replay {
-    /// The trace; files compressed with xz, zstd or gzip can be read directly
+    /// Trace file, optionally compressed with xz, zstd or gzip
     file: PathBuf,
-    /// Format of the trace; by default it is guessed from the file's name
+    /// Format of the trace [default: guessed from the file name]
     #[arg(long)]
     format: Option<Format>,
-    /// Sizes of the cache in items, such as 1000,10k
+    /// Cache capacities in items, such as 1000,10k
     #[arg(long, value_delimiter = ',', value_parser = count)]
     items: Vec<u64>,
-    /// Sizes of the cache in bytes, such as 64mib,4gib
+    /// Cache capacities in bytes, such as 64mib,4gib
     #[arg(long, value_delimiter = ',', value_parser = count, conflicts_with = "items")]
     bytes: Vec<u64>,
-    /// Length of values, LENGTH or MIN-MAX; by default the trace's own, or 50-5000
+    /// Value size in bytes, LENGTH or MIN-MAX [default: from the trace, or else 50-5000]
     #[arg(long, value_parser = lengths)]
     size: Option<RangeInclusive<u32>>,
-    /// Policies, with the names that a node's --eviction accepts
+    /// Eviction policies, named as in velodrome's --eviction
     #[arg(
         long,
         value_delimiter = ',',
@@ -56,13 +56,13 @@ pub struct Replay {
         value_parser = policy
     )]
     policies: Vec<Policy>,
-    /// Shards that share the memory and the keys
+    /// Number of shards over which memory and keys are divided
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     shards: u64,
-    /// Also run exact simulations of the policies
+    /// Also run an exact simulation of each policy
     #[arg(long)]
     exact: bool,
-    /// Instead, compare what caches of these sizes forecast for other sizes with exact LRU
+    /// Instead of comparing policies, check the estimated hit-ratio curve against exact LRU
     #[arg(long, conflicts_with_all = ["exact", "policies", "shards"])]
     forecast: bool,
     #[command(flatten)]
@@ -147,7 +147,7 @@ impl Replay {
     pub fn run(&self) -> Result<()> {
         ensure!(
             self.items.len() + self.bytes.len() > 0,
-            "give the cache's sizes: --items or --bytes"
+            "specify the cache capacities with --items or --bytes"
         );
         let by_bytes = self.items.is_empty();
         let format = self.format.unwrap_or_else(|| Format::of(&self.file));
@@ -173,12 +173,12 @@ impl Replay {
         }
         let (requests, keys) = (objects.trace.requests.len(), objects.count());
         let title = |what: &str| {
-            format!("{name}, {requests} requests for {keys} objects: {what} missed, %")
+            format!("{name}, {requests} requests for {keys} objects: {what} miss ratio, %")
         };
         let unit = if by_bytes { "MiB" } else { "items" };
         let columns = || [unit].into_iter().chain(names.iter().map(String::as_str));
-        let mut of_objects = Table::new(&title("objects"), columns());
-        let mut of_bytes = Table::new(&title("bytes"), columns());
+        let mut of_objects = Table::new(&title("object"), columns());
+        let mut of_bytes = Table::new(&title("byte"), columns());
         let mut lines: Vec<Line> =
             names.iter().map(|name| Line { name: name.clone(), points: Vec::new() }).collect();
         for &size in sizes {
@@ -196,7 +196,7 @@ impl Replay {
         }
         // The lines of a policy and its exact simulation would cover each other.
         lines.retain(|line| !line.name.starts_with("exact"));
-        let plots = vec![Plot::new(&title("objects"), unit, "missed, %", lines)];
+        let plots = vec![Plot::new(&title("object"), unit, "miss ratio, %", lines)];
         let tables = if by_bytes { vec![of_objects, of_bytes] } else { vec![of_objects] };
         Ok(Record { tables, plots, ..Record::new() })
     }
@@ -211,7 +211,7 @@ impl Replay {
         self.policies.iter().flat_map(of).collect()
     }
 
-    /// The miss rates of all caches of one size, one per column.
+    /// The miss ratios at one capacity, one per column.
     fn at(&self, objects: &Objects, bound: Bound) -> Result<Vec<Missed>> {
         let mut found = Vec::new();
         for policy in &self.policies {
@@ -258,13 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn a_small_cache_of_items_misses_what_the_definition_misses() {
+    fn small_cache_matches_exact_lru() {
         let found = missed("", &objects(20_000, 1000.0, 8..=8), Bound::Items(100));
         assert_eq!(found[0], found[1]);
     }
 
     #[test]
-    fn larger_caches_and_shards_stay_close_to_the_definition() {
+    fn large_and_sharded_caches_stay_close_to_exact_lru() {
         let small = objects(100_000, 20_000.0, 8..=8);
         let mixed = objects(60_000, 30_000.0, 50..=5000);
         for flags in ["--shards 1", "--shards 4"] {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn every_octave_of_sizes_has_its_share() {
+    fn value_sizes_are_log_uniform() {
         let lens: Vec<u32> = (0..40_000).map(|object| drawn_len(&(64..=4096), object)).collect();
         for octave in 6..12 {
             let count = lens.iter().filter(|len| len.ilog2() == octave).count();

@@ -1,8 +1,8 @@
-//! Measures what Redis clients feel while HTTP clients do their worst.
+//! Measures the impact of an HTTP flood on Redis clients.
 //!
-//! A node gets a fifth of the commands that it can take. In every second measurement its HTTP port is
-//! flooded as well, and its metrics are read once a second. The node and its HTTP thread share one core,
-//! which is the worst case. Processor time is that of the shard alone.
+//! The node runs at a fifth of its peak throughput. In every other measurement its HTTP port is
+//! also flooded and `/metrics` is scraped once per second. The shard and the HTTP thread share one
+//! core, which is the worst case. CPU time is that of the shard only.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -24,18 +24,18 @@ use crate::server::{Cores, Kind, Server, ask};
 use crate::units::seconds;
 
 const MIX: &str = "-c 50 -P 1 --size 100 --read 0.9 --keys 100k";
-/// The share of its peak at which the node works.
+/// The request rate, as a fraction of peak throughput.
 const SHARE: f64 = 0.2;
-/// HTTP connections that send one request after the other.
+/// HTTP connections that send requests back to back.
 const FLOODERS: usize = 32;
 const SCRAPE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 pub struct Web {
-    /// The velodrome binary
+    /// Path of the velodrome binary
     #[arg(long, default_value = Kind::Velodrome.program())]
     velodrome: PathBuf,
-    /// Number of rounds; each measures once with the flood and once without
+    /// Number of rounds; each round measures once with the flood and once without
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// Duration of one measurement
@@ -47,19 +47,19 @@ pub struct Web {
     output: Output,
 }
 
-/// What one measurement found.
+/// The result of one measurement.
 #[derive(Clone, Copy, Debug)]
 struct Found {
-    /// Processor time of the shard for each command.
+    /// CPU time of the shard per command.
     cpu_ns: f64,
-    /// What the node says of GET, waiting included.
+    /// The p99 latency of GET as reported by the node, including queueing.
     p99_us: f64,
     http_per_s: f64,
 }
 
 impl Web {
     /// # Errors
-    /// If the node does not start, or answers wrongly.
+    /// If the node fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
         // The kernel chooses a free port, which is released again at once.
@@ -78,7 +78,11 @@ impl Web {
         plan.fill(&target)?;
         let peak = run(&plan, &target, Stage::Measure { rate: None }, &mut |_| {})?;
         let rate = (peak.figures.k_per_s * 1000.0 * SHARE) as u64;
-        eprintln!("the node takes {:.0}k/s, and now gets {}k/s", peak.figures.k_per_s, rate / 1000);
+        eprintln!(
+            "peak throughput {:.0}k/s; measuring at {}k/s",
+            peak.figures.k_per_s,
+            rate / 1000
+        );
 
         let mut rounds: Vec<[Found; 2]> = Vec::new();
         for round in 0..self.rounds {
@@ -91,8 +95,8 @@ impl Web {
             eprintln!("round {} of {}: {quiet:.0?}, {flooded:.0?}", round + 1, self.rounds);
             rounds.push([quiet, flooded]);
         }
-        let columns = ["figure", "unit", "flooded", "quiet", "ratio", "range", "goal"];
-        let mut table = Table::new("Redis clients while HTTP is flooded", columns);
+        let columns = ["metric", "unit", "flooded", "quiet", "ratio", "range", "goal"];
+        let mut table = Table::new("Redis clients during an HTTP flood", columns);
         let mut row = |name: &str, unit: &str, goal: f64, figure: fn(&Found) -> f64| {
             let [quiet, flooded] = [0, 1].map(|at| median(rounds.iter().map(|it| figure(&it[at]))));
             let ratios = rounds.iter().map(|[quiet, flooded]| figure(flooded) / figure(quiet));
@@ -100,14 +104,14 @@ impl Web {
             let (name, unit): (Cell, Cell) = (name.into(), unit.into());
             table.row([name, unit, flooded.into(), quiet.into(), ratio, range, goal]);
         };
-        row("processor time of the shard", "ns/op", 1.1, |it| it.cpu_ns);
+        row("CPU time of the shard", "ns/op", 1.1, |it| it.cpu_ns);
         row("p99 of GET on the node", "µs", 1.5, |it| it.p99_us);
         let per_s = median(rounds.iter().map(|[_, flooded]| flooded.http_per_s));
-        eprintln!("HTTP requests answered meanwhile: {per_s:.0}/s");
+        eprintln!("HTTP throughput during the flood: {per_s:.0}/s");
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
 
-    /// Sends commands at this rate, and floods the HTTP port if told to.
+    /// Sends commands at `rate`, and floods the HTTP port if `is_flooded`.
     fn measure(
         &self,
         node: &Server,
@@ -118,7 +122,7 @@ impl Web {
     ) -> Result<Found> {
         ask(node.address(), &[b"CONFIG", b"RESETSTAT"])?;
         let (stop, answered) = (&AtomicBool::new(false), &AtomicU64::new(0));
-        let shard_ns = || cpu_ns_of(node.pid(), "shard-").context("the node has ended");
+        let shard_ns = || cpu_ns_of(node.pid(), "shard-").context("the node has exited");
         thread::scope(|threads| {
             if is_flooded {
                 for _ in 0..FLOODERS {
@@ -142,27 +146,27 @@ impl Web {
     }
 }
 
-/// What the node says about GET, the time that requests waited included.
+/// The p99 latency of GET as reported by the node, including queueing.
 fn p99_us(http: SocketAddr) -> Result<f64> {
     let mut stream = TcpStream::connect(http)?;
     stream.set_read_timeout(Some(ANSWER_WAIT_MAX))?;
     stream.write_all(b"GET /latency HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    let (_, body) = answer.split_once("\r\n\r\n").context("the node answers HTTP")?;
+    let (_, body) = answer.split_once("\r\n\r\n").context("invalid HTTP response from /latency")?;
     let answer: Value = serde_json::from_str(body)?;
-    let commands = answer["commands"].as_array().context("/latency lists commands")?;
+    let commands = answer["commands"].as_array().context("/latency has no list of commands")?;
     let get = commands.iter().find(|command| command["name"] == "get");
-    get.and_then(|get| get["total"]["p99Us"].as_f64()).context("GET was not timed")
+    get.and_then(|get| get["total"]["p99Us"].as_f64()).context("/latency has no p99 for GET")
 }
 
-/// Asks for a path again and again, until it has to stop.
+/// Requests `path` in a loop until `stop` is set.
 fn flood(http: SocketAddr, path: &str, pause: Duration, stop: &AtomicBool, answered: &AtomicU64) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let mut piece = vec![0; 1 << 20];
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(http) else { continue };
-        // Without a limit a node that stops could hold the measurement up.
+        // Without a timeout, a hung node would block the benchmark forever.
         if stream.set_read_timeout(Some(ANSWER_WAIT_MAX)).is_err() {
             continue;
         }

@@ -14,18 +14,20 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Reads and writes, with `share` as the share of reads.
+    /// A mix of GET and SET in which `share` is the fraction of reads.
     pub fn reads(share: f64) -> Mix {
         let reads = (share * 10_000.0) as u32;
         let weights = vec![(Command::Get, reads), (Command::Set, 10_000 - reads)];
-        Mix::weighted(weights).expect("one of them comes")
+        Mix::weighted(weights).expect("at least one weight is positive")
     }
 
     /// Parses `get=90,set=10` or `get,set`.
     pub fn parse(text: &str) -> Result<Mix, String> {
         let refused = || {
             let known = Command::ALL.map(Command::name).join(", ");
-            format!("`{text}` is not COMMAND=WEIGHT, several with commas; commands are {known}")
+            format!(
+                "`{text}` is not a comma-separated list of COMMAND=WEIGHT; commands are {known}"
+            )
         };
         let weight = |part: &str| {
             let (name, weight) = part.split_once('=').unwrap_or((part, "1"));
@@ -62,7 +64,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn commands_come_as_often_as_they_weigh() {
+    fn commands_are_drawn_in_proportion_to_their_weights() {
         let mix = Mix::parse("get=7,set=2,delete=1,incr=0").unwrap();
         let mut rng = SmallRng::seed_from_u64(1);
         let drawn: Vec<Command> = (0..20_000).map(|_| mix.draw(&mut rng)).collect();
@@ -74,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_mix_is_refused() {
+    fn rejects_invalid_mixes() {
         for text in ["", "get=0", "lpush=1", "get=x", "get=-1"] {
             assert!(Mix::parse(text).unwrap_err().contains("commands are get"), "{text}");
         }

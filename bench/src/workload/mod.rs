@@ -1,7 +1,7 @@
 //! The requests sent to a server: which command, which key, and how long a value.
 //!
 //! The same flags produce the same requests in every run. A value is computed from its key, so
-//! every answer can be checked without remembering what was written.
+//! every reply can be checked without remembering what was written.
 
 mod mix;
 
@@ -32,35 +32,35 @@ pub struct Workload {
     /// Number of keys
     #[arg(long, default_value = "1000", value_parser = count)]
     pub keys: u64,
-    /// How keys are chosen: uniform, zipf, zipf:EXPONENT or sequential
+    /// Key distribution: uniform, zipf, zipf:EXPONENT or sequential
     #[arg(long, default_value = "uniform", value_parser = Draw::parse)]
     pub draw: Draw,
-    /// Request the keys of a recorded trace instead, in its order: text with one key per line, or
-    /// libCacheSim's oracleGeneral
+    /// Replay the keys of a recorded trace in order instead: text with one key per line, or
+    /// libCacheSim's oracleGeneral format
     #[arg(long, value_name = "FILE", value_parser = read_trace)]
     pub trace: Option<Arc<Trace>>,
-    /// Length of a value: LENGTH or MIN-MAX
+    /// Value size in bytes: LENGTH or MIN-MAX
     #[arg(long, default_value = "100", value_parser = lengths)]
     pub size: RangeInclusive<u32>,
-    /// Share of reads, 0 to 1; the rest are writes
+    /// Fraction of reads, 0 to 1; the rest are writes
     #[arg(long, default_value = "0.7", value_parser = share)]
     pub read: f64,
-    /// Commands and weights instead of --read, such as get=80,set=15,delete=4,incr=1; also mget and
-    /// mset, with ten keys each
+    /// Weighted command mix instead of --read, such as get=80,set=15,delete=4,incr=1; mget and mset
+    /// use ten keys each
     #[arg(long, value_parser = Mix::parse)]
     pub mix: Option<Mix>,
-    /// Lifetime of written values: 60s or 10s-1m; by default they do not expire
+    /// TTL of written keys, such as 60s or 10s-1m [default: no expiry]
     #[arg(long, value_parser = ttl)]
     pub ttl: Option<RangeInclusive<u32>>,
 }
 
-/// How keys are chosen.
+/// The key distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Draw {
     Uniform,
     /// The most frequent key is `rank^exponent` times as frequent as the key of that rank.
     Zipf(f64),
-    /// In order, again and again.
+    /// In order, wrapping around.
     Sequential,
 }
 
@@ -89,7 +89,7 @@ pub struct Draws<'a> {
 
 fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or(format!("`{text}` is not a share from 0 to 1"))
+    share.ok_or(format!("`{text}` is not a fraction from 0 to 1"))
 }
 
 fn read_trace(path: &str) -> Result<Arc<Trace>, String> {
@@ -170,8 +170,8 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16::State::<crc16::XMODEM>::calculate(key) % SLOT_COUNT as u16
 }
 
-/// Replaces `into` with the value of key `number`: noise that differs from key to key, and from length to length, so
-/// that a part of a value is none.
+/// Replaces `into` with the value of key `number`: pseudo-random bytes seeded by key and length, so
+/// that a truncated value fails verification.
 #[inline]
 pub fn write_value(number: u64, len: usize, into: &mut Vec<u8>) {
     into.resize(len, 0);
@@ -187,7 +187,7 @@ impl Draws<'_> {
         self.wanted(command, key)
     }
 
-    /// Request number `index` of the filling stage.
+    /// Preload request number `index`.
     pub fn fill(&mut self, index: u64) -> Wanted {
         let keys = self.workload.key_count();
         Wanted { is_counter: index >= keys, ..self.wanted(Command::Set, index % keys) }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_thread_draws_the_same_and_another_something_else() {
+    fn requests_are_deterministic_per_thread() {
         let workload = workload("--keys 100 --mix get,set,incr --size 10-20 --ttl 3s-5s");
         let take = |thread| {
             let mut draws = workload.draws(thread, 2);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn every_draw_stays_inside_and_finds_every_key() {
+    fn every_distribution_covers_exactly_the_keyspace() {
         for draw in ["uniform", "zipf:0.5", "sequential"] {
             for keys in [1, 2, 97] {
                 let workload = workload(&format!("--draw {draw} --keys {keys}"));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn filling_writes_every_value_and_every_counter_once() {
+    fn preload_writes_every_value_and_counter_once() {
         let workload = workload("--keys 100 --mix get,incr");
         let mut draws = workload.draws(0, 1);
         assert_eq!(workload.fill_count(), 200);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_belongs_to_its_key_alone() {
+    fn a_value_verifies_only_for_its_own_key() {
         let workload = workload("--size 8-2000");
         let (mut value, mut scratch) = (Vec::new(), Vec::new());
         for len in [8, 17, 2000] {
@@ -287,12 +287,12 @@ mod tests {
         }
         write_value(5, 3000, &mut value);
         assert!(workload.is_value(5, &value, &mut scratch), "written with another --size");
-        assert!(!workload.is_value(5, &value[..2000], &mut scratch), "a part");
+        assert!(!workload.is_value(5, &value[..2000], &mut scratch), "truncated");
         assert!(!workload.is_value(5, b"", &mut scratch), "empty");
     }
 
     #[test]
-    fn keys_have_one_length_and_many_wrap_around() {
+    fn keys_have_fixed_length_and_multi_key_requests_wrap_around() {
         let (workload, mut key) = (workload("--keys 100"), Vec::new());
         workload.write_key(42, &mut key);
         assert_eq!(key, b"key:00000000000000000042");

@@ -1,4 +1,4 @@
-//! A small RESP server that misbehaves on request. Each connection has its own thread.
+//! A small RESP server with fault injection. Each connection has its own thread.
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
@@ -13,19 +13,19 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, Encoder, Parsed, Proto, RequestLimits, RequestParser,
 };
 
-/// What the server does wrong.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     None,
-    /// One in this many reads is answered with a wrong value.
+    /// Every n-th read returns a wrong value.
     WrongValue(u64),
     /// Closes every connection after this many commands.
     Death(u64),
-    /// Stops answering after this many commands.
+    /// Stops replying after this many commands.
     Silence(u64),
     /// After this many commands, pauses once for this many milliseconds.
     Pause(u64, u64),
-    /// Refuses writes.
+    /// Rejects writes with an OOM error.
     Full,
 }
 
@@ -101,7 +101,7 @@ fn serve(mut stream: TcpStream, fault: Fault, state: &Mutex<State>) {
 impl State {
     fn answer(&mut self, fault: Fault, args: Args<'_>, out: &mut Encoder<'_>) {
         match args.get(0) {
-            b"SET" if fault == Fault::Full => out.error("OOM no room"),
+            b"SET" if fault == Fault::Full => out.error("OOM out of memory"),
             b"GET" => self.get(fault, args.get(1), out),
             b"SET" => {
                 self.data.insert(args.get(1).to_vec(), args.get(2).to_vec());

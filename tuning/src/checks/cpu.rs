@@ -9,59 +9,59 @@ use crate::finding::{Look, Verdict};
 pub(super) const CPU: &[Check] = &[
     Check {
         name: "CPUs",
-        wanted: "one a shard",
-        why: "a shard is one thread on one CPU; of several CPUs one is left to everything else, \
-              and with one the node's other threads share it at lower priority",
+        wanted: "one per shard",
+        why: "each shard is one thread on one CPU. With several CPUs, one is left for everything \
+              else; with one, the node's other threads share it at a lower priority",
         look: cpus,
     },
     Check {
         name: "isolated CPUs",
-        wanted: "the shards'",
-        why: "the scheduler puts other threads on CPUs that are not isolated, and each stay there \
-              delays a shard by milliseconds; worth it on a host of the node's own",
+        wanted: "the shards' CPUs",
+        why: "the scheduler runs other threads on CPUs that are not isolated, and each preemption \
+              delays a shard by milliseconds; worthwhile on a dedicated host",
         look: isolated,
     },
     Check {
         name: "CPUs without tick",
-        wanted: "the shards'",
-        why: "the scheduler's tick and RCU's callbacks interrupt a busy shard some hundred times a \
-              second; goes with isolated CPUs",
+        wanted: "the shards' CPUs",
+        why: "the scheduler tick and RCU callbacks interrupt a busy shard hundreds of times per \
+              second; use nohz_full together with isolated CPUs",
         look: nohz,
     },
     Check {
         name: "SMT siblings",
-        wanted: "one shard a physical core",
-        why: "two shards on one core share its caches and units: together faster than one, each \
-              slower and less even than alone",
+        wanted: "one shard per physical core",
+        why: "two shards on one core share its caches and execution units: total throughput is \
+              higher, but each shard is slower and has more jitter",
         look: smt,
     },
     Check {
         name: "NUMA nodes",
         wanted: "all shards on one",
-        why: "a request that crosses to a shard of another node pays for remote memory; one \
-              velodrome a node, each on its own CPUs and memory, keeps it local",
+        why: "a request forwarded to a shard on another NUMA node pays for remote memory access; \
+              run one velodrome per NUMA node, bound to its CPUs and memory",
         look: nodes,
     },
     Check {
         name: "NUMA balancing",
         wanted: "0",
-        why: "it unmaps pages to see who uses them: page faults on the path of requests, for \
-              pinned threads whose memory already is where they run",
+        why: "automatic NUMA balancing unmaps pages to sample their use, which adds page faults to \
+              the request path and gains nothing for pinned threads with local memory",
         look: balancing,
     },
     Check {
         name: "governor",
         wanted: WANTED,
-        why: "a shard that sleeps between requests wakes on a slow CPU and is done before it \
-              speeds up; the price is power",
+        why: "a shard that sleeps between requests wakes at a low CPU frequency and finishes \
+              before it ramps up; the performance governor avoids this but uses more power",
         look: governor,
     },
     Check {
         name: "clock source",
-        wanted: "tsc, or the like",
-        why: "every turn reads the clock; from a slow source that is a system call and a device's \
-              register. The kernel drops tsc where it ran unevenly: look at its log before forcing \
-              it",
+        wanted: "tsc or equivalent",
+        why: "every event-loop iteration reads the clock, and a slow source costs a system call \
+              and a device register read. The kernel disables an unstable TSC, so check dmesg \
+              before forcing it",
         look: clock_source,
     },
 ];
@@ -72,7 +72,7 @@ const CPUS_TO_ISOLATE_MIN: usize = 4;
 
 fn cpus(sight: &Sight) -> Look {
     let Some(plan) = &sight.plan else {
-        return Look::important("none that the process may use").fix("taskset -c 0 velodrome");
+        return Look::important("none available to the process").fix("taskset -c 0 velodrome");
     };
     let (shards, control) = (sight.shard_cpus(), plan.control_cpu);
     let share = if plan.shared { ", shared" } else { "" };
@@ -81,7 +81,7 @@ fn cpus(sight: &Sight) -> Look {
 
 fn list(sight: &Sight, name: &str) -> Option<CpuSet> {
     let text = sight.tree.read(&format!("sys/devices/system/cpu/{name}"))?;
-    // Nothing, or "(null)" where the kernel was not told of any.
+    // Empty, or "(null)" if none were configured.
     Some(CpuSet::parse(&text).unwrap_or_default())
 }
 
@@ -127,10 +127,10 @@ fn nohz(sight: &Sight) -> Look {
 fn spare(sight: &Sight, option: &str) -> Look {
     let (online, shards) = (sight.host.topology.online(), sight.shard_cpus());
     if online.len() < CPUS_TO_ISOLATE_MIN {
-        return Look::good("none, with so few CPUs");
+        return Look::good("none; too few CPUs");
     }
     if online.difference(&shards).is_empty() {
-        return Look::good("none, for every CPU has a shard");
+        return Look::good("none; every CPU runs a shard");
     }
     let (option, rest) = match option {
         "nohz_full" => ("nohz_full=", format!(" rcu_nocbs={shards}")),
@@ -171,13 +171,13 @@ fn nodes(sight: &Sight) -> Look {
     let near = |cpu: &usize| topology.cpu(*cpu).is_some_and(|cpu| cpu.node == *first);
     let near: CpuSet = shards.iter().filter(near).collect();
     Look::advice(format!("shards on {} of {}", used.len(), topology.node_count())).fix(format!(
-        "numactl --membind={first} velodrome --cores {near}   # and one on each other node"
+        "numactl --membind={first} velodrome --cores {near}   # and one per other NUMA node"
     ))
 }
 
 fn balancing(sight: &Sight) -> Look {
     if sight.host.topology.node_count() == 1 {
-        return Look::good("one node only");
+        return Look::good("single NUMA node");
     }
     sight.number(BALANCING_PATH, |mode| mode == 0, 0, Look::advice)
 }
@@ -191,7 +191,7 @@ fn governor(sight: &Sight) -> Look {
     let settings: Vec<_> = settings.filter(|setting| setting.found.is_some()).collect();
     let off: Vec<_> = settings.iter().filter(|setting| setting.is_off()).collect();
     let Some(first) = off.first() else {
-        let found = if settings.is_empty() { "none: not the system's to set" } else { WANTED };
+        let found = if settings.is_empty() { "none: no frequency scaling" } else { WANTED };
         return settings.into_iter().fold(Look::good(found), Look::setting);
     };
     let name = first.found.as_deref().unwrap_or_default();
@@ -222,7 +222,7 @@ fn clock_source(sight: &Sight) -> Look {
             let setting = sight.setting(&format!("{FOLDER}/current_clocksource"), name);
             Look::important(current).setting(setting)
         }
-        None => Look::advice(format!("{current}, and no better one"))
+        None => Look::advice(format!("{current}, no faster one available"))
             .fix("dmesg | grep -i -e tsc -e clocksource"),
     }
 }

@@ -10,43 +10,45 @@ pub(super) const KERNEL: &[Check] = &[
     Check {
         name: "kernel release",
         wanted: "6.12 or newer",
-        why: "6.1 runs completions only when a shard asks for them, without which every request \
-              costs about twice; 6.12 fills receive blocks piece by piece and batches waits",
+        why: "Linux 6.1 defers io_uring completion work until a shard polls, without which a \
+              request costs about twice as much; 6.12 adds incremental receive buffers and batched \
+              waits",
         look: release,
     },
     Check {
         name: "io_uring switch",
-        wanted: "0: open to all",
-        why: "closed, a node falls back to epoll; opening it is a decision about the host's \
-              security, so apply leaves it alone",
+        wanted: "0: enabled",
+        why: "if kernel.io_uring_disabled blocks io_uring, the node falls back to epoll; enabling \
+              it is a security decision, so tune apply does not change it",
         look: switch,
     },
     Check {
         name: "io_uring",
         wanted: "works",
-        why: "one ring a shard carries sockets, log and wake-ups in one system call a turn; \
-              without it a node falls back to epoll",
+        why: "one ring per shard handles sockets, the append-only log and wake-ups with one system \
+              call per event-loop iteration; without it the node falls back to epoll",
         look: probe,
     },
     Check {
         name: "seccomp",
         wanted: "none, or one that allows io_uring",
-        why: "container runtimes' default filters refuse io_uring_setup, io_uring_enter and \
-              io_uring_register; a profile of your own can allow these three",
+        why: "the default seccomp profiles of container runtimes block io_uring_setup, \
+              io_uring_enter and io_uring_register; a custom profile can allow these three",
         look: seccomp,
     },
     Check {
         name: "memlock",
         wanted: "64 MiB or more",
-        why: "what a ring registers is locked memory: where the limit is short, files are written \
-              through slower system calls, and before Linux 5.12 the shards' rings are refused too",
+        why: "buffers registered with io_uring count as locked memory. With a low limit, file \
+              writes use slower system calls, and before Linux 5.12 the shards cannot create their \
+              rings",
         look: memlock,
     },
     Check {
         name: "nofile",
         wanted: "10128 or more",
-        why: "each connection is a descriptor: the default --maxclients is 10000, and 128 are for \
-              the node itself; what is short is refused to clients",
+        why: "each connection needs a file descriptor: --maxclients defaults to 10000, and the \
+              node needs 128 for itself; with a lower limit it accepts fewer clients",
         look: nofile,
     },
 ];
@@ -55,15 +57,15 @@ pub(super) const GROUP: &[Check] = &[
     Check {
         name: "CPU quota",
         wanted: "none; whole CPUs instead",
-        why: "a group that has used its quota stands still for the rest of the period, up to 100 \
-              ms; a set of CPUs gives the same share without the stalls",
+        why: "a cgroup that has used up its quota is throttled for the rest of the period, up to \
+              100 ms; a cpuset gives the same share without the stalls",
         look: quota,
     },
     Check {
         name: "memory bound",
         wanted: "none, or 128 MiB or more",
-        why: "the kernel kills a node that grows beyond its group; the default --max-memory is \
-              three quarters of the bound",
+        why: "the kernel OOM-kills a node that exceeds its cgroup's memory limit; --max-memory \
+              defaults to 75 % of that limit",
         look: memory,
     },
 ];
@@ -72,7 +74,7 @@ const SWITCH_PATH: &str = "proc/sys/kernel/io_uring_disabled";
 
 /// The oldest release whose io_uring has all features that a shard needs.
 const RELEASE_MIN: (u32, u32) = (6, 1);
-/// Since this release, a receive block can be filled in pieces, and waits can be batched.
+/// Since this release, receive buffers can be consumed incrementally and waits can be batched.
 const RELEASE_WANTED: (u32, u32) = (6, 12);
 /// Since this release, there is a setting that disables io_uring.
 const RELEASE_OF_SWITCH: (u32, u32) = (6, 6);
@@ -94,13 +96,13 @@ fn switch(sight: &Sight) -> Look {
     let setting = sight.setting(SWITCH_PATH, "0");
     let look = match sight.host.kernel.io_uring_disabled {
         None if sight.host.kernel.version.is_some_and(|version| version < RELEASE_OF_SWITCH) => {
-            return Look::good("none in this kernel");
+            return Look::good("not in this kernel");
         }
         None => return Look::unknown(),
-        Some(0) => Look::good("0: open to all"),
-        Some(1) if sight.io_uring == IoUring::Works => Look::advice("1: to the privileged only"),
-        Some(1) => Look::important("1: to the privileged only"),
-        Some(other) => Look::important(format!("{other}: closed")),
+        Some(0) => Look::good("0: enabled"),
+        Some(1) if sight.io_uring == IoUring::Works => Look::advice("1: privileged processes only"),
+        Some(1) => Look::important("1: privileged processes only"),
+        Some(other) => Look::important(format!("{other}: disabled")),
     };
     look.setting(setting)
 }
@@ -111,7 +113,7 @@ fn probe(sight: &Sight) -> Look {
         // The reason names the system calls to allow after a colon. They have their own rows here.
         IoUring::Refused(reason) => {
             Look::important(reason.split(':').next().unwrap_or(reason).to_owned())
-                .fix("see the rows of release, switch, seccomp and memlock")
+                .fix("see the rows for kernel release, io_uring switch, seccomp and memlock")
         }
         IoUring::NotTried => Look::unknown().wanted("works"),
     }
@@ -122,7 +124,7 @@ fn seccomp(sight: &Sight) -> Look {
     match (sight.status("Seccomp"), &sight.io_uring) {
         (None, _) => Look::unknown(),
         (Some(0), _) => Look::good("none"),
-        (Some(2), IoUring::Works) => Look::good("a filter that lets io_uring pass"),
+        (Some(2), IoUring::Works) => Look::good("a filter that allows io_uring"),
         (Some(2), IoUring::NotTried) => Look::advice("a filter").fix(fix),
         (Some(2), IoUring::Refused(_)) => Look::important("a filter").fix(fix),
         (Some(mode), _) => Look::important(format!("mode {mode}")).fix(fix),
@@ -131,7 +133,7 @@ fn seccomp(sight: &Sight) -> Look {
 
 /// The default of `--maxclients`, plus the other descriptors of a node.
 const NOFILE_MIN: u64 = 10_000 + 128;
-/// The value in systemd units, which leaves room for a larger `--maxclients`.
+/// The value for systemd units, with headroom for a larger `--maxclients`.
 const NOFILE_UNIT: u64 = 65_536;
 /// Memory that the rings for file operations register.
 const MEMLOCK_MIN: u64 = 64 << 20;
@@ -163,7 +165,7 @@ fn nofile(sight: &Sight) -> Look {
         .fix(format!("ulimit -n {NOFILE_UNIT}   # as root; in a unit: LimitNOFILE={NOFILE_UNIT}"))
 }
 
-/// With less memory than this, a node has no room for data.
+/// Below this limit, a node has no memory left for data.
 const MEMORY_MIN_BYTES: u64 = 128 << 20;
 
 fn quota(sight: &Sight) -> Look {

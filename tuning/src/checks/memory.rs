@@ -7,57 +7,58 @@ pub(super) const MEMORY: &[Check] = &[
     Check {
         name: "huge pages",
         wanted: "madvise",
-        why: "with huge pages a lookup in much data takes a tenth less time; a node has them for \
-              its data only, and goes without where the kernel would give them to everything",
+        why: "transparent huge pages make lookups in a large dataset about 10 % faster. The node \
+              requests them for its data only, and does not use them if the mode is always",
         look: enabled,
     },
     Check {
         name: "huge page defrag",
         wanted: "madvise, or any but always",
-        why: "always makes a page fault wait while the kernel moves other pages together, for \
-              milliseconds and in the middle of a turn",
+        why: "with always, a page fault can stall for milliseconds on direct compaction, which \
+              blocks the shard's event loop",
         look: defrag,
     },
     Check {
         name: "reserved huge pages",
         wanted: "0",
-        why: "a node does not use the reserved pool, so what lies there is lost to it, unless \
-              another program of this host wants it",
+        why: "the node does not use the hugetlb pool, so that memory is wasted unless another \
+              program on this host needs it",
         look: pool,
     },
     Check {
         name: "swap",
         wanted: "none for the node",
-        why: "a request for a value that was swapped out waits for the disk, and so does every \
-              other request of that shard",
+        why: "a request for a swapped-out value waits for the disk, and so does every other \
+              request on that shard",
         look: swap,
     },
     Check {
         name: "swappiness",
         wanted: "10 or less",
-        why: "how readily the kernel swaps memory out rather than drop the page cache of log and \
-              snapshots",
+        why: "a high value makes the kernel swap out data instead of dropping the page cache of \
+              the append-only log and snapshots",
         look: swappiness,
     },
     Check {
         name: "overcommit",
         wanted: "0 or 1",
-        why: "with 2 the kernel counts memory when it is mapped, not when it is touched: a node is \
-              refused segments it may have. All programs' bounds hang on it: apply leaves it alone",
+        why: "with 2 the kernel accounts memory when it is mapped, not when it is touched, so \
+              allocations can fail below --max-memory. It affects every process, so tune apply \
+              does not change it",
         look: overcommit,
     },
     Check {
         name: "mappings",
         wanted: "1048576 or more",
-        why: "each value above 128 KiB takes a mapping: a node keeps no more of them than three \
-              quarters of this number and evicts the rest, however much memory is free",
+        why: "each value above 128 KiB needs its own memory mapping. The node uses at most 75 % of \
+              vm.max_map_count and evicts further large values, however much memory is free",
         look: mappings,
     },
     Check {
         name: "zone reclaim",
         wanted: "0",
-        why: "otherwise a node that is full throws out its page cache and stalls rather than take \
-              memory from its neighbour",
+        why: "with zone reclaim, a full NUMA node drops its page cache and stalls instead of \
+              allocating from another NUMA node",
         look: reclaim,
     },
 ];
@@ -95,7 +96,7 @@ const SWAPPINESS_WANTED: u64 = 1;
 /// The lowest value that still spares anonymous memory while there is page cache to drop.
 const SWAPPINESS_MAX: u64 = 10;
 
-/// The swap areas in use and their size in KiB; `None` if the host does not tell.
+/// The number of active swap areas and their total size in KiB; `None` if unknown.
 fn areas(sight: &Sight) -> Option<(usize, u64)> {
     let text = sight.tree.read("proc/swaps")?;
     let sizes = text.lines().skip(1).filter_map(|line| {
@@ -111,7 +112,7 @@ fn swap(sight: &Sight) -> Look {
         Some((_, kib)) => Look::advice(format!("{} MiB", kib >> 10)),
     };
     look.unit("MemorySwapMax=0")
-        .fix("swapoff -a   # for the node alone, in a unit: MemorySwapMax=0")
+        .fix("swapoff -a   # or for this service only, in a unit: MemorySwapMax=0")
 }
 
 fn swappiness(sight: &Sight) -> Look {
@@ -127,7 +128,7 @@ fn swappiness(sight: &Sight) -> Look {
     }
 }
 
-/// What Linux allows unless told otherwise is less.
+/// Higher than the Linux default.
 const MAPPINGS_MIN: u64 = 1 << 20;
 
 fn mappings(sight: &Sight) -> Look {
@@ -144,7 +145,7 @@ fn overcommit(sight: &Sight) -> Look {
     match sight.host.kernel.overcommit_memory {
         None => Look::unknown(),
         Some(2) => Look::important("2: never").setting(setting),
-        Some(0) => Look::good("0: by judgement"),
+        Some(0) => Look::good("0: heuristic"),
         Some(mode) => Look::good(format!("{mode}: always")),
     }
 }
@@ -153,7 +154,7 @@ const RECLAIM_PATH: &str = "proc/sys/vm/zone_reclaim_mode";
 
 fn reclaim(sight: &Sight) -> Look {
     if sight.host.topology.node_count() == 1 {
-        return Look::good("one node only");
+        return Look::good("single NUMA node");
     }
     sight.number(RECLAIM_PATH, |mode| mode == 0, 0, Look::advice)
 }

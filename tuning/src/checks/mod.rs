@@ -1,5 +1,4 @@
-//! All checks of the host, by area. Every check gives an answer on every host, if only that the
-//! host does not tell.
+//! All host checks, by area. Every check yields a finding on every host, if only `Unknown`.
 
 mod cpu;
 mod kernel;
@@ -60,7 +59,7 @@ pub fn findings(root: &Path, io_uring: IoUring) -> Vec<Finding> {
 pub enum IoUring {
     /// It works.
     Works,
-    /// It is refused, with the reason.
+    /// Setting it up failed, with the reason.
     Refused(String),
     /// It was not tried, because the process does not run on this host.
     NotTried,
@@ -88,7 +87,7 @@ impl Sight {
         self.plan.iter().flat_map(|plan| plan.shard_cpus.iter().copied()).collect()
     }
 
-    /// A number of the process, as `/proc/self/status` shows it.
+    /// A numeric field of `/proc/self/status`.
     fn status(&self, name: &str) -> Option<u64> {
         let status = self.tree.read("proc/self/status")?;
         let value = status.lines().find_map(|line| line.strip_prefix(name))?.strip_prefix(':')?;
@@ -100,18 +99,18 @@ impl Sight {
         Setting::new(&self.tree, path, wanted)
     }
 
-    /// The setting at `path`, whose value is already right.
+    /// The setting at `path`, with its current value as the wanted one.
     fn kept(&self, path: &str) -> Option<Setting> {
         let found = self.setting(path, "").found?;
         Some(self.setting(path, &found))
     }
 
-    /// A number that should be at least `least`.
+    /// Checks that the number at `path` is at least `least`.
     fn at_least(&self, path: &str, least: u64, off: fn(String) -> Look) -> Look {
         self.number(path, |number| number >= least, least, off)
     }
 
-    /// A number that is checked by `right`, and set to `wanted` if it is wrong.
+    /// Checks the number at `path` with `is_ok`, and recommends `wanted` if that fails.
     fn number(
         &self,
         path: &str,
@@ -137,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_whole() {
+    fn checks_are_unique_and_documented() {
         let checks: Vec<_> = AREAS.iter().flat_map(|(_, checks)| *checks).collect();
         let names: BTreeSet<_> = checks.iter().map(|check| check.name).collect();
         assert_eq!(names.len(), checks.len(), "each check once");

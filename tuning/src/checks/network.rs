@@ -9,44 +9,45 @@ pub(super) const NETWORK: &[Check] = &[
     Check {
         name: "somaxconn",
         wanted: "4096 or more",
-        why: "it cuts the listening sockets' backlog; when clients reconnect all at once, what \
-              does not fit is dropped and tried again a second later",
+        why: "it caps the listen backlog; when many clients reconnect at once, excess connections \
+              are dropped and retried a second later",
         look: somaxconn,
     },
     Check {
         name: "tcp_max_syn_backlog",
         wanted: "4096 or more",
-        why: "connections whose handshake is not over; beyond it the kernel answers with cookies, \
-              which lose window scaling, or drops",
+        why: "it limits half-open connections; beyond it the kernel drops SYNs or falls back to \
+              SYN cookies, which lose window scaling",
         look: syn_backlog,
     },
     Check {
         name: "port range",
-        wanted: "28000 ports, none of the node's",
-        why: "clients and load generators on this host use up one port a connection; and an \
-              outgoing connection on 6379, 8080 or 11211 keeps a node from starting",
+        wanted: "28000 ports, excluding the node's",
+        why: "local clients and load generators use one ephemeral port per connection, and an \
+              outgoing connection from port 6379, 8080 or 11211 prevents the node from starting",
         look: range,
     },
     Check {
         name: "busy poll",
         wanted: "0, or up to 100 µs for latency",
-        why: "a thread that waits spins on the device that long before it sleeps: some \
-              microseconds less at light load, for a CPU that is never idle. Yours to weigh: apply \
-              leaves it alone. It counts only for epoll; with io_uring, give the node --busy-poll-us",
+        why: "busy polling spins on the device for this long before sleeping, which saves a few \
+              microseconds at light load but keeps the CPU busy. tune apply leaves this trade-off \
+              to you. It affects only epoll; with io_uring, use --busy-poll-us",
         look: busy_poll,
     },
     Check {
         name: "network queues",
-        wanted: "1 for 4 shards, or RPS; XPS",
-        why: "one queue is one CPU's work: it receives for all shards and is full long before they \
-              are. Better than RPS are more hardware queues, where the device has them: ethtool -L",
+        wanted: "1 per 4 shards, or RPS; XPS",
+        why: "one CPU processes each receive queue, and it saturates long before the shards that \
+              it feeds. If the device supports more hardware queues (ethtool -L), prefer them to \
+              RPS",
         look: spread,
     },
     Check {
         name: "network interrupts",
         wanted: "spread over CPUs",
-        why: "queues whose interrupts all go to one CPU are one queue; irqbalance spreads them \
-              over time, fixed CPUs (and no irqbalance) spread them for good",
+        why: "queues whose interrupts all go to one CPU behave like a single queue; irqbalance \
+              spreads them dynamically, or set a fixed IRQ affinity and disable irqbalance",
         look: interrupts,
     },
 ];
@@ -196,7 +197,7 @@ fn spread(sight: &Sight) -> Look {
     let interfaces = interfaces(sight);
     let cpus = sight.host.allowed();
     if interfaces.is_empty() {
-        return Look::good("no device of this host's own");
+        return Look::good("no hardware interface");
     }
     let found: Vec<String> = interfaces.iter().map(queues).collect();
     let found = found.join(", ");
@@ -272,12 +273,12 @@ fn interrupts(sight: &Sight) -> Look {
         }
     }
     if interfaces.is_empty() {
-        return Look::good("no device of this host's own");
+        return Look::good("no hardware interface");
     }
     if shown.is_empty() { Look::unknown() } else { Look::good(shown.join(", ")) }
 }
 
-/// A shell command that assigns the interrupts to the CPUs in turn.
+/// A shell command that assigns the interrupts to the CPUs round-robin.
 fn deal_command(interrupts: &[(usize, CpuSet)], cpus: &CpuSet) -> String {
     let numbers: Vec<String> = interrupts.iter().map(|(number, _)| number.to_string()).collect();
     let cpus: Vec<String> = cpus.iter().map(|cpu| cpu.to_string()).collect();

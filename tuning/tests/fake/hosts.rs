@@ -1,4 +1,4 @@
-//! Three simulated hosts: a well-tuned virtual machine, a neglected server, and a container.
+//! Three simulated hosts: a tuned virtual machine, an untuned server, and a container.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -18,13 +18,13 @@ pub(crate) struct Fake {
 impl Fake {
     /// A host without any files.
     pub(crate) fn empty() -> Fake {
-        Fake { root: tempfile::tempdir().expect("a temporary folder") }
+        Fake { root: tempfile::tempdir().expect("a temporary directory") }
     }
 
     /// Adds a file; `path` is relative to the root.
     pub(crate) fn file(self, path: &str, text: &str) -> Fake {
         let path = self.root.path().join(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("writable");
+        fs::create_dir_all(path.parent().expect("a parent directory")).expect("writable");
         fs::write(path, text).expect("writable");
         self
     }

@@ -1,7 +1,7 @@
-//! Times writes and reads of 4 KiB values, raw and packed, to show what compression costs.
+//! Times writes and reads of 4 KiB values, with and without compression.
 //!
-//! The value is a JSON list of records with random fields. Every codec packs the same bytes,
-//! through the engine as on a node. Each figure takes about ten seconds.
+//! The value is a JSON array of objects with random fields. Every codec compresses the same bytes,
+//! through the engine as on a node. Each benchmark takes about ten seconds.
 
 use std::fmt::Write as _;
 use std::hint::black_box;
@@ -21,7 +21,7 @@ const CODECS: [(&str, Codec); 4] = [
     ("gzip 6", Codec::Gzip(6)),
 ];
 
-/// A list of people, as an application might store it.
+/// A JSON array of user profiles, as an application might cache it.
 fn json() -> Vec<u8> {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut text = String::from("[");
@@ -31,18 +31,18 @@ fn json() -> Vec<u8> {
         let active = rng.random_bool(0.5);
         write!(text, r#"{{"id":{id},"name":"user-{id}","age":{age},"city":"city-{city}","#)
             .and_then(|()| write!(text, r#""score":{score:.4},"active":{active}}},"#))
-            .expect("a string takes all");
+            .expect("writing to a String cannot fail");
     }
     text.truncate(VALUE_LEN);
     text.into_bytes()
 }
 
-fn packing(criterion: &mut Criterion) {
+fn compression(criterion: &mut Criterion) {
     let value = json();
     for (name, codec) in CODECS {
         let mut config = Config::for_memory(MEMORY_BYTES, KeyHasher::new([1, 2]), |_| 7);
         config.compression = Compression { codec, ..Compression::default() };
-        let mut engine = Engine::new(config, ()).expect("the system gives memory");
+        let mut engine = Engine::new(config, ()).expect("the engine's memory can be allocated");
         let hasher = engine.hasher().clone();
         let key = hasher.key(0, 7, b"value");
         criterion.bench_function(&format!("set 4 KiB, {name}"), |bencher| {
@@ -50,7 +50,7 @@ fn packing(criterion: &mut Criterion) {
         });
         criterion.bench_function(&format!("get 4 KiB, {name}"), |bencher| {
             bencher.iter(|| {
-                let item = engine.get(&key, NOW_MS).expect("it was written");
+                let item = engine.get(&key, NOW_MS).expect("the key was just written");
                 black_box(item.value.as_bytes().len())
             });
         });
@@ -62,5 +62,5 @@ fn packing(criterion: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, packing);
+criterion_group!(benches, compression);
 criterion_main!(benches);
