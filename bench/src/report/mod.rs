@@ -10,6 +10,7 @@
 //! <!-- end -->
 //! ```
 
+mod labels;
 mod plot;
 mod table;
 
@@ -27,6 +28,8 @@ pub use table::{Cell, Table};
 
 const BEGIN: &str = "<!-- begin ";
 const END: &str = "<!-- end -->";
+/// The column of development targets. Records keep it; documents show only what was measured.
+const GOAL_COLUMN: &str = "goal";
 
 /// The results of a run and its provenance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -88,6 +91,24 @@ impl Record {
     fn read(path: &Path) -> Result<Record> {
         let text = fs::read_to_string(path)?;
         Ok(serde_json::from_str(&text)?)
+    }
+
+    /// The record as documents show it: without goals, and with current labels.
+    fn for_publication(mut self) -> Record {
+        for table in &mut self.tables {
+            table.remove_column(GOAL_COLUMN);
+            labels::update(&mut table.title);
+            table.columns.iter_mut().for_each(labels::update);
+            for cell in table.rows.iter_mut().flatten() {
+                if let Cell::Text(text) = cell {
+                    labels::update(text);
+                }
+            }
+        }
+        for plot in &mut self.plots {
+            [&mut plot.title, &mut plot.x, &mut plot.y].into_iter().for_each(labels::update);
+        }
+        self
     }
 
     /// The provenance of the results, as one line.
@@ -161,7 +182,7 @@ fn renewed(text: &str, folder: &Path) -> Result<String> {
         let (_, after) = rest.split_once(END).with_context(|| format!("{path}: no `{END}`"))?;
         let record =
             Record::read(&folder.join(path)).with_context(|| format!("cannot read {path}"))?;
-        let inside = record.markdown(Path::new(path), folder)?;
+        let inside = record.for_publication().markdown(Path::new(path), folder)?;
         write!(out, "{BEGIN}{path} -->\n{inside}{END}{after}")?;
     }
     Ok(out)
@@ -208,6 +229,24 @@ mod tests {
             let error = renewed(text, folder.path()).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn documents_omit_goals_and_use_current_labels() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut table = Table::new("velodrome beside redis", ["load", "goal", "others wait µs"]);
+        table.row(["node alone".into(), 0.875.into(), 12.0.into()]);
+        let stored = Record { tables: vec![table], ..Record::default() };
+        let path = dir.path().join("x.json");
+        Output { json: Some(path.clone()), html: None }.write(&stored).unwrap();
+
+        let document = renewed("<!-- begin x.json --><!-- end -->", dir.path()).unwrap();
+        let expected = "**velodrome vs redis**\n\n\
+                        | load       | max stall µs |\n\
+                        |------------|-------------:|\n\
+                        | standalone |           12 |\n";
+        assert!(document.contains(expected), "{document}");
+        assert_eq!(Record::read(&path).unwrap(), stored, "the record keeps its goals");
     }
 
     #[test]

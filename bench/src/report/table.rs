@@ -67,6 +67,15 @@ impl Table {
         assert_eq!(cells.len(), self.columns.len(), "{}", self.title);
         self.rows.push(cells);
     }
+
+    /// Removes the column with this heading, if there is one.
+    pub(super) fn remove_column(&mut self, heading: &str) {
+        let Some(index) = self.columns.iter().position(|column| column == heading) else { return };
+        self.columns.remove(index);
+        for row in &mut self.rows {
+            row.remove(index);
+        }
+    }
 }
 
 impl Display for Table {
