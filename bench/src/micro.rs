@@ -1,7 +1,7 @@
 //! Runs single operations of the codec and the engine a given number of times, so that their
 //! instructions can be counted.
 //!
-//! `velodrome-bench micro OPERATION COUNT` runs an operation, `micro` alone lists them, and
+//! `velodrome-bench micro OPERATION COUNT` runs an operation, plain `micro` lists them, and
 //! `bench/instructions` does the counting. The same arguments always execute the same instructions,
 //! so the difference between two counts is the cost of the operation itself.
 //!

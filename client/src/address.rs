@@ -11,8 +11,8 @@ pub(crate) fn parse(addresses: &str) -> Result<Vec<ConnectionInfo>, Error> {
 }
 
 fn wrong(why: &str) -> Error {
-    let expected = "expected HOST, HOST:PORT or redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT with a \
-                    password, or rediss:// for TLS";
+    let expected = "expected HOST, HOST:PORT, redis://HOST:PORT or \
+                    redis://USER:PASSWORD@HOST:PORT (rediss:// for TLS)";
     Error::Setup(format!("invalid cache address: {why}; {expected}").into())
 }
 

@@ -1,7 +1,7 @@
 //! Request coalescing (single flight): concurrent callers for a key share one load.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry as Place;
+use std::collections::hash_map::Entry as MapEntry;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ impl Flights {
         let (sender, receiver) = watch::channel(None);
         let flight = Flight(receiver);
         match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.to_owned()) {
-            Place::Occupied(flight) => return flight.get().clone(),
-            Place::Vacant(place) => _ = place.insert(flight.clone()),
+            MapEntry::Occupied(flight) => return flight.get().clone(),
+            MapEntry::Vacant(place) => _ = place.insert(flight.clone()),
         }
         // The lock must be released by now: a runtime that is shutting down drops the task at once,
         // and the guard's `drop` takes the lock.

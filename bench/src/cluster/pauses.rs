@@ -32,7 +32,7 @@ pub(super) struct Pauses {
 }
 
 /// Writes continuously to three nodes while a fourth joins, receives its share of the keys that
-/// `fill` wrote, and leaves. Two nodes share each core.
+/// `preload` wrote, and leaves. Two nodes share each core.
 pub(super) fn measure(
     program: &Path,
     cores: [usize; 2],

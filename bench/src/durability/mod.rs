@@ -82,7 +82,7 @@ impl Durability {
         plan
     }
 
-    /// Starts a server that stores its data in `dir`.
+    /// Starts a server that stores its data in `data_dir`.
     fn start(&self, kind: Kind, mode: &str, folder: &Path) -> Result<Server> {
         let folder = fs::canonicalize(folder)?.display().to_string();
         let (program, dir) = match kind {

@@ -36,7 +36,8 @@ impl<'a> Requests<'a> {
         Requests { workload, protocol, draws, key: Vec::new(), value: Vec::new() }
     }
 
-    /// Appends the next request to `out`: preload request number `fill`, or else one from the mix.
+    /// Appends the next request to `out`: request number `preload` of the preload stage, or else
+    /// one from the mix.
     #[inline]
     pub(super) fn ask(&mut self, fill: Option<u64>, at_ns: u64, out: &mut Vec<u8>) -> Asked {
         let wanted = match fill {

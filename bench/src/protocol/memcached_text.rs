@@ -104,7 +104,7 @@ fn line(bytes: &[u8], start: usize) -> Result<Option<(Line<'_>, usize)>, NoAnswe
     Ok(Some((Line::Value { key, from: end, len }, end)))
 }
 
-/// The answer made of all `VALUE`s up to `END`.
+/// Builds the reply from the `VALUE` lines up to `END`.
 fn values(bytes: &[u8], command: Command) -> Result<Answer<'_>, NoAnswer> {
     let (mut found, mut start) = (Vec::new(), 0);
     if command != Command::Mget {

@@ -90,7 +90,7 @@ pub enum Answer<'a> {
     Strange,
 }
 
-/// The bytes are not a valid answer, so the connection can no longer be used.
+/// The bytes are not a valid reply, so the connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid reply: {0}")]
 pub struct NoAnswer(pub String);
