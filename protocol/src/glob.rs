@@ -1,13 +1,13 @@
 //! Glob patterns for keys and names, as in KEYS, SCAN, CONFIG GET and COMMAND LIST.
 //!
-//! `*` matches any bytes, `?` one byte, and `[ab]`, `[a-z]` and `[^a]` one byte of a class. `\`
-//! escapes the next byte. A class that is not closed ends with the pattern. In `[a-]` the range
-//! goes up to `]`, so the class is not closed.
+//! `*` matches any sequence of bytes, `?` one byte, and `[ab]`, `[a-z]` and `[^a]` one byte of a
+//! class. `\` escapes the next byte. An unclosed class extends to the end of the pattern. In `[a-]`
+//! the range ends at `]`, so the class is unclosed.
 //!
-//! Only the last `*` is ever tried again. A pattern that nevertheless needs more than `STEPS_MAX` steps does not
-//! match: one that was made for it would stop a shard.
+//! The matcher backtracks only to the most recent `*`. A pattern that still exceeds the step limit
+//! does not match, because a crafted pattern could otherwise stall a shard.
 
-/// Most steps beyond four for each byte of the text.
+/// The step limit, in addition to four steps per byte of text.
 const STEPS_MAX: usize = 1 << 14;
 /// Bytes of a class that count as one step.
 const CLASS_BYTES_PER_STEP: usize = 32;
@@ -18,7 +18,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     run(pattern, text, false)
 }
 
-/// Whether `text` matches `pattern`, letters in any case.
+/// Whether `text` matches `pattern`, ignoring ASCII case.
 #[must_use]
 pub fn matches_any_case(pattern: &[u8], text: &[u8]) -> bool {
     run(pattern, text, true)
@@ -26,8 +26,7 @@ pub fn matches_any_case(pattern: &[u8], text: &[u8]) -> bool {
 
 fn run(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     let (mut at, mut read) = (0, 0);
-    // Where to continue if the part after the last star does not match: right after the star, one
-    // byte further in the text than last time.
+    // On a mismatch, resume just after the last star, one byte further into the text.
     let mut retry = None;
     let mut steps_left = STEPS_MAX + 4 * text.len();
     while steps_left > 0 {
@@ -43,7 +42,7 @@ fn run(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
         match text.get(read) {
             None => return at == pattern.len(),
             Some(byte) => {
-                // A class is read whole for each byte, so a long one counts as several steps.
+                // A class is scanned in full for each byte, so a long one costs several steps.
                 let end = pattern.len().min(at + (steps_left + 1) * CLASS_BYTES_PER_STEP);
                 let (is_match, len) = one(&pattern[at..end], *byte, any_case);
                 let Some(left) = steps_left.checked_sub(len / CLASS_BYTES_PER_STEP) else {
@@ -63,7 +62,8 @@ fn run(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     false
 }
 
-/// Whether the pattern's first element matches `byte`, and its length; no star is there.
+/// Matches `byte` against the pattern's first element, which is not `*`. Also returns the element's
+/// length.
 fn one(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
     let same = |other: u8| fold(other, any_case) == fold(byte, any_case);
     match pattern {
@@ -75,7 +75,7 @@ fn one(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
     }
 }
 
-/// Whether the class that the pattern starts with holds `byte`, and its length.
+/// Matches `byte` against the class at the start of the pattern. Also returns the class's length.
 fn class(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
     let byte = fold(byte, any_case);
     let negated = pattern.get(1) == Some(&b'^');
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_redis() {
+    fn patterns_match_as_in_redis() {
         for (pattern, text, expected) in [
             ("*", "", true),
             ("*", "anything", true),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_class_counts_for_each_byte_that_it_is_tried_on() {
+    fn a_long_class_is_charged_for_every_attempt() {
         let pattern = [b"*[", &b"b".repeat(100_000)[..], b"]"].concat();
         assert!(matches(&pattern, b"aab"));
         assert!(!matches(&pattern, &[&b"a".repeat(1000)[..], b"b"].concat()));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_takes_too_long_matches_nothing() {
+    fn a_pattern_that_exceeds_the_step_limit_does_not_match() {
         let run = |len: usize| b"a".repeat(len);
         let (pattern, text) =
             ([b"*", &run(100)[..], b"b"].concat(), [&run(200)[..], b"b"].concat());

@@ -1,8 +1,8 @@
-//! The wire formats of the protocols, for servers and clients.
+//! Wire protocols, for servers and clients.
 //!
-//! Nothing here does I/O: bytes come in as slices and go out into the caller's buffer. `resp`
-//! parses and encodes RESP2 and RESP3, `memcached` that server's three protocols, and `command` decodes
-//! what a request asks for.
+//! This crate does no I/O: it parses slices and encodes into the caller's buffer. `resp` covers
+//! RESP2 and RESP3, `memcached` the text, meta and binary protocols, and `command` decodes requests
+//! into typed commands.
 
 pub mod command;
 pub mod glob;

@@ -15,7 +15,7 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, Parsed, Proto, RequestLimits, RequestParser, encode_command,
 };
 
-/// Parses `request` and hands its arguments to `test`.
+/// Parses `request` and passes its arguments to `test`.
 fn with_args<T>(request: &[&[u8]], test: impl FnOnce(Args<'_>) -> T) -> T {
     let mut bytes = Vec::new();
     encode_command(&mut bytes, request);
@@ -113,7 +113,7 @@ fn hashes() {
 }
 
 #[test]
-fn many_strings_under_a_condition() {
+fn msetex() {
     let line = "MSETEX 2 a 1 b EX px 5 xx";
     with_args(&words(line), |args| {
         let (pairs, expiry) = (Keys::with_values(args.range(2..6)), Expiry::Px(5));
@@ -154,7 +154,7 @@ fn bits() {
 }
 
 #[test]
-fn items_under_other_keys() {
+fn copy_move_swapdb_and_lcs() {
     with_args(&words("COPY a b replace DB 3"), |args| {
         let keys = Keys::plain(args.range(1..3));
         assert_eq!(Command::decode(args), Ok(Command::Copy { keys, db: Some(3), replace: true }));
@@ -171,7 +171,7 @@ fn items_under_other_keys() {
 }
 
 #[test]
-fn keys_and_times() {
+fn expiry_and_keyspace_commands() {
     let expire = |expiry, condition| Command::Expire { key: b"k", expiry, condition };
     check("EXPIRE k -5", expire(Expiry::Ex(-5), ExpireCondition::Always));
     check("PEXPIRE k 5 nx", expire(Expiry::Px(5), ExpireCondition::Nx));
@@ -232,7 +232,7 @@ fn connections() {
 }
 
 #[test]
-fn many_keys() {
+fn multi_key_commands() {
     with_args(&words("MSET a 1 b 2"), |args| {
         let Ok(Command::MSet { pairs }) = Command::decode(args) else { panic!("no MSET") };
         let rows: Vec<_> = pairs.iter().collect();
@@ -282,13 +282,13 @@ fn routes() {
     });
 }
 
-/// Every command and sub-command with a body, containers that need a sub-command left out.
+/// Every executable command and subcommand, which excludes pure containers.
 fn rows() -> impl Iterator<Item = &'static Spec> {
     let with_body = |spec: &&Spec| spec.subcommands.is_empty() || spec.name == "command";
     COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)).filter(with_body)
 }
 
-/// A request of `len` arguments for the command of this row.
+/// A request for this command, padded to `len` arguments.
 fn request_of(spec: &Spec, len: usize) -> Vec<&'static [u8]> {
     let mut request: Vec<&[u8]> = spec.full_name.split('|').map(str::as_bytes).collect();
     request.resize(len.max(request.len()), b"1");
@@ -301,7 +301,7 @@ fn the_table_and_the_decoders_agree_on_arity() {
         let len = spec.arity.unsigned_abs() as usize;
         with_args(&request_of(spec, len), |args| {
             assert_eq!(Spec::of(args).map(|spec| spec.full_name), Ok(spec.full_name));
-            // Its own options may be wrong, but it is known and has enough arguments.
+            // The options may be invalid, but the name and arity must be accepted.
             match Command::decode(args) {
                 Ok(_) | Err(Refused::Syntax | Refused::Text(_) | Refused::Quoting(_)) => {}
                 Err(other) => panic!("{}: {other:?}", spec.full_name),
@@ -325,7 +325,7 @@ fn the_table_and_the_decoders_agree_on_arity() {
 #[test]
 fn the_table_is_complete() {
     let count = rows().count();
-    assert!(count > 100, "{count} commands and sub-commands");
+    assert!(count > 100, "{count} commands and subcommands");
     for spec in rows() {
         let name = spec.full_name;
         assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{name}");
@@ -339,7 +339,7 @@ fn the_table_is_complete() {
     assert_eq!(open, ["quit", "reset", "hello", "auth", "mcauth"]);
 }
 
-/// The keys that the table points at are those that the decoder finds.
+/// The table's key specifications and the decoders must find the same keys.
 #[test]
 fn routes_follow_the_tables_keys() {
     for spec in rows() {
@@ -348,12 +348,12 @@ fn routes_follow_the_tables_keys() {
             let (Some(keys), Ok(command)) = (spec.keys.first(), Command::decode(args)) else {
                 return;
             };
-            // Without a source, Redis does not tell the keys of PFMERGE either.
+            // Redis does not report the keys of PFMERGE without a source either.
             if keys.flags.contains(&"not_key") || spec.name == "pfmerge" {
                 return;
             }
             let at_its_key = matches!(command.route(), Route::Key(_));
-            // Those that may wait are looked at first.
+            // Blocking commands are handled on the connection's shard first.
             let waits = spec.flags.contains(BLOCKING);
             let expected = spec.runs_at_its_key && spec.only_key(args).is_some();
             assert_eq!(expected, at_its_key && !waits, "{}", spec.full_name);
@@ -377,7 +377,7 @@ fn routes_follow_the_tables_keys() {
     }
 }
 
-/// Words that mean something somewhere.
+/// Keywords and boundary values from many commands.
 const WORDS: &[&str] = &[
     "EX",
     "px",
@@ -437,7 +437,7 @@ const WORDS: &[&str] = &[
     "MINMATCHLEN",
 ];
 
-/// Any words in any order, after every command's name.
+/// Appends random tokens to every command name.
 #[test]
 fn no_arguments_make_decoding_panic() {
     let seed = std::env::var("SEED").map_or_else(

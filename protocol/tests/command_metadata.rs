@@ -1,12 +1,12 @@
-//! Tests the replies to COMMAND. The client's parser reads them in both versions, and they must
-//! have the shapes that redis-cli, redis-py and go-redis expect.
+//! Tests the replies to COMMAND in RESP2 and RESP3. They must have the shapes that redis-cli,
+//! redis-py and go-redis expect.
 
 use velodrome_protocol::command::{COMMANDS, Command, Refused, find_full, help, keys_of, metadata};
 use velodrome_protocol::resp::{
     ArgBuf, Encoder, Parsed, Proto, ReplyParser, RequestLimits, RequestParser, Value,
 };
 
-/// Runs a `COMMAND …` line and hands the reply to `test`.
+/// Runs a `COMMAND …` line and passes the reply to `test`.
 fn with_reply<T>(line: &str, proto: Proto, test: impl FnOnce(Value<'_>) -> T) -> T {
     with_request(line, |command| {
         let Ok(Command::Command(command)) = command else { panic!("{line}: {command:?}") };
@@ -26,7 +26,7 @@ fn with_request<T>(line: &str, test: impl FnOnce(Result<Command<'_>, Refused>) -
     test(Command::decode(args.args(&bytes)))
 }
 
-/// A reply as text: `[a [b] {k v} ~(x)]`, statuses with a plus sign.
+/// Renders a reply as `[a [b] {k v} ~(x)]`, with `+` before simple strings.
 fn show(value: &Value<'_>) -> String {
     let list = |items: &[Value<'_>]| items.iter().map(show).collect::<Vec<_>>().join(" ");
     match value {
@@ -83,7 +83,7 @@ fn info_has_the_shape_of_redis() {
     );
 }
 
-/// Keys of two kinds have two specifications.
+/// Keys with different access flags have separate specifications.
 #[test]
 fn info_of_commands_on_two_keys() {
     check(
@@ -104,7 +104,7 @@ fn info_of_commands_on_two_keys() {
 }
 
 #[test]
-fn every_row_has_ten_columns() {
+fn every_info_entry_has_ten_fields() {
     for line in ["COMMAND", "COMMAND INFO"] {
         with_reply(line, Proto::Resp2, |value| {
             let Value::Array(rows) = value else { panic!("no array") };
@@ -135,12 +135,12 @@ fn every_row_has_ten_columns() {
 fn docs() {
     check(
         "COMMAND DOCS expire",
-        "[expire [summary Gives a key some seconds to live since 1.0.0 group generic complexity \
+        "[expire [summary Sets a key's TTL in seconds since 1.0.0 group generic complexity \
          O(1) arguments [[name key type key key_spec_index 0] [name seconds type integer] \
          [name condition type oneof since 7.0.0 flags [+optional] arguments \
          [[name nx type pure-token token NX] [name xx type pure-token token XX] \
          [name gt type pure-token token GT] [name lt type pure-token token LT]]]]]]",
-        "{expire {summary Gives a key some seconds to live since 1.0.0 group generic complexity \
+        "{expire {summary Sets a key's TTL in seconds since 1.0.0 group generic complexity \
          O(1) arguments [{name key type key key_spec_index 0} {name seconds type integer} \
          {name condition type oneof since 7.0.0 flags ~(+optional) arguments \
          [{name nx type pure-token token NX} {name xx type pure-token token XX} \
@@ -148,12 +148,12 @@ fn docs() {
     );
     check(
         "COMMAND DOCS renamenx",
-        "[renamenx [summary Gives a key another name unless that exists since 1.0.0 group generic \
-         complexity O(1) arguments [[name key type key key_spec_index 0] [name newkey type key \
-         key_spec_index 1]]]]",
-        "{renamenx {summary Gives a key another name unless that exists since 1.0.0 group generic \
-         complexity O(1) arguments [{name key type key key_spec_index 0} {name newkey type key \
-         key_spec_index 1}]}}",
+        "[renamenx [summary Renames a key only if the new name is not in use since 1.0.0 group \
+         generic complexity O(1) arguments [[name key type key key_spec_index 0] [name newkey type \
+         key key_spec_index 1]]]]",
+        "{renamenx {summary Renames a key only if the new name is not in use since 1.0.0 group \
+         generic complexity O(1) arguments [{name key type key key_spec_index 0} {name newkey type \
+         key key_spec_index 1}]}}",
     );
     check("COMMAND DOCS nosuch", "[]", "{}");
     with_reply("COMMAND DOCS", Proto::Resp3, |value| {

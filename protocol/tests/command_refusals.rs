@@ -1,6 +1,6 @@
-//! Tests which requests are refused and with what text, compared with texts from Redis 7.0.
+//! Tests which requests are rejected, and that the error messages match Redis 7.0.
 //!
-//! Requests are written as a person would type them.
+//! Requests are written in the inline syntax.
 
 use velodrome_protocol::command::{Command, Refused};
 use velodrome_protocol::resp::{
@@ -19,7 +19,7 @@ fn decode(line: &str) -> Result<String, Refused> {
 const BAD_BITFIELD: &str = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is \
                             not supported but i64 is.";
 
-/// (request, the error's text)
+/// Pairs of a request and its expected error.
 const REFUSED: &[(&str, &str)] = &[
     ("GET", "ERR wrong number of arguments for 'get' command"),
     ("get a b", "ERR wrong number of arguments for 'get' command"),
@@ -274,7 +274,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("CLIENT GETREDIR x", "ERR wrong number of arguments for 'client|getredir' command"),
 ];
 
-/// Requests whose syntax is right, whatever a server then makes of them.
+/// Syntactically valid requests, some of which would fail when executed.
 const ACCEPTED: &[&str] = &[
     "SET a b PXAT 9223372036854775807",
     "SET a b EX 10 EX 20",
@@ -348,7 +348,7 @@ const ACCEPTED: &[&str] = &[
 ];
 
 #[test]
-fn refusals_are_worded_as_in_redis() {
+fn error_messages_match_redis() {
     for (line, want) in REFUSED {
         match decode(line) {
             Err(refused) => {
@@ -362,7 +362,7 @@ fn refusals_are_worded_as_in_redis() {
 }
 
 #[test]
-fn right_syntax_is_accepted() {
+fn valid_syntax_is_accepted() {
     for line in ACCEPTED {
         if let Err(refused) = decode(line) {
             panic!("{line}: {refused}");
@@ -371,7 +371,7 @@ fn right_syntax_is_accepted() {
 }
 
 #[test]
-fn what_a_connection_keeps_or_is_told_is_bounded() {
+fn client_names_and_command_name_lists_are_bounded() {
     let name = "n".repeat(CLIENT_NAME_LEN_MAX_BYTES);
     let names = "get ".repeat(COMMAND_NAMES_MAX);
     for (line, more) in [
@@ -387,7 +387,7 @@ fn what_a_connection_keeps_or_is_told_is_bounded() {
 }
 
 #[test]
-fn long_requests_are_quoted_in_part() {
+fn errors_truncate_quoted_arguments() {
     let long = "x".repeat(1000);
     let text = decode(&format!("{long} {long} {long}")).unwrap_err().to_string();
     let quoted = "x".repeat(128);
@@ -396,7 +396,7 @@ fn long_requests_are_quoted_in_part() {
 }
 
 #[test]
-fn browsers_are_turned_away() {
+fn http_requests_are_rejected() {
     for line in ["POST / HTTP/1.1", "Host: localhost:6379", "post x"] {
         assert_eq!(decode(line), Err(Refused::CrossProtocol), "{line}");
     }

@@ -1,10 +1,11 @@
-//! Requests of memcached's clients: what they become, wherever the stream is cut.
+//! Tests how memcached requests translate to commands, at every split point of the input.
 
 use velodrome_protocol::command::Command;
 use velodrome_protocol::memcached::{Form, RequestParser};
 use velodrome_protocol::resp::{ArgBuf, Encoder, Parsed, Proto, RequestLimits};
 
-/// All requests of a stream that arrives in two pieces: their words, forms and whether they are silent.
+/// Parses a stream that arrives in two fragments. Returns each request's arguments, reply format
+/// and `noreply` flag.
 fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, Form, bool)> {
     let (mut parser, mut args, mut found) = (RequestParser::default(), ArgBuf::new(), Vec::new());
     let (mut at, mut arrived) = (0, cut);
@@ -17,10 +18,10 @@ fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, F
                 let words: Vec<_> =
                     args.iter().map(|word| word.escape_ascii().to_string()).collect();
                 found.push((words.join(" "), parser.framing().form, parser.framing().silent));
-                // Whatever is asked, it can be decoded or refused.
+                // Decoding may fail, but must not panic.
                 let _ = Command::decode(args);
                 at += consumed;
-                // Another parser can go on here.
+                // A new parser must be able to resume here.
                 parser = parser.framing().into();
             }
             Parsed::Empty { consumed } => at += consumed,
@@ -34,7 +35,7 @@ fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, F
     }
 }
 
-/// Checks the words of all requests in a stream, cut at every position.
+/// Checks the arguments of every request in a stream, for every split point.
 #[track_caller]
 fn check(stream: &[u8], expected: &[&str]) {
     let limits = RequestLimits { arg_len_max: 100, ..RequestLimits::default() };
@@ -80,7 +81,7 @@ fn lines_become_commands() {
 }
 
 #[test]
-fn an_error_never_stands_amid_the_answer_to_a_line() {
+fn an_error_never_interrupts_a_multi_key_reply() {
     let found = requests(b"get a b\r\n", 0, &RequestLimits::default());
     let answers = found.into_iter().map(|(_, form, _)| {
         let mut answer = Vec::new();
@@ -91,7 +92,7 @@ fn an_error_never_stands_amid_the_answer_to_a_line() {
 }
 
 #[test]
-fn what_is_refused_takes_its_bytes_with_it() {
+fn a_rejected_request_is_consumed_in_full() {
     let long = "x".repeat(200);
     let too_large = "mcself refuse SERVER_ERROR object too large for cache";
     let outgrown = "mcdelete k outgrown";
@@ -117,7 +118,7 @@ fn what_is_refused_takes_its_bytes_with_it() {
     check(format!("get a{}\r\n", " ".repeat(5000)).as_bytes(), &[endless]);
 }
 
-/// A frame with these parts.
+/// Builds a binary request.
 fn frame(opcode: u8, extras: &[u8], key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0x80, opcode, 0, key.len() as u8, extras.len() as u8, 0, 0, 0];
     bytes.extend_from_slice(&((extras.len() + key.len() + value.len()) as u32).to_be_bytes());
@@ -152,7 +153,7 @@ fn frames_become_commands() {
 }
 
 #[test]
-fn noreply_is_noticed() {
+fn noreply_is_detected() {
     let silent = |stream: &[u8]| requests(stream, 0, &RequestLimits::default())[0].2;
     for stream in ["set k 0 0 0 noreply\r\n\r\n", "delete k noreply\r\n", "flush_all noreply\r\n"] {
         assert!(silent(stream.as_bytes()), "{stream}");
@@ -164,7 +165,7 @@ fn noreply_is_noticed() {
 }
 
 #[test]
-fn the_first_value_of_a_stranger_is_a_password() {
+fn an_unauthenticated_set_carries_credentials() {
     let stream = b"set any 0 0 11\r\nuser secret\r\nget k\r\n";
     for cut in 0..=stream.len() {
         let found = requests(stream, cut, &RequestLimits::unauthenticated());

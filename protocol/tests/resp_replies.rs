@@ -1,5 +1,4 @@
-//! Replies that the encoder writes and the client's parser reads, split anywhere, and invalid
-//! bytes.
+//! Round-trip tests of the reply encoder and parser, with fragmented and invalid input.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -9,13 +8,13 @@ use velodrome_protocol::resp::{
     Encoder, Proto, ProtocolError, REPLY_DEPTH_MAX, Reply, ReplyKind, ReplyParser, Value,
 };
 
-/// A new seed every run, or the one in `SEED` to run a failure again.
+/// A random seed, or the one in `SEED` to reproduce a failure.
 fn fresh_seed() -> u64 {
     let fresh = || RandomState::new().hash_one(0u8);
     std::env::var("SEED").map_or_else(|_| fresh(), |seed| seed.parse().expect("SEED is a number"))
 }
 
-/// A reply that owns its content, in the terms of RESP3.
+/// An owned reply, using the RESP3 types.
 #[derive(Clone, Debug)]
 enum Tree {
     Simple(String),
@@ -64,7 +63,7 @@ fn write(out: &mut Encoder<'_>, tree: &Tree) {
     }
 }
 
-/// Whether `value` is what `tree` becomes in this version of the protocol.
+/// Whether `value` is the representation of `tree` in `proto`.
 fn same(tree: &Tree, value: &Value<'_>, proto: Proto) -> bool {
     let all = |trees: &[Tree], values: &[Value<'_>]| {
         trees.len() == values.len() && trees.iter().zip(values).all(|(t, v)| same(t, v, proto))
@@ -131,7 +130,7 @@ fn trees(rng: &mut SmallRng, depth: usize) -> Vec<Tree> {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn replies_round_trip() {
     let seed = fresh_seed();
     println!("seed {seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -148,14 +147,14 @@ fn what_is_written_is_read() {
             assert!(same(&tree, &value, proto), "seed {seed} round {round} {tree:?} {value:?}");
             let skipped = ReplyParser::new().skip(&bytes).unwrap().expect("complete");
             assert_eq!(skipped.consumed, len);
-            // The same parser, the same bytes, but arriving in pieces.
+            // Parse the same bytes again in fragments, reusing the parser.
             let mut arrived = 0;
             let in_pieces = loop {
                 arrived = len.min(arrived + rng.random_range(0..7));
                 if let Some((consumed, value)) = parser.next(&bytes[..arrived]).unwrap() {
                     break (consumed, value);
                 }
-                assert!(arrived < len, "seed {seed} round {round}: a complete reply is taken");
+                assert!(arrived < len, "seed {seed} round {round}: a complete reply must parse");
             };
             assert_eq!(in_pieces, (consumed, value), "seed {seed} round {round}");
         }
@@ -195,7 +194,7 @@ fn kinds() {
         assert_eq!((skipped.consumed, skipped.kind), (bytes.len(), *kind), "{text}");
         assert!(ReplyParser::new().next(bytes).unwrap().is_some());
     }
-    // One connection's parser remembers nothing of the reply before.
+    // No state may carry over from one reply to the next.
     let mut parser = ReplyParser::new();
     for (first, _) in cases {
         assert!(parser.skip(first).unwrap().is_some());
@@ -207,7 +206,7 @@ fn kinds() {
 }
 
 #[test]
-fn attributes_stand_with_their_reply() {
+fn attributes_attach_to_the_next_value() {
     let bytes = b"|1\r\n+a\r\n:1\r\n|1\r\n+b\r\n:2\r\n*1\r\n|1\r\n+c\r\n:3\r\n#f\r\n";
     let (consumed, value) = ReplyParser::new().next(bytes).unwrap().expect("complete");
     assert_eq!(consumed, bytes.len());
@@ -224,7 +223,7 @@ fn attributes_stand_with_their_reply() {
 }
 
 #[test]
-fn what_only_other_servers_write() {
+fn parses_types_that_the_encoder_lacks() {
     let cases: &[(&[u8], Value<'_>)] = &[
         (b"#t\r\n", Value::Boolean(true)),
         (b"#f\r\n", Value::Boolean(false)),
@@ -263,7 +262,7 @@ fn malformed_replies() {
 }
 
 #[test]
-fn garbage_never_panics_and_is_cut_invariant() {
+fn random_input_parses_the_same_when_fragmented() {
     const PIECES: &[&[u8]] = &[
         b"+OK\r\n",
         b"-E\r\n",

@@ -1,4 +1,4 @@
-//! Requests that are split anywhere, pipelined, sent before authentication, or invalid.
+//! Tests the request parser with fragmented, pipelined, unauthenticated and invalid input.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -8,13 +8,13 @@ use velodrome_protocol::resp::{
     ArgBuf, INLINE_LEN_MAX_BYTES, Parsed, RequestLimits, RequestParser, encode_command,
 };
 
-/// A new seed every run, or the one in `SEED` to run a failure again.
+/// A random seed, or the one in `SEED` to reproduce a failure.
 fn fresh_seed() -> u64 {
     let fresh = || RandomState::new().hash_one(0u8);
     std::env::var("SEED").map_or_else(|_| fresh(), |seed| seed.parse().expect("SEED is a number"))
 }
 
-/// What one stream amounts to: its requests, and how it ended.
+/// The result of parsing a stream.
 #[derive(Debug, PartialEq)]
 struct Outcome {
     requests: Vec<Vec<Vec<u8>>>,
@@ -22,7 +22,7 @@ struct Outcome {
     error: Option<String>,
 }
 
-/// Feeds `stream` in pieces of the lengths that `cuts` gives, as a server would.
+/// Feeds `stream` to a parser in fragments whose lengths come from `cuts`.
 fn feed(stream: &[u8], limits: &RequestLimits, mut cuts: impl FnMut() -> usize) -> Outcome {
     let mut parser = RequestParser::new();
     let mut args = ArgBuf::new();
@@ -85,7 +85,7 @@ const CORPUS: &[&[u8]] = &[
 ];
 
 #[test]
-fn every_cut_gives_the_same() {
+fn the_result_is_the_same_at_every_split_point() {
     for limits in [RequestLimits::default(), RequestLimits::unauthenticated()] {
         for stream in CORPUS {
             let want = whole(stream, &limits);
@@ -100,7 +100,7 @@ fn every_cut_gives_the_same() {
 }
 
 #[test]
-fn the_corpus_means_what_it_says() {
+fn the_corpus_parses_as_expected() {
     let limits = RequestLimits::default();
     let requests = |at: usize| {
         let lines = whole(CORPUS[at], &limits).requests;
@@ -167,7 +167,7 @@ fn batches_share_a_buffer() {
 }
 
 #[test]
-fn strangers_are_held_shorter_than_friends() {
+fn limits_are_stricter_before_authentication() {
     let friend = RequestLimits::default();
     let stranger = RequestLimits::unauthenticated();
     let check = |stream: &[u8], error: Option<&str>| {
@@ -186,9 +186,9 @@ fn strangers_are_held_shorter_than_friends() {
     assert_eq!(whole(&most, &stranger).requests.len(), 1, "ten arguments of 16 KiB are allowed");
 }
 
-/// A line without end is refused as soon as it is too long, wherever it was cut.
+/// An unterminated line is rejected once it exceeds the limit, regardless of fragmentation.
 #[test]
-fn endless_lines() {
+fn overlong_lines_are_rejected() {
     let limits = RequestLimits::default();
     let cases = [
         ("", "too big inline request"),
@@ -206,9 +206,9 @@ fn endless_lines() {
     }
 }
 
-/// A request of very many arguments, a few bytes at a time: quadratic work would not end.
+/// Feeds a huge request a few bytes at a time. A quadratic parser would not finish.
 #[test]
-fn pieces_are_never_read_twice() {
+fn fragments_are_not_rescanned() {
     let count = 200_000;
     let mut stream = format!("*{count}\r\n").into_bytes();
     for _ in 0..count {
@@ -219,14 +219,14 @@ fn pieces_are_never_read_twice() {
     for end in (0..stream.len()).step_by(5) {
         let parsed = parser.next(&stream[..end], &mut args, &limits);
         assert!(matches!(parsed, Parsed::Incomplete { .. }));
-        assert!(parser.memory_len() <= 16 * 7 + 4 * end, "memory is taken only as bytes arrive");
+        assert!(parser.memory_len() <= 16 * 7 + 4 * end, "memory grows only as bytes arrive");
     }
     let parsed = parser.next(&stream, &mut args, &limits);
     assert_eq!(parsed, Parsed::Command { consumed: stream.len() });
     assert_eq!((args.len(), parser.memory_len()), (count, 0));
 }
 
-/// Bytes that look like the protocol more often than chance would have it.
+/// Random input, biased towards RESP tokens.
 fn garbage(rng: &mut SmallRng) -> Vec<u8> {
     const PIECES: &[&[u8]] = &[
         b"*",
@@ -272,7 +272,7 @@ fn garbage(rng: &mut SmallRng) -> Vec<u8> {
 }
 
 #[test]
-fn garbage_is_cut_invariant() {
+fn random_input_parses_the_same_when_fragmented() {
     let seed = fresh_seed();
     println!("seed {seed}");
     let mut rng = SmallRng::seed_from_u64(seed);

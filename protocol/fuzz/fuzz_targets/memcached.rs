@@ -1,7 +1,7 @@
-//! Requests of memcached's clients: whatever bytes arrive, cut wherever, the outcome is the same, decoding
-//! never panics, and another parser can go on behind each request.
+//! memcached requests: for any input, the outcome does not depend on fragmentation, decoding never
+//! panics, and a new parser can resume after each request.
 //!
-//! The first bytes of the input say how the rest is cut: `cargo +nightly fuzz run memcached`.
+//! The first input bytes set the fragment lengths. Run with `cargo +nightly fuzz run memcached`.
 
 #![no_main]
 
@@ -10,7 +10,7 @@ use velodrome_protocol::command::{Command, MemcachedCommand};
 use velodrome_protocol::memcached::{Facts, Outcome, RequestParser};
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
-/// How many leading bytes give the lengths of pieces.
+/// The number of leading input bytes that set the fragment lengths.
 const CUTS: usize = 4;
 
 fuzz_target!(|input: &[u8]| {
@@ -25,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Everything that can be seen of one stream: requests with their answers, and how it ended.
+/// The observable result of a stream: the requests with their replies, and the final error.
 type Outcomes = (Vec<(Vec<Vec<u8>>, Vec<u8>)>, Option<String>);
 
 fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcomes {
@@ -55,7 +55,7 @@ fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcomes {
     }
 }
 
-/// What a request could be answered.
+/// Encodes a hit and a miss for a single-key request.
 fn answers(command: &Option<Command<'_>>) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(Command::Memcached(MemcachedCommand::Ask(ask))) = command {

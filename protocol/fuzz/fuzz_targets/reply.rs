@@ -1,6 +1,6 @@
-//! Replies: measuring and building agree, in one piece and in two.
+//! RESP replies: scanning and building agree, and splitting the input changes nothing.
 //!
-//! The first byte of the input says where the rest is cut: `cargo +nightly fuzz run reply`.
+//! The first input byte sets the split point. Run with `cargo +nightly fuzz run reply`.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
-//! Requests: whatever bytes arrive, cut wherever, the outcome is the same and decoding never
+//! RESP requests: for any input, the outcome does not depend on fragmentation, and decoding never
 //! panics.
 //!
-//! The first bytes of the input say how the rest is cut: `cargo +nightly fuzz run request`.
+//! The first input bytes set the fragment lengths. Run with `cargo +nightly fuzz run request`.
 
 #![no_main]
 
@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use velodrome_protocol::command::{Command, keys_of};
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits, RequestParser};
 
-/// How many leading bytes give the lengths of pieces.
+/// The number of leading input bytes that set the fragment lengths.
 const CUTS: usize = 4;
 
 fuzz_target!(|input: &[u8]| {
@@ -23,7 +23,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// Everything that can be seen of one stream: requests, bytes consumed, how it ended.
+/// The observable result of a stream: the requests, the bytes consumed and the final error.
 type Outcome = (Vec<Vec<Vec<u8>>>, usize, Option<String>);
 
 fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcome {

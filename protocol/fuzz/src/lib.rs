@@ -1,4 +1,5 @@
-//! What the targets for files and payloads check. `server/tests/mutations.rs` runs the same checks in every test run.
+//! The properties checked by the file and payload fuzz targets. `server/tests/mutations.rs` checks
+//! the same properties in every test run.
 
 pub mod rdb;
 pub mod redis_conf;

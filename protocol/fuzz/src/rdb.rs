@@ -6,7 +6,7 @@ use velodrome_engine::{Config, Effect, Effects, Engine, KeyHasher};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, ReplyParser, Span};
 
-/// Commands that read and change whatever was restored. Those for other types are refused.
+/// Commands that exercise a restored value. Those for other types fail with WRONGTYPE.
 const USES: &str = "GETITEM k; MEMORY USAGE k; OBJECT ENCODING k; SORT k ALPHA; PFCOUNT k; INCR k; LPOP k 2; \
     SSCAN k 0; SPOP k 2; HRANDFIELD k -3 WITHVALUES; HPTTL k FIELDS 1 f; HPERSIST k FIELDS 1 f; HDEL k f n; \
     ZRANGE k -inf +inf BYSCORE; ZRANGE k [a + BYLEX; ZRANK k a; GEOPOS k a d; GEOSEARCH k FROMMEMBER d BYRADIUS 9 km; \
@@ -15,13 +15,13 @@ const USES: &str = "GETITEM k; MEMORY USAGE k; OBJECT ENCODING k; SORT k ALPHA; 
     XCLAIM k g d 0 1-1; XAUTOCLAIM k g d 0 0; XACK k g 1-1; XTRIM k MAXLEN 1; XGROUP DELCONSUMER k g d; \
     XINFO GROUPS k; XGROUP DESTROY k g; DUMP k";
 
-/// Every part of a file that is found lies within it, is not found in fewer bytes, and passes [`check_value`]. Returns
-/// whether the end was reached.
+/// Checks that every parsed RDB entry is within the file, does not parse when truncated, and passes
+/// [`check_value`]. Returns whether the end marker was reached.
 pub fn check_file(file: &[u8]) -> bool {
     let mut rest = file.get(START_LEN..).unwrap_or_default();
     let mut cache = Cache::new();
     while let Some((found, len)) = part(rest) {
-        assert!(part(&rest[..len - 1]).is_none(), "a part that is cut off must wait for more");
+        assert!(part(&rest[..len - 1]).is_none(), "a truncated entry must not parse");
         match found {
             Part::Key { kind, object: Some(object), .. } => _ = cache.check(kind, object),
             Part::End => return true,
@@ -32,8 +32,8 @@ pub fn check_file(file: &[u8]) -> bool {
     false
 }
 
-/// A type and a value, which get a valid checksum, are refused without a trace or become a key that works and that
-/// survives DUMP and RESTORE. Returns whether they were restored.
+/// Adds a valid checksum to a type byte and value. RESTORE must either reject it without side
+/// effects or create a usable key that survives DUMP and RESTORE. Returns whether it was restored.
 pub fn check_value(input: &[u8]) -> bool {
     input.split_first().is_some_and(|(kind, object)| Cache::new().check(*kind, object))
 }
@@ -59,7 +59,7 @@ impl Listener for NoListener {
 impl Cache {
     fn new() -> Self {
         let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
-        let engine = Engine::new(config, NoListener::default()).expect("the limits are possible");
+        let engine = Engine::new(config, NoListener::default()).expect("the limits are valid");
         let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::of_node(0, 0));
         Self { engine, moment: Moment { now_ms, databases: 1, result_limit, ..Moment::default() } }
     }
@@ -85,7 +85,7 @@ impl Cache {
         true
     }
 
-    /// Restores the key from its own DUMP, and returns that.
+    /// Restores the key from its own DUMP, and returns the DUMP reply.
     fn round_trip(&mut self) -> Vec<u8> {
         let dumped = self.run(&[b"DUMP", b"k"]);
         let reply = self.run(&[b"RESTORE", b"k", b"0", Encoded(&dumped).bulk(), b"REPLACE"]);
@@ -93,7 +93,7 @@ impl Cache {
         dumped
     }
 
-    /// Runs a command, and returns its one reply.
+    /// Runs a command and checks that it produces exactly one reply.
     fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let (mut bytes, mut spans, mut reply) = (Vec::new(), Vec::new(), Vec::new());
         for word in words {
@@ -103,7 +103,7 @@ impl Cache {
         let command = Command::decode(Args::new(&bytes, &spans)).expect("a valid request");
         let mut out = Encoder::new(&mut reply, Proto::Resp2);
         let ran = velodrome_data::run(&mut self.engine, &command, None, 0, &self.moment, &mut out);
-        if let Some(tail) = ran.expect("a command on data") {
+        if let Some(tail) = ran.expect("a data command") {
             let at = reply.len() - usize::from(tail.after);
             reply.splice(at..at, tail.value.iter().copied());
         }

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use velodrome_config::Config;
 
-/// Any text is loaded or refused with a reason. It may include itself and `other.conf`. Returns whether it was
-/// loaded.
+/// Any input must either load or fail with a message. It may include itself and `other.conf`.
+/// Returns whether it loaded.
 pub fn check(input: &[u8]) -> bool {
     let text = format!("daemonize no\n{}", String::from_utf8_lossy(input));
     let read_file = |path: &Path| match path.to_str() {

@@ -1,14 +1,14 @@
-//! Names of commands that Redis and Valkey have and we lack. Rules of users may name them, so that users and
-//! files of users can be taken over as they are.
+//! Redis and Valkey commands that Velodrome does not implement. ACL rules may still name them, so
+//! that existing users and ACL files can be imported unchanged.
 
-/// Commands.
+/// Top-level commands, separated by spaces.
 const COMMANDS: &str = "\
     clusterscan commandlog debug failover lolwut migrate module pfdebug \
     pfselftest psync replconf replicaof sentinel sflush slaveof sort \
     sort_ro sync trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember \
     vrange vrem vsetattr vsim waitaof xackdel xcfgset xdelex";
 
-/// Sub-commands, also of commands that we have.
+/// Subcommands by container. The container itself may be supported.
 const SUBCOMMANDS: &[(&str, &str)] = &[
     ("client", "capa import-source"),
     (
@@ -35,7 +35,7 @@ const MODULES: &[&str] = &["json", "ft", "ts", "bf", "cf", "cms", "topk", "tdige
 const MODULE_CATEGORIES: &[&str] =
     &["json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
 
-/// Whether another server has a command with this full name, in small letters.
+/// Whether Redis or Valkey has a command with this lower-case full name, such as `client|capa`.
 #[must_use]
 pub fn is_command_elsewhere(full_name: &str) -> bool {
     let module = full_name.split_once('.').map(|(module, _)| module.trim_start_matches('_'));
@@ -46,13 +46,13 @@ pub fn is_command_elsewhere(full_name: &str) -> bool {
         || SUBCOMMANDS.iter().any(|(known, all)| *known == name && has(all, subcommand))
 }
 
-/// Whether another server has an ACL category of this name that we lack.
+/// Whether this is an ACL category of a Redis or Valkey module.
 #[must_use]
 pub fn is_category_elsewhere(name: &str) -> bool {
     MODULE_CATEGORIES.contains(&name)
 }
 
-/// The names of such commands, without sub-commands and those of modules.
+/// The top-level command names, excluding subcommands and module commands.
 pub fn commands_elsewhere() -> impl Iterator<Item = &'static str> {
     COMMANDS.split(' ')
 }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_known_in_full() {
+    fn only_exact_names_match() {
         for name in ["vadd", "debug", "client|capa", "json.get"] {
             assert!(is_command_elsewhere(name), "{name}");
         }

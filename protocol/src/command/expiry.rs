@@ -1,31 +1,31 @@
-//! Deadlines, as requests specify them.
+//! Expiry options, as given in requests.
 
-/// What a command does to a key's deadline; numbers are as the request gave them.
+/// How a command changes a key's TTL. The numbers are not validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// Not specified: SET removes the deadline, GETEX keeps it.
+    /// No option: SET clears the TTL, GETEX keeps it.
     #[default]
     None,
     /// `KEEPTTL`
     Keep,
-    /// `PERSIST`; for SET `NOTTL`, which is ours: no deadline even if the server has a default.
+    /// `PERSIST`, or SET's `NOTTL` (Velodrome extension), which also overrides the default TTL.
     Persist,
     /// Seconds from now.
     Ex(i64),
     /// Milliseconds from now.
     Px(i64),
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     ExAt(i64),
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     PxAt(i64),
 }
 
 impl Expiry {
-    /// The specified deadline in milliseconds since 1970, if any. It may be in the past, even
-    /// before 1970. `wall_ms` is the current time.
+    /// The expiry time in Unix milliseconds, if the option sets one. It may be in the past, or
+    /// negative. `wall_ms` is the current time.
     ///
     /// # Errors
-    /// If the deadline does not fit into 64 bits. Reply with `Refused::InvalidExpire`.
+    /// If it overflows an `i64`. Reply with `CommandError::InvalidExpire`.
     pub fn deadline_ms(self, wall_ms: u64) -> Result<Option<i64>, DeadlineOverflow> {
         let now_ms = i64::try_from(wall_ms).map_err(|_| DeadlineOverflow)?;
         let deadline_ms = match self {
@@ -38,7 +38,7 @@ impl Expiry {
         deadline_ms.map(Some).ok_or(DeadlineOverflow)
     }
 
-    /// How SET spells this.
+    /// The equivalent SET option and its argument.
     #[must_use]
     pub fn words(self) -> (&'static str, Option<i64>) {
         match self {
@@ -52,13 +52,13 @@ impl Expiry {
         }
     }
 
-    /// Whether there is no number, or a positive one.
+    /// Whether the option's argument, if any, is positive.
     #[must_use]
     pub fn is_positive(self) -> bool {
         self.raw().is_none_or(|(number, _)| number > 0)
     }
 
-    /// The number and whether it counts seconds, when there is one.
+    /// The option's argument, if any, and whether it is in seconds.
     pub(super) fn raw(self) -> Option<(i64, bool)> {
         match self {
             Self::None | Self::Keep | Self::Persist => None,
@@ -68,28 +68,27 @@ impl Expiry {
     }
 }
 
-/// The deadline does not fit into 64 bits.
+/// The expiry time overflows an `i64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeadlineOverflow;
 
-/// The condition of `EXPIRE` and its relatives. A key without a deadline counts as expiring
-/// infinitely late.
+/// The condition of the `EXPIRE` family. A key without a TTL counts as having an infinite one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExpireCondition {
     /// No condition.
     #[default]
     Always,
-    /// If the key has no deadline.
+    /// If the key has no TTL.
     Nx,
-    /// If the key has a deadline.
+    /// If the key has a TTL.
     Xx,
-    /// If the new deadline is later.
+    /// If the new expiry time is later.
     Gt,
-    /// If the new deadline is earlier.
+    /// If the new expiry time is earlier.
     Lt,
-    /// If the key has a deadline and the new one is later.
+    /// If the key has a TTL and the new expiry time is later.
     XxGt,
-    /// If the key has a deadline and the new one is earlier.
+    /// If the key has a TTL and the new expiry time is earlier.
     XxLt,
 }
 
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines() {
+    fn expiry_times_and_overflow() {
         let cases = [
             (Expiry::None, Ok(None)),
             (Expiry::Keep, Ok(None)),

@@ -1,14 +1,14 @@
-//! The HELP of a container command. It is generated from the table, so it always matches what is
-//! accepted.
+//! The HELP reply of a container command, generated from the command table so that it cannot go out
+//! of date.
 
 use super::spec::{Arg, Spec};
 use crate::resp::Encoder;
 
-/// Answers `<container> HELP`: two lines for each sub-command.
+/// Encodes the reply to `<container> HELP`: a syntax line and a summary for each subcommand.
 pub fn encode(out: &mut Encoder<'_>, container: &Spec) {
     out.array(1 + container.subcommands.len() * 2);
     let name = container.name.to_ascii_uppercase();
-    out.simple(&format!("{name} <sub-command> [argument ...], where the sub-commands are:"));
+    out.simple(&format!("{name} <subcommand> [argument ...]. Subcommands are:"));
     for spec in container.subcommands {
         let args: String = spec.args.iter().map(|arg| format!(" {}", syntax(arg))).collect();
         out.simple(&format!("{}{args}", spec.name.to_ascii_uppercase()));
@@ -16,14 +16,14 @@ pub fn encode(out: &mut Encoder<'_>, container: &Spec) {
     }
 }
 
-/// A command as people type it: `SET key value [NX|XX]`.
+/// The syntax of a command: `SET key value [NX|XX]`.
 #[must_use]
 pub fn usage(spec: &Spec) -> String {
     let name = spec.full_name.replace('|', " ").to_ascii_uppercase();
     spec.args.iter().fold(name, |usage, arg| usage + " " + &syntax(arg))
 }
 
-/// One argument as people read it: `[EX seconds|PX milliseconds]`, `key [key ...]`.
+/// The syntax of one argument: `[EX seconds|PX milliseconds]`, `key [key ...]`.
 fn syntax(arg: &Arg) -> String {
     let parts = |separator| arg.args.iter().map(syntax).collect::<Vec<_>>().join(separator);
     let value = match arg.kind {

@@ -1,4 +1,4 @@
-//! The keys of a command.
+//! Key extraction: finds the keys among a command's arguments.
 
 use super::flags::NO_MANDATORY_KEYS;
 use super::spec::{FindKeys, KeySpec, Spec};
@@ -13,14 +13,14 @@ pub struct Keys<'a> {
     shape: Shape,
 }
 
-/// What stands among the keys.
+/// How the keys are laid out in the arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Plain,
     WithValues,
-    /// The number of the other keys stands behind the first.
+    /// `destination numkeys key…`
     BehindTarget,
-    /// The first key is the last argument, the other one the first.
+    /// `source … destination`. The destination has index 0.
     TargetLast,
 }
 
@@ -31,30 +31,30 @@ impl<'a> Keys<'a> {
         Self { args, shape: Shape::Plain }
     }
 
-    /// A key, a number, and as many other keys.
+    /// The layout `destination numkeys key…`.
     ///
     /// # Panics
-    /// When there is no number.
+    /// If `numkeys` is missing.
     #[must_use]
     pub fn behind_target(args: Args<'a>) -> Self {
-        assert!(args.len() > 1, "decoding checks that there is a number");
+        assert!(args.len() > 1, "decoding checks that numkeys is present");
         Self { args, shape: Shape::BehindTarget }
     }
 
-    /// A key and what a command does with it, then the key that it writes, which counts as the first.
+    /// The layout `source … destination`. The destination has index 0.
     ///
     /// # Panics
-    /// When there are not two arguments.
+    /// If there are fewer than two arguments.
     #[must_use]
     pub fn target_last(args: Args<'a>) -> Self {
-        assert!(args.len() > 1, "decoding has found both");
+        assert!(args.len() > 1, "decoding has found both keys");
         Self { args, shape: Shape::TargetLast }
     }
 
-    /// Keys and values in turn.
+    /// Alternating keys and values.
     ///
     /// # Panics
-    /// When the last key has no value.
+    /// If the last key has no value.
     #[must_use]
     pub fn with_values(args: Args<'a>) -> Self {
         assert!(args.len().is_multiple_of(2), "decoding checks that every key has a value");
@@ -72,7 +72,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Whether there is none.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.args.is_empty()
@@ -81,7 +81,7 @@ impl<'a> Keys<'a> {
     /// The key at `index`.
     ///
     /// # Panics
-    /// When `index` is not below `len()`.
+    /// If `index` is out of bounds.
     #[must_use]
     pub fn key(&self, index: usize) -> &'a [u8] {
         self.args.get(match self.shape {
@@ -93,16 +93,16 @@ impl<'a> Keys<'a> {
         })
     }
 
-    /// The value of the key at `index`, when the command writes values.
+    /// The value paired with the key at `index`, if the layout has values.
     ///
     /// # Panics
-    /// When it writes values and `index` is not below `len()`.
+    /// If the layout has values and `index` is out of bounds.
     #[must_use]
     pub fn value(&self, index: usize) -> Option<&'a [u8]> {
         (self.shape == Shape::WithValues).then(|| self.args.get(index * 2 + 1))
     }
 
-    /// Keys and, where the command writes them, values, in the request's order.
+    /// The keys in index order, each with its value if the layout has values.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let (all, shape) = (self.args, self.shape);
         let (mut args, mut first) = (all.iter(), true);
@@ -123,11 +123,11 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// The keys of the command line `request`, each with the flags of its key specification. The list
-/// can be empty only if the request says that there are no keys.
+/// The keys of `request`, each with the flags of its key specification. The result is empty only
+/// for commands whose keys are optional.
 ///
 /// # Errors
-/// If there is no such command, it takes no keys, it does not take this many arguments, or keys are missing.
+/// If the command is unknown or takes no keys, the arity is wrong, or keys are missing.
 pub fn keys_of<'a>(
     request: Args<'a>,
 ) -> Result<impl Iterator<Item = (&'a [u8], &'static [&'static str])> + Clone, Refused> {
@@ -148,8 +148,8 @@ pub fn keys_of<'a>(
 }
 
 impl Spec {
-    /// The keys of a request of this command, which has the right number of arguments, each with the flags
-    /// of its key specification.
+    /// The keys of `request`, each with the flags of its key specification. The arity must have
+    /// been checked.
     pub fn keys_in<'a>(
         &'static self,
         request: Args<'a>,
@@ -161,7 +161,7 @@ impl Spec {
     }
 }
 
-/// Whether flags are those of patterns, which stand for keys that only the data tells.
+/// Whether these flags mark a SORT pattern, which expands to keys that depend on the data.
 #[must_use]
 pub fn is_pattern(flags: &[&str]) -> bool {
     flags.contains(&"incomplete") && flags.contains(&"access")
@@ -179,7 +179,7 @@ fn indices_of<'a>(
         FindKeys::Two => (begin..begin + 2, 1),
         FindKeys::ToEnd { step } => (begin..len, step),
         FindKeys::ToLastButOne => (begin..len - 1, 1),
-        // SORT writes only the last of several targets.
+        // If STORE is repeated, SORT writes only the last destination.
         FindKeys::Behind { .. } if is_of_sort && !is_pattern(keys.flags) => {
             let mut is_option = sort_options();
             let is_store = |at: &usize| is_option(request, *at) && is(request.get(*at), "STORE");
@@ -195,7 +195,7 @@ fn indices_of<'a>(
         FindKeys::Counted { step } => {
             let count = parse_i64(request.get(begin)).and_then(|count| usize::try_from(count).ok());
             let (first, len_max) = (begin + 1, len - begin - 1);
-            // If the count is higher than the number of arguments, there are no keys at all.
+            // A `numkeys` that exceeds the number of arguments yields no keys.
             let count = count.filter(|count| *count <= len_max / step).unwrap_or(0);
             (first..first + count * step, step)
         }
@@ -209,7 +209,8 @@ fn indices_of<'a>(
     indices.step_by(step).filter(is_behind)
 }
 
-/// Returns a test, for ascending indices, of whether an argument of SORT is an option and not the value of one.
+/// Returns a predicate that distinguishes SORT's option names from their values. It must be called
+/// with ascending indices.
 fn sort_options() -> impl FnMut(Args<'_>, usize) -> bool + Clone {
     let mut next_option = 0;
     move |request, at| {
@@ -233,15 +234,14 @@ fn row_of(request: Args<'_>) -> Option<&'static Spec> {
     }
 }
 
-/// What this request does with its keys, for commands that may do less than their flags say. The
-/// request need not be valid.
+/// Narrows the key flags to what this particular request does. The request need not be valid.
 fn flags_of(
     spec: &Spec,
     flags: &'static [&'static str],
     request: Args<'_>,
 ) -> &'static [&'static str] {
     match flags {
-        // A key that was found is a whole one.
+        // Once the key has been located, the specification is no longer incomplete.
         [found @ .., "incomplete"] if !is_pattern(flags) => return found,
         _ if !flags.contains(&"variable_flags") => return flags,
         _ => {}
@@ -259,7 +259,7 @@ fn flags_of(
     }
 }
 
-/// Whether a BITFIELD request only reads, as far as its words can be understood.
+/// Whether a BITFIELD request consists only of well-formed GET and OVERFLOW operations.
 fn only_reads<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> bool {
     while let Some(word) = words.next() {
         let arguments = match word {

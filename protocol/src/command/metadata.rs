@@ -1,12 +1,12 @@
-//! Replies to COMMAND. Their shapes are those that redis-cli's hints and cluster clients expect:
-//! arrays in RESP2, maps and sets in RESP3.
+//! Replies to COMMAND, in the shapes that redis-cli's hints and cluster clients expect: arrays in
+//! RESP2, maps and sets in RESP3.
 
 use super::spec::{Arg, FindKeys, KeySpec, Spec};
 use super::{COMMANDS, CommandCommand, CommandFilter, Refused, find, find_full, help, keys_of};
 use crate::glob;
 use crate::resp::{Args, Encoder};
 
-/// ACL categories, in the order of the reply: those of Redis, some of which have no commands here, and ours.
+/// ACL categories in reply order: those of Redis, then Velodrome's own.
 pub const CATEGORIES: &[&str] = &[
     "keyspace",
     "read",
@@ -32,10 +32,10 @@ pub const CATEGORIES: &[&str] = &[
     "memcached",
 ];
 
-/// Answers any `COMMAND …`.
+/// Encodes the reply to COMMAND or one of its subcommands.
 ///
 /// # Errors
-/// When a command line whose keys are asked for is none; nothing is written then.
+/// If GETKEYS or GETKEYSANDFLAGS is given an invalid command. Nothing is written in that case.
 pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), Refused> {
     match command {
         CommandCommand::All => encode_infos(out, None),
@@ -58,7 +58,7 @@ pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), 
             }
         }
         CommandCommand::Help => {
-            help::encode(out, find(b"command").expect("the table describes itself"));
+            help::encode(out, find(b"command").expect("COMMAND is in the table"));
         }
     }
     Ok(())
@@ -79,7 +79,7 @@ fn encode_infos(out: &mut Encoder<'_>, names: Option<Args<'_>>) {
     }
 }
 
-/// One command's row of `COMMAND INFO`, its sub-commands' rows inside.
+/// Encodes a command's `COMMAND INFO` entry, including its subcommands.
 pub fn encode_info(out: &mut Encoder<'_>, spec: &Spec) {
     let (first, last, step) = legacy_range(spec);
     out.array(10);
@@ -104,7 +104,7 @@ pub fn encode_info(out: &mut Encoder<'_>, spec: &Spec) {
     }
 }
 
-/// First key, last key and step, as clients from before key specifications read them.
+/// First key, last key and step, for clients that predate key specifications.
 fn legacy_range(spec: &Spec) -> (i64, i64, i64) {
     let mut known = spec.keys.iter().filter(|keys| !keys.find.is_movable());
     let Some((first, last)) = known.next().map(|first| (first, known.next_back().unwrap_or(first)))
@@ -129,7 +129,7 @@ fn encode_set(out: &mut Encoder<'_>, names: impl Iterator<Item = &'static str> +
 fn encode_key_spec(out: &mut Encoder<'_>, keys: &KeySpec) {
     out.map(3);
     out.bulk_str("flags");
-    // A search of the type "unknown" implies this flag.
+    // The search type "unknown" implies this flag.
     encode_set(out, keys.flags.iter().copied().filter(|flag| *flag != "incomplete"));
     out.bulk_str("begin_search");
     match keys.find {
@@ -162,7 +162,7 @@ fn encode_key_spec(out: &mut Encoder<'_>, keys: &KeySpec) {
     }
 }
 
-/// The rest of a specification whose keys stand behind a word. `last` and `limit` say how far they go.
+/// Encodes a keyword-based `begin_search` and the `find_keys` range that follows it.
 fn encode_behind(out: &mut Encoder<'_>, word: &str, begin: usize, (last, limit): (i64, i64)) {
     out.map(2);
     out.bulk_str("type");
@@ -200,7 +200,7 @@ fn encode_all_docs(out: &mut Encoder<'_>, names: Args<'_>) {
     known.for_each(|spec| encode_docs(out, spec));
 }
 
-/// One command's name and map of `COMMAND DOCS`, its sub-commands' inside.
+/// Encodes a command's name and `COMMAND DOCS` map, including its subcommands.
 pub fn encode_docs(out: &mut Encoder<'_>, spec: &Spec) {
     let with_args = usize::from(!spec.args.is_empty());
     let with_subcommands = usize::from(!spec.subcommands.is_empty());

@@ -1,7 +1,7 @@
-//! The closed set of commands, with their arguments parsed and checked.
+//! Typed commands, with their arguments parsed and validated.
 //!
-//! Everything about a command's syntax is in its row of the `table`. What a command does is up to
-//! the server.
+//! A command's syntax is defined entirely by its [`Spec`] in `table`. The server implements its
+//! behaviour.
 
 pub mod flags;
 pub mod help;
@@ -62,7 +62,7 @@ use crate::resp::Args;
 /// The result of parsing a request's arguments.
 type Decoded<'a> = Result<Command<'a>, Refused>;
 
-/// One request. Its syntax is right, its numbers are parsed, and its texts borrow from the request.
+/// A syntactically valid request. Numbers are parsed; strings borrow from the request buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum Command<'a> {
@@ -79,7 +79,7 @@ pub enum Command<'a> {
     Hello(Hello<'a>),
     /// `AUTH [user] password`
     Auth { user: Option<&'a [u8]>, password: &'a [u8] },
-    /// `SELECT index`; whether the database exists is the server's to say.
+    /// `SELECT index`. The server checks that the database exists.
     Select { db: i64 },
     /// `CLIENT …`
     Client(ClientCommand<'a>),
@@ -87,10 +87,10 @@ pub enum Command<'a> {
     // Strings.
     /// `GET key`
     Get { key: &'a [u8] },
-    /// `SET key value …`, and SETEX, PSETEX, SETNX, GETSET each with its own reply.
+    /// `SET key value …`, also SETEX, PSETEX, SETNX and GETSET.
     Set(Set<'a>),
-    /// `GETEX key [expiry]`. An invalid expiry matters only if the key exists. `None` means that it
-    /// is not a number.
+    /// `GETEX key [expiry]`. `None` means that the expiry is not an integer, which is an error only
+    /// if the key exists.
     GetEx { key: &'a [u8], expiry: Option<Expiry> },
     /// `GETDEL key`
     GetDel { key: &'a [u8] },
@@ -100,7 +100,7 @@ pub enum Command<'a> {
     MSet { pairs: Keys<'a> },
     /// `MSETEX numkeys (key value)… [NX|XX] [expiry]`, and MSETNX, which is the same with NX.
     MSetEx { pairs: Keys<'a>, expiry: Expiry, condition: SetCondition<'a> },
-    /// `INCR`, `DECR`, `INCRBY`, `DECRBY`: the amount to add.
+    /// `INCR`, `DECR`, `INCRBY` and `DECRBY`, as a signed increment.
     IncrBy { key: &'a [u8], delta: i64 },
     /// `INCRBYFLOAT key increment`. The increment is kept as text, because a double could lose
     /// digits.
@@ -111,18 +111,19 @@ pub enum Command<'a> {
     StrLen { key: &'a [u8] },
     /// `SETRANGE key offset value`; the offset is not negative.
     SetRange { key: &'a [u8], offset: u64, value: &'a [u8] },
-    /// `GETRANGE` and `SUBSTR key start end`; negative counts from the end, both inclusive.
+    /// `GETRANGE` and `SUBSTR key start end`. Both offsets are inclusive; negative ones count from
+    /// the end.
     GetRange { key: &'a [u8], start: i64, end: i64 },
     /// `DELEX key [condition]` and `DELIFEQ key value`
     DelEx { key: &'a [u8], condition: SetCondition<'a> },
     /// `DIGEST key`
     Digest { key: &'a [u8] },
-    /// `GETITEM key`: ours. Answers version, time to live, client flags and value.
+    /// `GETITEM key` (Velodrome extension): returns the version, TTL, client flags and value.
     GetItem { key: &'a [u8] },
     /// `LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
     Lcs { keys: Keys<'a>, lcs: Lcs },
 
-    // Bits of strings.
+    // Bitmaps.
     /// `GETBIT key offset`
     GetBit { key: &'a [u8], offset: u64 },
     /// `SETBIT key offset bit`
@@ -137,23 +138,23 @@ pub enum Command<'a> {
     BitField { key: &'a [u8], fields: BitFields<'a> },
 
     // Hashes.
-    /// `HGET key …`, `HSET key …` and their relatives.
+    /// `HGET key …`, `HSET key …` and related commands.
     Hash { key: &'a [u8], command: HashCommand<'a> },
 
     // Lists, sets and sorted sets.
-    /// `LPUSH key …`, `LRANGE key …` and their relatives.
+    /// `LPUSH key …`, `LRANGE key …` and related commands.
     List { key: &'a [u8], command: ListCommand<'a> },
-    /// `SADD key …`, `SMEMBERS key …` and their relatives.
+    /// `SADD key …`, `SMEMBERS key …` and related commands.
     Members { key: &'a [u8], command: SetCommand<'a> },
-    /// `ZADD key …`, `ZRANGE key …` and their relatives.
+    /// `ZADD key …`, `ZRANGE key …` and related commands.
     Sorted { key: &'a [u8], command: SortedCommand<'a> },
-    /// `XADD key …`, `XRANGE key …` and their relatives.
+    /// `XADD key …`, `XRANGE key …` and related commands.
     Stream { key: &'a [u8], command: StreamCommand<'a> },
     /// `XREAD …` and `XREADGROUP …`
     ReadStreams(StreamRead<'a>),
     /// `XGROUP HELP` and `XINFO HELP`
     StreamHelp { groups: bool },
-    /// `GEOADD key …`, `GEOSEARCH key …` and their relatives
+    /// `GEOADD key …`, `GEOSEARCH key …` and related commands
     Geo { key: &'a [u8], command: GeoCommand<'a> },
     /// `GEOSEARCHSTORE destination source …`
     StorePlaces { keys: Keys<'a>, search: GeoSearch<'a>, distances: bool },
@@ -161,14 +162,15 @@ pub enum Command<'a> {
     AddUnique { key: &'a [u8], elements: Args<'a> },
     /// `PFCOUNT key…` and `PFMERGE key source…`
     CountUnique { keys: Keys<'a>, stores: bool },
-    /// `LMOVE source destination …`, `RPOPLPUSH source destination`, and `BLMOVE` and `BRPOPLPUSH`, which wait
+    /// `LMOVE source destination …`, `RPOPLPUSH source destination`, and the blocking `BLMOVE` and
+    /// `BRPOPLPUSH`.
     MoveElement { keys: Keys<'a>, from: End, to: End, wait_ms: Option<u64> },
     /// `SMOVE source destination member`
     MoveMember { keys: Keys<'a>, member: &'a [u8] },
-    /// `LMPOP` and `ZMPOP numkeys key… end [COUNT count]`, and `BLPOP` and its relatives, which wait. Without a count,
-    /// the element does not stand in an array of its own.
+    /// `LMPOP` and `ZMPOP numkeys key… end [COUNT count]`, and the blocking pops such as `BLPOP`.
+    /// Without a count, the reply does not nest the element in an array.
     PopFirst { keys: Keys<'a>, sorted: bool, end: End, count: Option<u64>, wait_ms: Option<u64> },
-    /// `SINTER key…`, `ZUNIONSTORE destination …` and their relatives.
+    /// `SINTER key…`, `ZUNIONSTORE destination …` and related commands.
     Merge(Merge<'a>),
     /// `SORT key …` and `SORT_RO key …`
     Sort { keys: Keys<'a>, sort: Sort<'a> },
@@ -192,8 +194,7 @@ pub enum Command<'a> {
     Type { key: &'a [u8] },
     /// `RENAME key newkey`, and `RENAMENX`, which does not replace an existing key.
     Rename { keys: Keys<'a>, if_none: bool },
-    /// `COPY source destination [DB index] [REPLACE]`. As for all commands that name a database,
-    /// the server checks whether it exists.
+    /// `COPY source destination [DB index] [REPLACE]`. The server checks that the database exists.
     Copy { keys: Keys<'a>, db: Option<i64>, replace: bool },
     /// `DUMP key`
     Dump { key: &'a [u8] },
@@ -209,7 +210,7 @@ pub enum Command<'a> {
     RandomKey,
     /// `OBJECT …`
     Object(ObjectCommand<'a>),
-    /// `WAIT replicas timeout`; the timeout in milliseconds, 0 for none.
+    /// `WAIT replicas timeout`. A timeout of 0 blocks indefinitely.
     Wait { replicas: i64, timeout_ms: u64 },
 
     // Transactions.
@@ -235,13 +236,13 @@ pub enum Command<'a> {
     SwapDb { dbs: [i64; 2] },
     /// `MONITOR`
     Monitor,
-    /// `HOTKEYS [COUNT count]`: ours.
+    /// `HOTKEYS [COUNT count]` (Velodrome extension).
     HotKeys { count: u64 },
-    /// `BIGKEYS [COUNT count]`: ours.
+    /// `BIGKEYS [COUNT count]` (Velodrome extension).
     BigKeys { count: u64 },
-    /// `KEYTREE [PREFIX prefix] [SEPARATOR separator] [COUNT count]`: ours.
+    /// `KEYTREE [PREFIX prefix] [SEPARATOR separator] [COUNT count]` (Velodrome extension).
     KeyTree(KeyTree<'a>),
-    /// `GAUGES`: ours.
+    /// `GAUGES` (Velodrome extension).
     Gauges,
     /// `INFO [section…]`
     Info { sections: Args<'a> },
@@ -284,21 +285,21 @@ pub enum Command<'a> {
     /// `ASKING`
     Asking,
 
-    /// A request of a memcached client.
+    /// A memcached request.
     Memcached(MemcachedCommand<'a>),
 
     // Scripts.
-    /// `EVAL`, `EVALSHA`, `FCALL program numkeys key… arg…`
+    /// `EVAL`, `EVALSHA`, `FCALL script numkeys key… arg…`
     Evaluate { program: Program<'a>, keys: Keys<'a>, args: Args<'a>, only_reads: bool },
     /// `FUNCTION …`
     Function(FunctionCommand<'a>),
     /// `SCRIPT …`
     Script(ScriptCommand<'a>),
 
-    // Messages.
+    // Pub/sub.
     /// `SUBSCRIBE`, `PSUBSCRIBE`, `SSUBSCRIBE name…`
     Subscribe { topic: Topic, names: Args<'a> },
-    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE`, `SUNSUBSCRIBE [name…]`; without a name, all of them.
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE`, `SUNSUBSCRIBE [name…]`. No names means all subscriptions.
     Unsubscribe { topic: Topic, names: Args<'a> },
     /// `PUBLISH` and `SPUBLISH channel message`
     Publish { topic: Topic, channel: &'a [u8], text: &'a [u8] },
@@ -307,8 +308,7 @@ pub enum Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// How many milliseconds it waits for elements if there are none, 0 standing for as long as it takes; `None` if it
-    /// does not wait.
+    /// The timeout of a blocking command, where 0 blocks indefinitely. `None` if it never blocks.
     #[must_use]
     pub fn wait_ms(&self) -> Option<u64> {
         match self {
@@ -318,15 +318,15 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// The command that the request `args` asks for.
+    /// Looks up and decodes the request `args`.
     ///
-    /// A server that looks at a command's flags first calls [`Spec::of`] and [`Spec::decode`].
+    /// To check the command's flags first, call [`Spec::of`] and [`Spec::decode`] instead.
     ///
     /// # Errors
-    /// With the error to answer.
+    /// The error to send to the client.
     ///
     /// # Panics
-    /// When `args` is empty, which no parser gives.
+    /// If `args` is empty, which the parsers rule out.
     #[inline]
     pub fn decode(args: Args<'a>) -> Result<Self, Refused> {
         Spec::of(args)?.decode(args)

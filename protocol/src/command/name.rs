@@ -1,20 +1,20 @@
-//! Names of commands packed into words, so that a lookup compares integers, not texts.
+//! Command names encoded as a `u64`, so that a lookup compares integers instead of strings.
 //!
 //! ```text
-//! up to 8 letters   g  e  t  0  0  0  0  0      in lower case, zeros behind them
-//! more              the first eight, mixed with the last eight and the length
+//! up to 8 bytes   g  e  t  0  0  0  0  0      lower case, zero-padded
+//! longer          the first eight bytes, mixed with the last eight and the length
 //! ```
 //!
-//! For names of up to eight bytes, two names are equal (ignoring case) exactly if their words and
+//! Two names of up to eight bytes are equal (ignoring case) if and only if their encodings and
 //! lengths are equal, provided that one of them consists of letters.
 
-/// The word of the empty name, and of no other that consists of letters.
+/// The encoding of the empty name. No name that consists of letters has it.
 pub(super) const NO_NAME: u64 = 0;
 
-/// Sets the bit in which small letters differ from capitals, in eight bytes.
+/// The ASCII lower-case bit in each of eight bytes.
 const SMALL: u64 = u64::from_ne_bytes([0x20; 8]);
 
-/// The word of a name, without regard to capitals.
+/// Encodes a name, ignoring case.
 #[inline]
 pub(super) const fn word(name: &[u8]) -> u64 {
     let len = name.len();
@@ -42,15 +42,16 @@ pub(super) const fn word(name: &[u8]) -> u64 {
     bytes | SMALL >> unused_bits
 }
 
-/// Whether a request's `name` is that of a command, their words being equal.
+/// Confirms that `name` matches a command's name, given that their encodings are equal.
 #[inline]
 pub(super) fn is_same(of_command: &str, name: &[u8]) -> bool {
     of_command.len() == name.len()
         && (name.len() <= 8 || of_command.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Whether a name consists of small letters, as [`word`] needs it. It may have a `_`, for which a request may
-/// send the byte 127 if the name is short, and a `-` if it is compared in full.
+/// Whether a command name is lower case, as [`encode`] requires. `_` is allowed, although in a
+/// short name the byte 127 then matches it too. `-` is allowed only in names that are compared in
+/// full.
 pub(super) const fn is_lower_case(name: &str) -> bool {
     let bytes = name.as_bytes();
     let mut at = 0;
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_equal_exactly_when_names_are() {
+    fn short_names_have_distinct_encodings() {
         let names = ["a", "b", "ab", "ba", "abc", "acc", "abcd", "abcde", "abcdefg", "abcdefgh"];
         for one in names {
             for other in names {
@@ -82,7 +83,7 @@ mod tests {
         assert_eq!(word(b""), NO_NAME);
     }
 
-    /// One byte of a name replaced by any other is another word.
+    /// Replacing any byte, other than by changing its case, makes the lookup fail.
     #[test]
     fn every_byte_counts() {
         for len in 1..=12 {

@@ -1,4 +1,4 @@
-//! Where a command must run, as far as its syntax tells. The server knows which shard has a key.
+//! Routing by syntax alone. The server maps keys and slots to shards.
 
 use super::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand, Keys,
@@ -9,17 +9,17 @@ use super::{
 /// Where a command must run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// The client's own shard answers.
+    /// On the connection's shard.
     Connection,
-    /// The shard of this key answers.
+    /// On the shard that owns this key.
     Key(&'a [u8]),
-    /// The shards of these keys answer, each for its own; a script's must be one shard's.
+    /// On the shards that own these keys.
     Keys(Keys<'a>),
-    /// The shard of this slot answers.
+    /// On the shard that owns this slot.
     Slot(u16),
-    /// Every shard contributes to the answer or must be told.
+    /// On every shard, to gather a result or to broadcast a change.
     AllShards,
-    /// It changes what the connection's transaction is.
+    /// It changes the connection's transaction state.
     Transaction,
 }
 
@@ -30,7 +30,7 @@ impl<'a> Command<'a> {
         matches!(self, Self::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause))
     }
 
-    /// Where this command must go.
+    /// Where this command must run.
     #[inline(always)]
     #[must_use]
     pub fn route(&self) -> Route<'a> {
@@ -184,7 +184,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// One key is no scatter.
+/// Routes a multi-key command. With a single key it needs no scatter-gather.
 fn many(keys: Keys<'_>) -> Route<'_> {
     if keys.len() == 1 { Route::Key(keys.key(0)) } else { Route::Keys(keys) }
 }

@@ -1,4 +1,4 @@
-//! One row of the command table: everything that is known about a command without running it.
+//! Command table entries: the static description of a command.
 
 use crate::resp::Args;
 
@@ -7,44 +7,44 @@ use super::flags::{
 };
 use super::{Command, Decoded, Refused};
 
-/// Reads the arguments of a request whose name and arity are already right.
+/// Decodes a request whose name and arity have been checked.
 pub(super) type Decode = for<'a> fn(Args<'a>) -> Decoded<'a>;
 
-/// One command or sub-command.
+/// The table entry of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// A unique number below `SPEC_COUNT`, for arrays of counters by command. It may differ between
-    /// builds.
+    /// A dense index below `SPEC_COUNT`, for per-command counters. Not stable across builds.
     pub id: u16,
-    /// Lower-case name; a sub-command's own, without its container.
+    /// The lower-case name, without the container for a subcommand.
     pub name: &'static str,
-    /// Lower-case name in full: `client|kill`.
+    /// The lower-case name including the container: `client|kill`.
     pub full_name: &'static str,
-    /// Number of arguments, the name and the container's included; negative for "at least".
+    /// The number of arguments, including the command and subcommand names. `-n` means at least
+    /// `n`.
     pub arity: i32,
-    /// What the command does and when it may.
+    /// The command flags.
     pub flags: Flags,
-    /// Where its keys are.
+    /// The key specifications.
     pub keys: &'static [KeySpec],
-    /// Whether it runs on the shard of its key, when it has just one.
+    /// Whether a single-key request can be routed straight to the shard that owns the key.
     pub runs_at_its_key: bool,
-    /// ACL categories beyond those that follow from the flags, without `@`.
+    /// ACL categories in addition to those implied by the flags, without `@`.
     pub categories: &'static [&'static str],
-    /// Hints for clients that talk to many nodes.
+    /// Command tips for cluster clients and proxies.
     pub tips: &'static [&'static str],
-    /// Version of Redis, or of Valkey where it alone has the command, that brought it.
+    /// The Redis version that introduced it, or the Valkey version for a Valkey-only command.
     pub since: &'static str,
-    /// Version that advises against it and what to use instead.
+    /// The version that deprecated it, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// Group in the documentation.
+    /// The documentation group.
     pub group: &'static str,
-    /// One line about it.
+    /// A one-line description, without a full stop.
     pub summary: &'static str,
-    /// Cost in terms of the dataset.
+    /// The time complexity.
     pub complexity: &'static str,
-    /// What it takes.
+    /// The documented arguments.
     pub args: &'static [Arg],
-    /// Its sub-commands, when it is a container.
+    /// The subcommands of a container command.
     pub subcommands: &'static [Spec],
     decode: Decode,
 }
@@ -77,8 +77,8 @@ impl Spec {
         }
     }
 
-    /// A command that does nothing without a sub-command. Its arity and the look-up of
-    /// sub-commands let no request through to its decoder.
+    /// A command that requires a subcommand. The arity check and the subcommand lookup ensure that
+    /// its own decoder is never called.
     pub(super) const fn container(
         name: &'static str,
         since: &'static str,
@@ -87,7 +87,7 @@ impl Spec {
     ) -> Self {
         Self::new(name, -2, Flags::NONE, |_| Err(Refused::Syntax))
             .about(since, summary)
-            .costs("As its sub-commands")
+            .costs("Depends on the subcommand")
             .subcommands(subcommands)
     }
 
@@ -97,13 +97,13 @@ impl Spec {
         self
     }
 
-    /// Its complexity, where that is not `O(1)`.
+    /// Overrides the default complexity, `O(1)`.
     pub(super) const fn costs(mut self, complexity: &'static str) -> Self {
         self.complexity = complexity;
         self
     }
 
-    /// In place of its group's.
+    /// Overrides the group's default ACL categories.
     pub(super) const fn categories(mut self, categories: &'static [&'static str]) -> Self {
         self.categories = categories;
         self
@@ -129,7 +129,7 @@ impl Spec {
         self
     }
 
-    /// For a command that does not run on the shard of its key.
+    /// Marks a command that is not simply forwarded to the shard that owns its key.
     pub(super) const fn runs_here(mut self) -> Self {
         self.runs_at_its_key = false;
         self
@@ -145,7 +145,8 @@ impl Spec {
         self
     }
 
-    /// The row with what its place in the table tells.
+    /// Fills in what follows from the entry's position in the table: ID, group and default ACL
+    /// categories.
     pub(super) const fn numbered(
         mut self,
         id: usize,
@@ -159,7 +160,7 @@ impl Spec {
         self
     }
 
-    /// Whether a request of `len` arguments has as many as this takes.
+    /// Whether `len` arguments satisfy the arity.
     #[inline]
     #[must_use]
     pub const fn takes(&self, len: usize) -> bool {
@@ -173,18 +174,17 @@ impl Spec {
         self.flags.contains(READONLY) || self.flags.contains(WRITE)
     }
 
-    /// Reads a request that was found to be this command's by [`Spec::of`](Spec::of).
+    /// Decodes a request that [`Spec::of`](Spec::of) has matched to this entry.
     ///
     /// # Errors
-    /// With the error to answer.
+    /// The error to send to the client.
     #[inline]
     pub fn decode<'a>(&self, args: Args<'a>) -> Result<Command<'a>, Refused> {
         debug_assert!(self.takes(args.len()));
         (self.decode)(args)
     }
 
-    /// The key of a request that has just one, as far as the table tells without decoding it: what
-    /// may be fetched ahead.
+    /// The key of a single-key request, found without decoding it. Used for prefetching.
     #[inline]
     #[must_use]
     pub fn only_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
@@ -215,7 +215,7 @@ impl Spec {
     }
 }
 
-/// `kill` of `client|kill`.
+/// Strips the container: `client|kill` becomes `kill`.
 const fn own_name(full_name: &'static str) -> &'static str {
     let bytes = full_name.as_bytes();
     let mut at = 0;
@@ -228,39 +228,39 @@ const fn own_name(full_name: &'static str) -> &'static str {
     full_name
 }
 
-/// Where keys are among the arguments and what is done to them.
+/// A key specification: the position of some keys among the arguments, and how they are accessed.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// Names of its flags: `RW`, `access`, ….
+    /// Flag names: `RW`, `access`, ….
     pub flags: &'static [&'static str],
-    /// Index of the first key, or of the count before it.
+    /// The index of the first key, or of the `numkeys` argument before it.
     pub begin: usize,
-    /// How the rest are found.
+    /// How to find the keys from `begin`.
     pub find: FindKeys,
 }
 
-/// How keys follow from where they begin.
+/// How to find keys, starting at [`KeySpec::begin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FindKeys {
-    /// The one at the beginning.
+    /// The argument at `begin`.
     One,
-    /// That one and the next argument.
+    /// The argument at `begin` and the next one.
     Two,
-    /// From the beginning to the last argument, every `step`-th.
+    /// Every `step`-th argument from `begin` on.
     ToEnd {
         /// Distance from key to key.
         step: usize,
     },
-    /// The first half of what stands behind the word `STREAMS`, which is not before the beginning.
+    /// The first half of the arguments after `STREAMS`, which is searched for from `begin`.
     Streams,
-    /// From the beginning to the last argument but one.
+    /// Every argument from `begin` on, except the last.
     ToLastButOne,
-    /// Right behind any of these words, which are not before the beginning. They may be missing.
+    /// The argument after each of these optional keywords, which are searched for from `begin`.
     Behind {
-        /// The words, in capitals.
+        /// The keywords, in upper case.
         words: &'static [&'static str],
     },
-    /// The number of keys stands at the beginning, they follow.
+    /// `numkeys` at `begin`, followed by the keys.
     Counted {
         /// Distance from key to key.
         step: usize,
@@ -268,12 +268,13 @@ pub enum FindKeys {
 }
 
 impl FindKeys {
-    /// Whether the position of such keys depends on other arguments. They follow those whose position is fixed.
+    /// Whether the key positions depend on other arguments. Such specifications come after those
+    /// with fixed positions.
     pub(super) const fn is_movable(self) -> bool {
         matches!(self, Self::Counted { .. } | Self::Streams | Self::Behind { .. })
     }
 
-    /// The words that announce keys.
+    /// The keywords that precede keys, if any.
     pub(super) const fn words(self) -> &'static [&'static str] {
         match self {
             Self::Behind { words } => words,
@@ -283,7 +284,7 @@ impl FindKeys {
 }
 
 impl KeySpec {
-    /// Whether a request may do without such keys.
+    /// Whether a request may omit these keys.
     pub(super) const fn is_option(&self) -> bool {
         !self.find.words().is_empty()
     }
@@ -321,30 +322,30 @@ impl KeySpec {
     }
 }
 
-/// One argument in the documentation.
+/// An argument, as described by COMMAND DOCS.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
-    /// Name; empty for a mere word, which is named like its token.
+    /// The name. Empty for a pure token, which is named after the token.
     pub name: &'static str,
-    /// Type, as it is called on the wire.
+    /// The type name in COMMAND DOCS.
     pub kind: &'static str,
-    /// Word that announces it.
+    /// The keyword that precedes it.
     pub token: Option<&'static str>,
-    /// May be left out.
+    /// May be omitted.
     pub optional: bool,
     /// May be repeated.
     pub multiple: bool,
-    /// Its word is repeated with it.
+    /// The keyword is repeated with each occurrence.
     pub token_each: bool,
-    /// Which of the command's key specifications it belongs to, when it is a key.
+    /// For a key, the index of its key specification.
     pub key_spec: usize,
-    /// Version that brought it.
+    /// The version that introduced it.
     pub since: Option<&'static str>,
-    /// Its parts, when it is a choice or a block.
+    /// The nested arguments of a `oneof` or `block`.
     pub args: &'static [Arg],
 }
 
-/// The arguments of a command that reads, where one that also stores takes the target last.
+/// Drops the trailing STORE argument, for the read-only variant of a command.
 pub(super) const fn all_but_last(args: &'static [Arg]) -> &'static [Arg] {
     let [rest @ .., _] = args else { return args };
     rest
@@ -368,7 +369,7 @@ impl Arg {
         }
     }
 
-    /// A key that is found by the specification at the index `spec`.
+    /// A key, described by the key specification at index `spec`.
     pub(super) const fn key(name: &'static str, spec: usize) -> Self {
         let mut key = Self::of(name, "key", &[]);
         key.key_spec = spec;
@@ -395,7 +396,7 @@ impl Arg {
         Self::of(name, "unix-time", &[])
     }
 
-    /// Nothing but a word, which is its name too.
+    /// A keyword without a value.
     pub(super) const fn word(token: &'static str) -> Self {
         Self::of("", "pure-token", &[]).after(token)
     }

@@ -1,9 +1,9 @@
-//! A request's options, read one word at a time.
+//! Parses a request's options, one token at a time.
 
 use super::Refused;
 use crate::resp::{Args, parse_f64, parse_i64};
 
-/// A cursor over the words of a request.
+/// A cursor over the arguments of a request.
 pub(super) struct Words<'a> {
     args: Args<'a>,
     at: usize,
@@ -21,17 +21,17 @@ impl<'a> Words<'a> {
         Some(word)
     }
 
-    /// The word that belongs to the option before it.
+    /// Consumes the value of the preceding option.
     pub(super) fn value(&mut self) -> Result<&'a [u8], Refused> {
         self.next().ok_or(Refused::Syntax)
     }
 
-    /// The whole number that belongs to the option before it.
+    /// Consumes the value of the preceding option as an integer.
     pub(super) fn integer(&mut self) -> Result<i64, Refused> {
         integer(self.value()?)
     }
 
-    /// The number of things that the option before it asks for, at least 1.
+    /// Consumes the value of a COUNT option, which must be at least 1.
     pub(super) fn count(&mut self) -> Result<u64, Refused> {
         let count = u64::try_from(self.integer()?).unwrap_or(0);
         if count == 0 {
@@ -49,23 +49,23 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Whether `word` is the option `name`, which is written in capitals.
+/// Whether `token` is the keyword `name`, ignoring case.
 pub(super) fn is(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
-/// What `word` stands for among `choices`, whose words are written in capitals.
+/// Looks up `token` among the keywords in `choices`, ignoring case.
 pub(super) fn choice<T: Copy>(word: &[u8], choices: &[(&str, T)]) -> Result<T, Refused> {
     let chosen = choices.iter().find(|(name, _)| is(word, name));
     chosen.map(|(_, meaning)| *meaning).ok_or(Refused::Syntax)
 }
 
-/// The whole number that `word` spells.
+/// Parses an integer argument.
 pub(super) fn integer(word: &[u8]) -> Result<i64, Refused> {
     parse_i64(word).ok_or(Refused::NotInteger)
 }
 
-/// The number of a database that `word` spells, if it is one that could be.
+/// Parses a database index. It must fit an `i32`, but the database need not exist.
 pub(super) fn database(word: &[u8]) -> Result<i64, Refused> {
     let db = integer(word)?;
     if i32::try_from(db).is_err() {
@@ -76,7 +76,7 @@ pub(super) fn database(word: &[u8]) -> Result<i64, Refused> {
     Ok(db)
 }
 
-/// The number of milliseconds that `word` spells, for a command that waits.
+/// Parses a timeout in milliseconds.
 pub(super) fn timeout_ms(word: &[u8]) -> Result<u64, Refused> {
     match parse_i64(word) {
         None => Err(Refused::Text("ERR timeout is not an integer or out of range")),
@@ -84,14 +84,14 @@ pub(super) fn timeout_ms(word: &[u8]) -> Result<u64, Refused> {
     }
 }
 
-/// The number of seconds that `word` spells, as milliseconds, for a command that waits for elements.
+/// Parses a blocking command's timeout in fractional seconds, and returns milliseconds.
 pub(super) fn timeout_of_seconds(word: &[u8]) -> Result<u64, Refused> {
     const REFUSED: Refused = Refused::Text("ERR timeout is not a float or out of range");
     let ms = parse_f64(word).ok_or(REFUSED)? * 1000.0;
     match ms {
         _ if ms > i64::MAX as f64 => Err(Refused::Text("ERR timeout is out of range")),
         _ if ms < 0.0 => Err(Refused::Text("ERR timeout is negative")),
-        // The shortest time is not for ever.
+        // Round up, so that a tiny timeout does not become 0, which blocks indefinitely.
         _ => Ok(ms.ceil() as u64),
     }
 }

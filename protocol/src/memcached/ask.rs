@@ -1,71 +1,71 @@
-//! What clients ask of an item, and what they are told, whatever protocol they speak.
+//! Single-key requests and their replies, independent of which memcached protocol carried them.
 
 use core::num::NonZeroU64;
 
 use super::{Form, binary, meta, text};
 use crate::resp::Args;
 
-/// A request on one key.
+/// A request on a single key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ask<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// What to do with its item.
+    /// The operation on its item.
     pub deed: Deed<'a>,
     pub(super) style: Style<'a>,
 }
 
-/// How the answer is written.
+/// How to encode the reply.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Style<'a> {
-    /// As the classic text commands do. `ends` is set for the last key of a line.
+    /// The text protocol. `is_last` marks the final key of a multi-key get.
     Text { with_cas: bool, ends: bool },
-    /// With what these flags ask for, in their order.
+    /// The meta protocol. The reply has the fields that `flags` request, in their order.
     Meta { flags: Args<'a>, quiet: bool, encoded_key: bool },
-    /// As a frame.
+    /// The binary protocol.
     Binary { opcode: u8, opaque: u32 },
 }
 
-/// What to do with an item.
+/// An operation on an item.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Deed<'a> {
     /// Read it.
     Get(Get),
-    /// Change only when it expires.
+    /// Update only its TTL.
     Touch(Expiry),
     /// Write it.
     Store(Store<'a>),
     /// Remove it or mark it as stale.
     Delete(Delete),
-    /// Add to the number in it.
+    /// Increment or decrement its value.
     Count(Count),
     /// `me`: describe it.
     Describe,
-    /// Remove it, because its new value is too long and nobody may take the old one for it.
+    /// Remove it because its new value is too large, so that readers do not get the outdated one.
     Outgrow,
 }
 
 /// Reads an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Get {
-    /// When it expires from now on.
+    /// The new expiry, for get-and-touch.
     pub expiry: Option<Expiry>,
-    /// Create a missing item, empty and with this expiry, for the client to fill.
+    /// On a miss, create an empty item with this expiry for the client to fill (meta flag `N`).
     pub fill: Option<Expiry>,
-    /// If it expires within so many seconds, let one client write it anew.
+    /// If fewer seconds than this remain, let one client recache the item (meta flag `R`).
     pub renew_s: Option<i64>,
-    /// The client asks about earlier uses.
+    /// Report whether and when the item was last accessed (meta flags `h` and `l`).
     pub looks_back: bool,
-    /// This does not count as a use.
+    /// Do not count this as an access (meta flag `u`).
     pub unnoticed: bool,
-    /// It came as a meta command, whose answer says whether the item is stale.
+    /// This is a meta command, whose reply reports whether the item is stale.
     pub minds_stale: bool,
-    /// The client has the value with this CAS token, and needs no other copy of it.
+    /// Omit the value if its CAS token equals this one, because the client already has it.
     pub has: Option<u64>,
 }
 
 impl Get {
-    /// Whether an item that is found and not stale is only read.
+    /// Whether a hit on an item that is not stale is an ordinary read.
     #[inline]
     #[must_use]
     pub fn is_plain(&self) -> bool {
@@ -76,35 +76,35 @@ impl Get {
 /// Writes an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Store<'a> {
-    /// Under which condition, and what becomes of the old value.
+    /// The storage mode.
     pub mode: Mode,
-    /// The new value, or the part to add.
+    /// The new value, or the bytes to append or prepend.
     pub value: &'a [u8],
-    /// What the client wants to have back with the value.
+    /// Opaque flags, stored and returned with the value.
     pub client_flags: u32,
     /// When the item expires.
     pub expiry: Expiry,
     /// The item must have this version.
     pub cas: Option<u64>,
-    /// If the item has a later version, store the value as a stale one.
+    /// If `cas` is older than the item's version, store the value anyway and mark it stale.
     pub stale_if_late: bool,
     /// Append and prepend create a missing item.
     pub creates: bool,
 }
 
-/// The condition of a write.
+/// The storage mode of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// None.
+    /// Store unconditionally.
     #[default]
     Set,
-    /// The key does not exist.
+    /// Store only if the key does not exist.
     Add,
-    /// It exists.
+    /// Store only if the key exists.
     Replace,
-    /// It exists, and its value gets longer at the end.
+    /// Append to the existing value.
     Append,
-    /// It exists, and its value gets longer at the front.
+    /// Prepend to the existing value.
     Prepend,
 }
 
@@ -113,38 +113,38 @@ pub enum Mode {
 pub struct Delete {
     /// The item must have this version.
     pub cas: Option<u64>,
-    /// Keep it, but tell readers that it is stale.
+    /// Mark the item stale instead of removing it.
     pub marks: bool,
-    /// When a marked item expires.
+    /// The new expiry of an item that is marked stale.
     pub expiry: Option<Expiry>,
-    /// Keep the item, but without its value.
+    /// Remove the value but keep the item.
     pub empties: bool,
 }
 
-/// Adds to a number, or subtracts from it.
+/// Increments or decrements a counter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Count {
-    /// Subtract.
+    /// Decrement instead of incrementing.
     pub down: bool,
-    /// How much.
+    /// The amount.
     pub delta: u64,
     /// The item must have this version.
     pub cas: Option<u64>,
-    /// Create a missing item with this number and this expiry.
+    /// On a miss, create the item with this value and expiry.
     pub initial: Option<(u64, Expiry)>,
-    /// When it expires from now on.
+    /// The new expiry.
     pub expiry: Option<Expiry>,
 }
 
-/// When an item expires, as clients say it: 0 for never, a negative number for at once, up to 30 days in
-/// seconds from now, or a time in seconds since 1970.
+/// memcached's `exptime`: 0 never expires, a negative value expires immediately, up to 30 days is a
+/// TTL in seconds, and anything larger is a Unix time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expiry(pub i64);
 
 impl Expiry {
     const FROM_NOW_MAX_S: i64 = 30 * 24 * 60 * 60;
 
-    /// The deadline in milliseconds since 1970; `None` means never.
+    /// The expiry time in Unix milliseconds, or `None` if the item never expires.
     #[must_use]
     pub fn deadline_ms(self, now_ms: u64) -> Option<NonZeroU64> {
         let deadline_ms = match self.0 {
@@ -157,50 +157,50 @@ impl Expiry {
     }
 }
 
-/// What became of a request that found no item to show.
+/// Why an operation was not performed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// There is no such key.
     Missing,
-    /// The condition does not hold.
+    /// The storage mode's condition was not met.
     NotStored,
-    /// The item has another version.
+    /// The CAS token does not match.
     Changed,
-    /// It holds no number.
+    /// The value is not numeric.
     NotANumber,
 }
 
-/// An item, as far as answers tell about it.
+/// The item metadata that a reply may include.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// The CAS token.
     pub version: u64,
-    /// What the client stored with the value.
+    /// The opaque flags stored with the value.
     pub client_flags: u32,
     /// Length of the value in bytes.
     pub value_len: usize,
-    /// When it expires.
+    /// The expiry time in Unix milliseconds.
     pub deadline_ms: Option<NonZeroU64>,
-    /// The time of the answer.
+    /// The current time.
     pub now_ms: u64,
-    /// Since when it has not been used.
+    /// Seconds since the last access.
     pub idle_s: u64,
-    /// It was read before.
+    /// The item has been read before.
     pub was_read: bool,
-    /// It should be written anew.
+    /// The item is stale and should be recached (meta flag `X`).
     pub stale: bool,
-    /// Another client was asked to do that.
+    /// Another client has won the right to recache it (meta flag `Z`).
     pub awaited: bool,
-    /// This client is asked to do that.
+    /// This client has won the right to recache it (meta flag `W`).
     pub won: bool,
-    /// The request has created it as a substitute for a missing one.
+    /// This request created the item on a miss.
     pub created: bool,
-    /// The number after a change of it.
+    /// The counter's value after an increment or decrement.
     pub number: u64,
 }
 
 impl Facts {
-    /// Seconds left; `None` if it never expires.
+    /// The TTL in seconds, rounded up, or `None` if the item never expires.
     pub(super) fn ttl_s(&self) -> Option<u64> {
         let deadline_ms = self.deadline_ms?.get();
         Some(deadline_ms.saturating_sub(self.now_ms).div_ceil(1000))
@@ -208,8 +208,8 @@ impl Facts {
 }
 
 impl Ask<'_> {
-    /// Writes the answer to a request that was carried out. `value` appends the item's value, which only
-    /// some answers contain.
+    /// Encodes the reply to a successful request. `value` appends the item's value, and is called
+    /// only if the reply includes it.
     #[inline]
     pub fn done(&self, facts: &Facts, out: &mut Vec<u8>, value: impl FnOnce(&mut Vec<u8>)) {
         match self.style {
@@ -221,7 +221,7 @@ impl Ask<'_> {
         }
     }
 
-    /// Writes the answer to a request that was not carried out.
+    /// Encodes the reply to a miss or a failed condition.
     #[inline]
     pub fn failed(&self, outcome: Outcome, out: &mut Vec<u8>) {
         match self.style {

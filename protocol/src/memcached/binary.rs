@@ -5,8 +5,7 @@
 //! │ body len 4 │ opaque 4 │ cas 8 │ then extras, key, value: the body, all big-endian
 //! ```
 //!
-//! Quiet commands are answered only if the answer is not the usual one: a hit for those that read, an
-//! error for those that write.
+//! Quiet commands suppress the uninteresting reply: a miss for reads, success for writes.
 
 use super::ask::{Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store, Style};
 use super::request::name;
@@ -66,13 +65,13 @@ const UNKNOWN: u16 = 0x81;
 const OUT_OF_MEMORY: u16 = 0x82;
 const TEMPORARY: u16 = 0x86;
 
-/// The expiry with which counters are not created.
+/// The expiry that makes an increment or decrement fail on a miss instead of creating the counter.
 const NEVER_CREATE: u32 = u32::MAX;
 
 /// The header of a request.
 pub(super) struct Header<'a>(&'a [u8; HEADER_LEN]);
 
-/// How a request becomes a command.
+/// The internal command that a request maps to, and which arguments it has.
 pub(super) struct Row {
     pub(super) name: Span,
     pub(super) has_key: bool,
@@ -95,12 +94,12 @@ impl<'a> Header<'a> {
         Form::Binary { opcode: self.opcode(), opaque }
     }
 
-    /// Whether there is no answer at all.
+    /// Whether the request never gets a reply.
     pub(super) fn is_silent(&self) -> bool {
         matches!(self.opcode(), QUITQ | FLUSHQ)
     }
 
-    /// Whether it writes a value whatever the key holds.
+    /// Whether the opcode is SET or SETQ.
     pub(super) fn sets(&self) -> bool {
         matches!(self.opcode(), SET | SETQ)
     }
@@ -110,7 +109,7 @@ impl<'a> Header<'a> {
         Some(u64::from_be_bytes([a, b, c, d, e, f, g, h])).filter(|cas| *cas != 0)
     }
 
-    /// Where the key, the value and the next request begin.
+    /// The offsets of the key, the value and the next request.
     #[inline]
     pub(super) fn offsets(&self) -> (usize, usize, usize) {
         let key_at = HEADER_LEN + usize::from(self.0[4]);
@@ -119,14 +118,13 @@ impl<'a> Header<'a> {
         (key_at, value_at, HEADER_LEN + body_len as usize)
     }
 
-    /// The command that the request becomes; `None` if its lengths make no sense.
+    /// Maps the request to an internal command. `None` if its lengths are invalid for the opcode.
     #[inline]
     pub(super) fn row(&self) -> Option<Row> {
         let (key_at, value_at, end) = self.offsets();
         if value_at > end || value_at - key_at > KEY_LEN_MAX_BYTES {
             return None;
         }
-        // The commands of each kind, the length of their extras, and whether there are key and value.
         let (name, extras_len, has_key, has_value) = match self.opcode() {
             GET | GETQ | GETK | GETKQ => (name::GET, 0, true, false),
             SET | ADD | REPLACE | SETQ | ADDQ | REPLACEQ => (name::SET, 8, true, true),
@@ -155,7 +153,7 @@ impl Row {
     }
 }
 
-/// What a request on a key asks for; `bytes` are its header and extras.
+/// Decodes a single-key request. `bytes` contains its header and extras.
 #[inline]
 pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], bytes: &[u8]) -> Result<Ask<'a>, Refused> {
     let malformed = Refused::Text(MALFORMED);
@@ -166,7 +164,7 @@ pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], bytes: &[u8]) -> Result<As
     let longer = |at: usize| u64::from(long(at)) << 32 | u64::from(long(at + 4));
     let expiry = |at| Expiry(i64::from(long(at)));
     let store = |mode| {
-        // A CAS token outweighs the condition of the command.
+        // A CAS token overrides the condition of ADD and REPLACE.
         let has_condition = cas.is_none() || extras.is_empty();
         let mode = if has_condition { mode } else { Mode::Set };
         let mut store = Store { mode, value, cas, ..Store::default() };
@@ -199,13 +197,13 @@ pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], bytes: &[u8]) -> Result<As
     Ok(Ask { key, deed, style: Style::Binary { opcode, opaque } })
 }
 
-/// The seconds that a flush waits; `bytes` are the request's header and extras.
+/// The delay of a flush. `bytes` contains the request's header and extras.
 pub(crate) fn delay_s(bytes: &[u8]) -> u32 {
     let extras = bytes.get(HEADER_LEN..).and_then(|extras| extras.first_chunk());
     extras.map_or(0, |delay| u32::from_be_bytes(*delay))
 }
 
-/// Writes everything before the value.
+/// Encodes a reply up to its value: header, extras and key.
 #[inline]
 fn frame(
     out: &mut Vec<u8>,
@@ -286,7 +284,7 @@ fn error(form: Form, status: u16, text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Writes an error with this code of Redis or memcached.
+/// Encodes an error, mapping the Redis or memcached error `code` to a binary status.
 pub(super) fn refuse(form: Form, code: &str, text: &str, out: &mut Vec<u8>) {
     let (status, text) = match code {
         "ERROR" => (UNKNOWN, "Unknown command"),
@@ -299,13 +297,13 @@ pub(super) fn refuse(form: Form, code: &str, text: &str, out: &mut Vec<u8>) {
     error(form, status, text, out);
 }
 
-/// Writes a successful answer that consists of a text.
+/// Encodes a successful reply with `text` as its body.
 pub(super) fn tell(form: Form, text: &[u8], out: &mut Vec<u8>) {
     frame(out, form, (OK, 0), (b"", b""), text.len());
     out.extend_from_slice(text);
 }
 
-/// Writes one figure. An empty one ends the list.
+/// Encodes one statistic. An empty one terminates the list.
 pub(super) fn stat(form: Form, (name, value): (&str, &str), out: &mut Vec<u8>) {
     frame(out, form, (OK, 0), (b"", name.as_bytes()), value.len());
     out.extend_from_slice(value.as_bytes());

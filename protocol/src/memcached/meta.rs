@@ -1,6 +1,6 @@
-//! The meta commands: two letters, a key, and flags of one letter that may have a token.
+//! The meta protocol: a two-letter command, a key, and one-letter flags with optional tokens.
 //!
-//! Answers repeat what the flags asked for, in their order.
+//! A reply returns the requested fields in the order of the flags.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
@@ -12,28 +12,28 @@ use super::{Ask, MALFORMED, number};
 use crate::command::Refused;
 use crate::resp::Args;
 
-/// Longest token of the flag `O`, with its letter.
+/// The maximum length of the `O` flag, including the letter.
 const OPAQUE_LEN_MAX: usize = 32;
-/// Most words of a command, the key left out.
+/// The maximum number of tokens in a command, excluding the key.
 const WORDS_MAX: usize = 18;
 
-/// Keys may come without the padding.
+/// Padding is optional in base64 keys.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The bytes of an encoded key; empty if it is not encoded rightly.
+/// Decodes a base64 key. Returns an empty key if it is invalid.
 pub(super) fn decode_key(key: &[u8]) -> Vec<u8> {
     BASE64.decode(key).unwrap_or_default()
 }
 
-/// Whether `mg` with these flags changes nothing that other nodes would have to know.
+/// Whether `mg` with these flags changes nothing that must be replicated.
 pub(super) fn only_reads<'a>(mut flags: impl Iterator<Item = &'a [u8]>) -> bool {
     !flags.any(|flag| matches!(flag.first(), Some(b'N' | b'R' | b'T')))
 }
 
-/// All that flags can say. Which of it matters depends on the command.
+/// The parsed flags. Each command uses a subset.
 #[derive(Default)]
 struct Flags {
     encoded_key: bool,
@@ -106,7 +106,7 @@ impl Flags {
     }
 }
 
-/// What a meta command asks for. `words` are its letters and what stands behind the key.
+/// Decodes a meta command. `words` contains the command and the tokens after the key.
 pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result<Ask<'a>, Refused> {
     let refused = |text| Err(Refused::Text(text));
     let verb = words.get(0);
@@ -263,7 +263,7 @@ pub(super) fn failed(ask: &Ask<'_>, outcome: Outcome, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Repeats the flags that only say which request this is the answer to.
+/// Echoes the flags that let a client match the reply to its request: opaque and key.
 fn repeat(ask: &Ask<'_>, flag: &[u8], out: &mut Vec<u8>) {
     match flag.first() {
         Some(b'O') => {
@@ -290,7 +290,7 @@ fn push_key(ask: &Ask<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// `ME`: what is known of an item, for people.
+/// Encodes the `ME` reply: the item's metadata, for debugging.
 fn describe(ask: &Ask<'_>, facts: &Facts, out: &mut Vec<u8>) {
     out.extend_from_slice(b"ME ");
     push_key(ask, out);

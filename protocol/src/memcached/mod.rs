@@ -1,18 +1,19 @@
-//! memcached's text, meta and binary protocols, from the server's side.
+//! The server side of memcached's text, meta and binary protocols.
 //!
-//! A request becomes the arguments of a command that exists for memcached's clients alone. Its row in
-//! the command table says where the key is and what the command does to it, so a server treats it like
-//! any other command. A line with many keys becomes one command for each.
+//! The parser translates each request into an internal command reserved for memcached clients. That
+//! command has an entry in the command table, so the server routes and checks it like any other. A
+//! multi-key get becomes one command per key.
 //!
 //! ```text
 //! set k 5 0 3\r\nabc\r\n    ─►  mcset k abc  set 5 0 3
-//! get a b\r\n               ─►  mcget a  get        mcget b  get\n      the last one ends the answer
+//! get a b\r\n               ─►  mcget a  get        mcget b  get\n      the last ends the reply
 //! mg k v t\r\n              ─►  mcget k  mg v t
 //! 80 01 … │extras│k│abc     ─►  mcset k abc  80 01 … │extras│
 //! ```
 //!
-//! [`Ask`] is what such a command asks for, whatever protocol it came in, and writes the answer in the
-//! same protocol. The facts are from memcached's `doc/protocol.txt` and from its behaviour.
+//! Such a command decodes to a protocol-independent [`KeyRequest`], which encodes its reply in the
+//! protocol of the request. The implementation follows memcached's `doc/protocol.txt` and its
+//! observed behaviour.
 
 mod ask;
 pub(crate) mod binary;
@@ -26,37 +27,38 @@ pub use request::{Framing, RequestParser};
 use crate::command::Refused;
 use crate::resp::Args;
 
-/// Longest key.
+/// The maximum key length.
 pub const KEY_LEN_MAX_BYTES: usize = 250;
-/// Longest line, if it is no list of keys.
+/// The maximum line length, except for multi-key gets.
 pub const LINE_LEN_MAX_BYTES: usize = 2048;
-/// Most words in such a line.
+/// The maximum number of tokens in such a line.
 const WORDS_MAX: usize = 24;
 
 pub(crate) const MALFORMED: &str = "CLIENT_ERROR bad command line format";
-/// The error for a value that is too long.
+/// The error for a value that exceeds the size limit.
 pub const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 
-/// How the current request wants to be answered, for errors that know nothing else about it.
+/// The reply format of the current request: enough to encode an error without decoding it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Form {
-    /// As a line.
+    /// A text line.
     #[default]
     Text,
-    /// As a part of an answer that goes on with more keys.
+    /// Part of the reply to a multi-key get, with more keys to follow.
     Part,
-    /// As a frame with these fields of the request.
+    /// A binary frame that echoes these request fields.
     Binary {
-        /// The command.
+        /// The request's opcode.
         opcode: u8,
-        /// What the client recognises the answer by.
+        /// The value by which the client matches the reply to its request.
         opaque: u32,
     },
 }
 
 impl Form {
-    /// Writes an error. `text` is in memcached's own words or begins with a code of Redis. A part of an answer
-    /// then counts as a miss, because clients take an error for the end.
+    /// Encodes an error. `text` starts with a memcached or Redis error code. In the middle of a
+    /// multi-key get the error is reported as a miss, because clients treat it as the end of the
+    /// reply.
     #[cold]
     pub(crate) fn refuse(self, text: &str, out: &mut Vec<u8>) {
         let code = text.split(' ').next().unwrap_or_default();
@@ -78,7 +80,7 @@ impl Form {
         }
     }
 
-    /// Writes one figure, or the end of all figures.
+    /// Encodes one statistic, or the terminator for `None`.
     pub fn stat(self, figure: Option<(&str, &str)>, out: &mut Vec<u8>) {
         match (self, figure) {
             (Self::Binary { .. }, _) => binary::stat(self, figure.unwrap_or_default(), out),
@@ -91,7 +93,7 @@ impl Form {
         }
     }
 
-    /// Writes a successful answer: this line, or a frame with this body.
+    /// Encodes a successful reply: `line` in the text protocol, `body` in the binary protocol.
     pub fn tell(self, line: &str, body: &str, out: &mut Vec<u8>) {
         match self {
             Self::Binary { .. } => binary::tell(self, body.as_bytes(), out),
@@ -103,8 +105,8 @@ impl Form {
     }
 }
 
-/// What a request on a key asks for. `words` are the request's line without the key, or its binary
-/// header with the extras.
+/// Decodes a single-key request. `words` contains the request line without the key, or the binary
+/// header and extras.
 pub(crate) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result<Ask<'a>, Refused> {
     if key.is_empty() || key.len() > KEY_LEN_MAX_BYTES {
         return Err(Refused::Text(MALFORMED));
@@ -116,7 +118,7 @@ pub(crate) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result
     }
 }
 
-/// A number as memcached reads it: leading zeros and a plus sign are fine.
+/// Parses a number as memcached does, allowing leading zeros and a plus sign.
 pub(crate) fn number<T: TryFrom<i128>>(text: &[u8]) -> Option<T> {
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),

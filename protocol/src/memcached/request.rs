@@ -1,7 +1,7 @@
-//! Parses incoming bytes, one request at a time. The first byte of each tells the protocol.
+//! The memcached request parser. The first byte of each request selects the protocol.
 //!
-//! The result depends only on the bytes, never on how they were split into pieces. Nothing is remembered
-//! of an incomplete request: its line is short, and its value is not looked at.
+//! The result does not depend on how the input is fragmented. An incomplete request is simply
+//! parsed again, which is cheap: its line is short and its value is never scanned.
 
 use memchr::{memchr, memchr2};
 
@@ -10,7 +10,7 @@ use super::{Form, KEY_LEN_MAX_BYTES, LINE_LEN_MAX_BYTES, MALFORMED, TOO_LARGE, W
 use super::{binary, meta, number};
 use crate::resp::{ArgBuf, Parsed, ProtocolError, RequestLimits, Span};
 
-/// The names of the commands that requests become.
+/// The names of the internal commands.
 pub(super) mod name {
     use crate::resp::Span;
 
@@ -25,45 +25,45 @@ pub(super) mod name {
     pub(crate) const AUTH: Span = Span::of_stock(b"mcauth");
 }
 
-/// What the parser knows between two requests. With this, another parser can go on behind the first.
+/// The parser state between two requests. A new parser can resume from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Framing {
-    /// How the latest request wants to be answered.
+    /// The reply format of the latest request.
     pub form: Form,
-    /// It wants no answer at all.
+    /// The latest request expects no reply.
     pub silent: bool,
     next: Next,
 }
 
-/// What the next bytes are.
+/// How to interpret the next bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Next {
     #[default]
     Request,
-    /// More keys of the same line.
+    /// More keys of a multi-key get.
     Keys(Read),
-    /// The rest of a refused request, of this length.
+    /// Skip this many remaining bytes of a rejected request.
     Rest(u64),
-    /// The rest of a refused line.
+    /// Skip the rest of a rejected line.
     Line,
 }
 
-/// A line of keys to read: `get` or `gets`, or the same as `gat` or `gats` with an expiry.
+/// A retrieval command: `get`, `gets`, `gat` or `gats`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Read {
     with_cas: bool,
-    /// When the items expire from now on.
+    /// The new expiry, for `gat` and `gats`.
     expiry: Option<i64>,
 }
 
-/// The longest value that memcached takes for one.
+/// The largest length that memcached accepts as well-formed.
 const VALUE_LEN_MAX_BYTES: usize = i32::MAX as usize - 2;
 
 /// Parses one connection's requests.
 #[derive(Debug, Default)]
 pub struct RequestParser {
     framing: Framing,
-    /// Where the value of an incomplete request is, and how long it is.
+    /// The offset and length of a value that has not fully arrived.
     pending: Option<(usize, usize)>,
 }
 
@@ -74,19 +74,20 @@ impl From<Framing> for RequestParser {
 }
 
 impl RequestParser {
-    /// What another parser must know to go on behind the latest request.
+    /// The state from which another parser can resume after the latest request.
     #[must_use]
     pub fn framing(&self) -> Framing {
         self.framing
     }
 
-    /// The position (offset and length) of the value that is incomplete.
+    /// The offset and length of a value that has not fully arrived.
     #[must_use]
     pub fn pending_argument(&self) -> Option<(usize, usize)> {
         self.pending
     }
 
-    /// Looks at `bytes` as [`resp::RequestParser::next`](crate::resp::RequestParser::next) does.
+    /// Parses the next request, with the same contract as
+    /// [`resp::RequestParser::next`](crate::resp::RequestParser::next).
     pub fn next(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         let before = args.mark();
         self.pending = None;
@@ -113,7 +114,7 @@ impl RequestParser {
         parsed
     }
 
-    /// Reads a line, and the value behind it if it announces one.
+    /// Parses a text or meta request line, and the data block of a storage command.
     #[inline]
     fn line(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         (self.framing.form, self.framing.silent) = (Form::Text, false);
@@ -158,7 +159,7 @@ impl RequestParser {
             return self.refuse(if len_at == 4 { "ERROR" } else { MALFORMED }, end + 1, args);
         }
         let len = number::<usize>(words.get(line, len_at));
-        // No value follows an impossible length.
+        // With an invalid length, no data block is expected.
         let Some(len) = len.filter(|len| *len <= VALUE_LEN_MAX_BYTES) else {
             return self.refuse(MALFORMED, end + 1, args);
         };
@@ -182,7 +183,7 @@ impl RequestParser {
             return self.refuse("CLIENT_ERROR bad data chunk", behind, args);
         }
         if limits.unauthenticated {
-            // The first value is a user's name and a password.
+            // Text-protocol authentication: the value of a storage command is `user password`.
             let value = &bytes[from..behind];
             let user_len = memchr(b' ', value).unwrap_or(len);
             args.push(name::AUTH);
@@ -198,7 +199,7 @@ impl RequestParser {
         Parsed::Command { consumed: behind + 2 }
     }
 
-    /// Reads the next key of a line, which `bytes` contain from the position `from` on.
+    /// Parses the next key of a retrieval command, starting at offset `from`.
     #[inline]
     fn key(&mut self, read: Read, from: usize, bytes: &[u8], args: &mut ArgBuf) -> Parsed {
         self.framing.form = Form::Text;
@@ -232,7 +233,7 @@ impl RequestParser {
         }
         args.push(if read.expiry.is_some() { name::TOUCH } else { name::GET });
         args.push(Span::of_request(from, key.len()));
-        // The last key's word ends the line.
+        // A trailing newline in the verb marks the last key.
         args.push(match (read.with_cas, line_end > 0) {
             (false, false) => const { Span::of_stock(b"get") },
             (false, true) => const { Span::of_stock(b"get\n") },
@@ -250,7 +251,7 @@ impl RequestParser {
         Parsed::Command { consumed: behind + line_end }
     }
 
-    /// Reads a request of the binary protocol.
+    /// Parses a binary request.
     #[inline]
     fn frame(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         let Some(header) = binary::Header::read(bytes) else {
@@ -287,7 +288,7 @@ impl RequestParser {
         Parsed::Command { consumed: end }
     }
 
-    /// Makes a request that is answered with an error, of the first `consumed` bytes.
+    /// Replaces the first `consumed` bytes with a command that replies with the error `text`.
     #[cold]
     fn refuse(&mut self, text: &str, consumed: usize, args: &mut ArgBuf) -> Parsed {
         args.push(name::SELF);
@@ -301,8 +302,8 @@ fn blanks(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|byte| **byte == b' ').count()
 }
 
-/// `gat <expiry>` and `gats <expiry>` with at least one blank behind them, and where the keys begin.
-/// Everything else, right or wrong, is an ordinary line.
+/// Parses `gat <expiry> ` or `gats <expiry> `, and returns the offset of the keys. Anything else,
+/// valid or not, is left to the general line parser.
 fn touching(line: &[u8]) -> Option<(Read, usize)> {
     let with_cas = match line {
         [b'g', b'a', b't', b' ', ..] => false,
@@ -316,12 +317,12 @@ fn touching(line: &[u8]) -> Option<(Read, usize)> {
     Some((Read { with_cas, expiry: Some(expiry) }, from + len))
 }
 
-/// Whether a command without a value takes `noreply`.
+/// Whether a command without a data block accepts `noreply`.
 fn may_be_silent(verb: &[u8]) -> bool {
     matches!(verb, b"delete" | b"incr" | b"decr" | b"touch" | b"flush_all" | b"verbosity")
 }
 
-/// The words of a line.
+/// The space-separated tokens of a line.
 #[derive(Default)]
 struct Words {
     spans: [(u16, u16); WORDS_MAX],
@@ -329,12 +330,12 @@ struct Words {
 }
 
 impl Words {
-    /// Finds the words; false if there are too many.
+    /// Splits `line`. Returns false if it has too many tokens.
     fn split(&mut self, line: &[u8]) -> bool {
         let mut at = blanks(line);
         while at < line.len() {
             let rest = &line[at..];
-            // Only the key is long enough to be worth a call.
+            // Only the key is long enough for `memchr` to pay off.
             let len = match self.count {
                 1 => memchr(b' ', rest).unwrap_or(rest.len()),
                 _ => rest.iter().take_while(|byte| **byte != b' ').count(),
@@ -347,7 +348,7 @@ impl Words {
         true
     }
 
-    /// The word at `index`; empty if there is none.
+    /// The token at `index`, or an empty slice.
     fn get<'a>(&self, line: &'a [u8], index: usize) -> &'a [u8] {
         let (at, len) = self.spans.get(index).copied().unwrap_or_default();
         &line[usize::from(at)..usize::from(at + len)]
@@ -357,7 +358,7 @@ impl Words {
         self.get(line, self.count.saturating_sub(1))
     }
 
-    /// Adds the arguments of a line that has no value.
+    /// Pushes the internal command for a line without a data block.
     fn push_to(&self, args: &mut ArgBuf, line: &[u8]) {
         let name = match self.get(line, 0) {
             _ if self.count < 2 => None,
@@ -383,7 +384,7 @@ impl Words {
         self.spans[..self.count.max(1)].iter().for_each(|span| push(args, *span));
     }
 
-    /// Adds the key, decoded if a flag says so.
+    /// Pushes the key, base64-decoded if the `b` flag is present.
     fn push_key_to(&self, args: &mut ArgBuf, line: &[u8]) {
         let is_meta = self.spans[0].1 == 2;
         let encoded = is_meta && (2..self.count).any(|at| self.get(line, at) == b"b");
@@ -393,7 +394,7 @@ impl Words {
         }
     }
 
-    /// Adds all words but the key.
+    /// Pushes every token except the key.
     fn push_rest_to(&self, args: &mut ArgBuf) {
         push(args, self.spans[0]);
         self.spans[2..self.count].iter().for_each(|span| push(args, *span));

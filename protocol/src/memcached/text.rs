@@ -1,14 +1,14 @@
-//! The classic text commands on keys.
+//! The single-key commands of the text protocol.
 
 use super::ask::{Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store, Style};
 use super::{Ask, MALFORMED, number};
 use crate::command::Refused;
 use crate::resp::Args;
 
-/// In place of the verb that would have written a value that is too long.
+/// The verb that the parser substitutes for a `set` whose value is too large.
 pub(super) const OUTGROWN: &[u8] = b"outgrown";
 
-/// What a line asks for. `words` are its verb and what stands behind the key.
+/// Decodes a text command. `words` contains the verb and the tokens after the key.
 #[inline]
 pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result<Ask<'a>, Refused> {
     let word = |at| words.try_get(at).unwrap_or_default();
@@ -55,7 +55,7 @@ fn store<'a>(verb: &[u8], value: &'a [u8], words: Args<'a>) -> Result<Deed<'a>, 
     }))
 }
 
-/// `delete [0] [noreply]`: the 0 is from times when deletion could be delayed.
+/// `delete [0] [noreply]`. The 0 is the delay argument of old memcached versions.
 fn delete(words: Args<'_>) -> Result<Deed<'_>, Refused> {
     let mut rest = words.iter().skip(1).skip_while(|word| *word == b"0" && words.len() <= 3);
     match (rest.next(), rest.next()) {

@@ -1,30 +1,29 @@
-//! The arguments of a request, which stay in the connection's receive buffer. Only quoted and
-//! escaped words of inline requests are copied, into the [`ArgBuf`].
+//! Zero-copy request arguments, which borrow from the connection's receive buffer. Only quoted and
+//! escaped arguments of inline requests are copied, into the [`ArgBuf`].
 
 const UNESCAPED_BIT: u32 = 1 << 31;
 const STOCK_BIT: u32 = 1 << 30;
 
-/// Text of which arguments can be a part without being copied: the names of the commands that memcached's
-/// requests become.
+/// Static text that a span can point into: the names of the internal memcached commands.
 const STOCK: &[u8] = b"mcgets\nmcget\nmcsetmctouchmccountmcdeletemcflushmcstatsmcselfmcauth";
 
 /// The position of one argument.
 ///
 /// ```text
-/// start: bit 31      set: the bytes are in ArgBuf's copy of unescaped text,
-///        bit 30      or, if this is set too, in STOCK
+/// start: bit 31      set: the bytes are in ArgBuf's unescaped text,
+///        bit 30      or, if this is set too, in STATIC_TEXT
 ///        the rest    offset
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Span {
-    /// Offset of the first byte, with the flag above.
+    /// The offset of the first byte, combined with the flag bits.
     pub start: u32,
     /// Length in bytes.
     pub len: u32,
 }
 
 impl Span {
-    /// A span of the request's own bytes.
+    /// A span within the request's bytes.
     #[must_use]
     pub const fn of_request(start: usize, len: usize) -> Self {
         debug_assert!(start < UNESCAPED_BIT as usize && len < UNESCAPED_BIT as usize);
@@ -35,7 +34,7 @@ impl Span {
         Self { start: start as u32 | UNESCAPED_BIT, len: len as u32 }
     }
 
-    /// A word that is a part of the stock.
+    /// The span of `word` within `STATIC_TEXT`, which must contain it.
     pub(crate) const fn of_stock(word: &[u8]) -> Self {
         let mut start = 0;
         loop {
@@ -54,19 +53,19 @@ impl Span {
 
 /// The spans of parsed requests, and the text of unescaped arguments.
 ///
-/// A shard uses one buffer for all of its connections.
-/// [`RequestParser::next`](super::RequestParser::next) appends to it, and the owner clears it after
-/// running what was parsed. For each request of a batch, the owner remembers the range
-/// `spans_before..spans_after` of [`ArgBuf::len`].
+/// A shard uses one buffer for all its connections.
+/// [`RequestParser::next`](super::RequestParser::next) appends to it, and the shard clears it after
+/// executing the parsed requests. To locate each request of a batch, the caller records
+/// [`ArgBuf::len`] before and after parsing it.
 #[derive(Debug, Default)]
 pub struct ArgBuf {
     pub(super) spans: Vec<Span>,
     pub(super) unescaped: Vec<u8>,
 }
 
-/// Spans kept allocated by [`ArgBuf::clear`].
+/// The span capacity that [`ArgBuf::clear`] retains.
 const SPANS_KEPT_MAX: usize = 16 * 1024;
-/// Unescaped bytes kept allocated by [`ArgBuf::clear`].
+/// The capacity for unescaped text that [`ArgBuf::clear`] retains.
 const UNESCAPED_KEPT_MAX_BYTES: usize = 64 * 1024;
 
 impl ArgBuf {
@@ -76,13 +75,13 @@ impl ArgBuf {
         Self::default()
     }
 
-    /// Number of spans held.
+    /// The number of spans.
     #[must_use]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether no span is held.
+    /// Whether there are no spans.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
@@ -97,26 +96,26 @@ impl ArgBuf {
     /// The spans of `range`, as arguments of the request at the start of `bytes`.
     ///
     /// # Panics
-    /// When `range` is not within `0..len()`.
+    /// If `range` is not within `0..len()`.
     #[must_use]
     pub fn args_in<'a>(&'a self, bytes: &'a [u8], range: std::ops::Range<usize>) -> Args<'a> {
         Args { bytes, unescaped: &self.unescaped, spans: &self.spans[range] }
     }
 
-    /// Adds an argument that lies in the request.
+    /// Appends an argument by its span.
     #[inline]
     pub(crate) fn push(&mut self, span: Span) {
         self.spans.push(span);
     }
 
-    /// Adds an argument that the request does not contain in this form.
+    /// Appends a copy of an argument that does not appear verbatim in the request.
     #[inline]
     pub(crate) fn push_text(&mut self, text: &[u8]) {
         self.spans.push(Span::of_unescaped(self.unescaped.len(), text.len()));
         self.unescaped.extend_from_slice(text);
     }
 
-    /// The lengths to which [`ArgBuf::truncate`] goes back.
+    /// A checkpoint for [`ArgBuf::truncate`].
     #[inline]
     pub(crate) fn mark(&self) -> (usize, usize) {
         (self.spans.len(), self.unescaped.len())
@@ -128,7 +127,7 @@ impl ArgBuf {
         self.unescaped.truncate(unescaped);
     }
 
-    /// Forgets everything; gives back the memory of an unusually large request.
+    /// Clears the buffer, and releases the excess capacity left by an unusually large request.
     pub fn clear(&mut self) {
         self.spans.clear();
         self.unescaped.clear();
@@ -141,7 +140,7 @@ impl ArgBuf {
     }
 }
 
-/// One request's arguments, or a tail of them.
+/// A view of a request's arguments, or of a subrange.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     bytes: &'a [u8],
@@ -163,7 +162,7 @@ impl<'a> Args<'a> {
         self.spans.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no arguments.
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
@@ -173,15 +172,14 @@ impl<'a> Args<'a> {
     /// The argument at `index`.
     ///
     /// # Panics
-    /// When `index` is not below `len()`, or when the view was built over other bytes than the
-    /// ones that were parsed.
+    /// If `index` is out of bounds, or the view was built over bytes other than those parsed.
     #[inline]
     #[must_use]
     pub fn get(&self, index: usize) -> &'a [u8] {
         self.resolve(self.spans[index])
     }
 
-    /// The argument at `index`, or `None` behind the last one.
+    /// The argument at `index`, or `None` if it is out of bounds.
     #[inline]
     #[must_use]
     pub fn try_get(&self, index: usize) -> Option<&'a [u8]> {
@@ -195,7 +193,7 @@ impl<'a> Args<'a> {
         args.spans.iter().map(move |&span| args.resolve(span))
     }
 
-    /// The arguments from the index `from` on; empty when there are none.
+    /// The arguments from index `from` on, which may be none.
     #[must_use]
     pub fn slice(&self, from: usize) -> Self {
         Self { spans: self.spans.get(from..).unwrap_or(&[]), ..*self }
@@ -204,14 +202,14 @@ impl<'a> Args<'a> {
     /// The arguments of `range`.
     ///
     /// # Panics
-    /// When `range` is not within `0..len()`.
+    /// If `range` is not within `0..len()`.
     #[must_use]
     pub fn range(&self, range: std::ops::Range<usize>) -> Self {
         Self { spans: &self.spans[range], ..*self }
     }
 
-    /// Copies the arguments behind `bytes` and where they lie there behind `spans`. Those that
-    /// lie in the request are copied at once, with what is between them.
+    /// Appends the arguments to `bytes` and their new positions to `spans`. If all are in the
+    /// request buffer, they are copied in one block, including the framing between them.
     #[inline]
     pub fn append_to(&self, bytes: &mut Vec<u8>, spans: &mut Vec<Span>) {
         let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else { return };
@@ -273,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_say_the_same() {
+    fn append_to_preserves_arguments() {
         let unescaped = Span::of_unescaped(1, 2);
         for third in [Span::of_request(6, 3), Span::of_request(6, 0), unescaped] {
             let spans = [Span::of_request(2, 1), Span::of_request(4, 2), third];
@@ -282,19 +280,19 @@ mod tests {
             args.append_to(&mut bytes, &mut copies);
             assert_eq!(Args::new(&bytes, &copies[1..]), args);
             args.slice(3).append_to(&mut bytes, &mut copies);
-            assert_eq!(copies.len(), 4, "nothing is copied of none");
+            assert_eq!(copies.len(), 4, "an empty view appends nothing");
         }
     }
 
     #[test]
-    fn words_of_the_stock_need_no_copy() {
+    fn static_spans_resolve_without_a_buffer() {
         let spans = ["mcget", "gets", "mcauth"].map(|word| Span::of_stock(word.as_bytes()));
         let args = Args::new(b"", &spans);
         assert_eq!(args.iter().collect::<Vec<_>>(), [&b"mcget"[..], b"gets", b"mcauth"]);
     }
 
     #[test]
-    fn clear_gives_memory_back() {
+    fn clear_releases_excess_capacity() {
         let mut buf = ArgBuf::new();
         buf.spans.resize(SPANS_KEPT_MAX * 4, Span::of_request(0, 0));
         buf.clear();

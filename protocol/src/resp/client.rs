@@ -1,7 +1,7 @@
-//! The client's side: parses replies and encodes requests.
+//! The client side: parses replies and encodes requests.
 //!
-//! A reply is first measured, in as many pieces as it arrives in. It is turned into a [`Value`]
-//! only when it is complete and somebody needs it.
+//! The parser first scans a reply incrementally to find its end. It builds a [`Value`] only for a
+//! complete reply, and only on demand.
 
 use memchr::memchr;
 
@@ -9,43 +9,43 @@ use super::error::ProtocolError;
 use super::limits::{INLINE_LEN_MAX_BYTES, REPLY_DEPTH_MAX, REQUEST_LEN_HARD_MAX_BYTES};
 use super::number::{parse_f64, parse_i64};
 
-/// One complete reply, borrowing from the bytes it came in.
+/// A complete reply, borrowing from the input buffer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
-    /// A status.
+    /// A simple string.
     Simple(&'a [u8]),
-    /// An error, its code first.
+    /// An error, starting with its code.
     Error(&'a [u8]),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(&'a [u8]),
-    /// Any of the protocol's nulls.
+    /// A null, in any of its encodings.
     Null,
     /// A floating-point number.
     Double(f64),
-    /// True or false.
+    /// A boolean.
     Boolean(bool),
-    /// The digits of a number of any size.
+    /// The digits of an arbitrary-precision integer.
     BigNumber(&'a [u8]),
-    /// Text for people, with its format.
+    /// A verbatim string.
     Verbatim {
-        /// Three letters.
+        /// The format, such as `txt`.
         format: [u8; 3],
         /// The text.
         text: &'a [u8],
     },
-    /// Elements in order.
+    /// An array.
     Array(Vec<Value<'a>>),
-    /// Pairs in order.
+    /// A map, in wire order.
     Map(Vec<(Value<'a>, Value<'a>)>),
-    /// Distinct elements.
+    /// A set.
     Set(Vec<Value<'a>>),
-    /// Elements sent out of band.
+    /// An out-of-band push message.
     Push(Vec<Value<'a>>),
-    /// A reply and what was said about it.
+    /// A reply preceded by attributes.
     Attributed {
-        /// Pairs in order.
+        /// The attributes, in wire order.
         attributes: Vec<(Value<'a>, Value<'a>)>,
         /// The reply itself.
         value: Box<Value<'a>>,
@@ -53,7 +53,7 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The bytes of a bulk, status or verbatim text.
+    /// The bytes of a bulk, simple or verbatim string.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&'a [u8]> {
         match self {
@@ -64,13 +64,13 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A whole number that is not negative.
+    /// The value of a non-negative integer.
     #[must_use]
     pub fn as_count(&self) -> Option<u64> {
         if let Self::Integer(number) = self { u64::try_from(*number).ok() } else { None }
     }
 
-    /// The elements of an array or a set; none of anything else.
+    /// The elements of an array or set. Empty for other types.
     #[must_use]
     pub fn items(&self) -> &[Value<'a>] {
         match self {
@@ -79,7 +79,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A field of a map as RESP2 writes it: an array of names and values in turn.
+    /// Looks up a field in a RESP2 map: an array of alternating names and values.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&Value<'a>> {
         let mut pairs = self.items().chunks_exact(2);
@@ -87,18 +87,18 @@ impl<'a> Value<'a> {
     }
 }
 
-/// What a reply is, without its content.
+/// The type of a reply, without its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyKind {
-    /// A status; `OK` for one.
+    /// A simple string, such as `OK`.
     Simple,
     /// An error.
     Error,
-    /// A whole number.
+    /// An integer.
     Integer(i64),
     /// Any null.
     Null,
-    /// Bytes of this length.
+    /// A bulk or verbatim string.
     Bulk {
         /// Length in bytes.
         len: usize,
@@ -107,34 +107,34 @@ pub enum ReplyKind {
     Scalar,
     /// An array, map or set.
     Aggregate {
-        /// Elements; pairs of a map.
+        /// The number of elements, or of pairs in a map.
         len: usize,
     },
-    /// A message out of band: no reply to any request.
+    /// An out-of-band push message, which is not a reply to a request.
     Push,
 }
 
-/// One reply's extent and kind.
+/// The length and type of a skipped reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Skipped {
     /// Length of the reply in bytes.
     pub consumed: usize,
-    /// What it was.
+    /// Its type.
     pub kind: ReplyKind,
 }
 
-/// Progress inside one connection's current reply.
+/// An incremental parser for one connection's replies.
 #[derive(Debug, Default)]
 pub struct ReplyParser {
-    /// Bytes measured.
+    /// The number of bytes parsed so far.
     pos: usize,
-    /// Bytes searched for a line end, when beyond `pos`.
+    /// How far the search for a line end has progressed, if beyond `pos`.
     scanned: usize,
-    /// Elements each open aggregate still lacks, the outermost first.
+    /// The number of elements remaining in each open aggregate, outermost first.
     open: Vec<u64>,
-    /// The kind of the reply at the top, once its header is read.
+    /// The type of the top-level reply, once its header is parsed.
     kind: Option<ReplyKind>,
-    /// Whether attributes stand before the reply at the top; `open[0]` then stands for it.
+    /// Whether attributes precede the top-level reply. If so, `open[0]` represents that reply.
     attributed: bool,
 }
 
@@ -145,12 +145,13 @@ impl ReplyParser {
         Self::default()
     }
 
-    /// The reply at the start of `bytes` and its length, or `None` while it is incomplete.
+    /// Parses the reply at the start of `bytes` and returns it with its length, or `None` if it is
+    /// incomplete.
     ///
-    /// The same rules as for requests: after `None`, `bytes` start at the same place.
+    /// After `None`, the next call's `bytes` must start at the same position.
     ///
     /// # Errors
-    /// When the bytes are no reply; the connection is beyond use.
+    /// If the reply is malformed. The connection is then unusable.
     pub fn next<'a>(
         &mut self,
         bytes: &'a [u8],
@@ -158,14 +159,15 @@ impl ReplyParser {
         let Some(skipped) = self.skip(bytes)? else { return Ok(None) };
         let mut rest = &bytes[..skipped.consumed];
         let value = build(&mut rest, 0)?;
-        assert!(rest.is_empty(), "measuring and building agree");
+        assert!(rest.is_empty(), "scanning and building agree");
         Ok(Some((skipped.consumed, value)))
     }
 
-    /// The extent and kind of the reply at the start of `bytes`, or `None` while incomplete.
+    /// Returns the length and type of the reply at the start of `bytes`, or `None` if it is
+    /// incomplete.
     ///
     /// # Errors
-    /// When the bytes are no reply.
+    /// If the reply is malformed.
     #[inline]
     pub fn skip(&mut self, bytes: &[u8]) -> Result<Option<Skipped>, ProtocolError> {
         loop {
@@ -192,9 +194,10 @@ impl ReplyParser {
         }
     }
 
-    /// Counts `token` against the aggregates that are open and opens its own.
+    /// Counts `token` as an element of the innermost aggregate, and opens a new one if it is a
+    /// header.
     fn descend(&mut self, token: &Token) -> Result<(), ProtocolError> {
-        // An attribute comes before an element but is not one, so the element is still missing.
+        // An attribute precedes an element but does not count as one.
         match self.open.last_mut() {
             Some(missing) if !token.is_attribute() => *missing -= 1,
             None if token.is_attribute() => {
@@ -238,14 +241,14 @@ impl ReplyParser {
 #[derive(Clone, Copy, Debug)]
 struct Token {
     kind: u8,
-    /// The number behind the type byte, where the type has one; −1 is a null.
+    /// The integer or length after the type byte, if any. −1 means null.
     number: i64,
-    /// Length of the line with its end, bytes.
+    /// The length of the line, including CRLF.
     line_len: usize,
 }
 
 impl Token {
-    /// Reads a line that ends in `\n`.
+    /// Parses a line that ends in `\n`.
     fn parse(line: &[u8]) -> Result<Self, ProtocolError> {
         let [kind, text @ .., b'\r', b'\n'] = line else {
             return Err(ProtocolError::InvalidReply);
@@ -261,7 +264,7 @@ impl Token {
             b'_' | b'#' => return Err(ProtocolError::InvalidReply),
             other => return Err(ProtocolError::UnknownType(*other)),
         };
-        // Only bulks and arrays have a null form of their own.
+        // Only bulk strings and arrays have a null encoding.
         if number < 0 && !matches!(kind, b'$' | b'*' | b'_' | b':') {
             return Err(ProtocolError::InvalidReply);
         }
@@ -271,7 +274,7 @@ impl Token {
         Ok(Self { kind: *kind, number, line_len: line.len() })
     }
 
-    /// Where the token ends when its line starts at `pos`.
+    /// The end offset of the token, including any payload, if its line starts at `pos`.
     fn extent(&self, pos: usize) -> usize {
         let body_len = match self.kind {
             b'$' | b'=' | b'!' if self.number >= 0 => self.number as usize + 2,
@@ -284,7 +287,7 @@ impl Token {
         self.kind == b'|'
     }
 
-    /// Elements that follow, when the token opens an aggregate that has any.
+    /// The number of elements that follow, if the token opens a non-empty aggregate.
     fn elements(&self) -> Option<u64> {
         let number = u64::try_from(self.number).ok().filter(|number| *number > 0)?;
         match self.kind {
@@ -310,7 +313,7 @@ impl Token {
     }
 }
 
-/// A double may also be `nan`, which no other number may.
+/// Accepts `nan`, which is valid in a reply although `parse_f64` rejects it.
 fn nan(text: &[u8]) -> Result<i64, ProtocolError> {
     if matches!(text, b"nan" | b"-nan") { Ok(0) } else { Err(ProtocolError::InvalidReply) }
 }
@@ -322,7 +325,7 @@ fn length(text: &[u8], len_max: usize) -> Result<i64, ProtocolError> {
     }
 }
 
-/// Builds the value at the start of `rest`, which is known to be complete, and moves past it.
+/// Builds the value at the start of `rest`, which must be complete, and advances past it.
 fn build<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Value<'a>, ProtocolError> {
     let bytes = *rest;
     let line_end = memchr(b'\n', bytes).ok_or(ProtocolError::InvalidReply)?;
@@ -331,7 +334,7 @@ fn build<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Value<'a>, ProtocolErr
     let text = &bytes[1..token.line_len - 2];
     let body = &bytes[token.line_len..extent.max(token.line_len + 2) - 2];
     *rest = &bytes[extent..];
-    assert!(depth <= REPLY_DEPTH_MAX + 1, "measuring has bounded the depth");
+    assert!(depth <= REPLY_DEPTH_MAX + 1, "scanning has bounded the depth");
     Ok(match token.kind {
         b'+' => Value::Simple(text),
         b'-' => Value::Error(text),

@@ -1,8 +1,9 @@
-//! Encoded replies, read where they lie: for those who make one reply of several.
+//! Reads encoded replies in place, for code that merges several replies into one.
 
 use super::client::{ReplyParser, Value};
 
-/// A reply as bytes. They may come from another node, so what makes no sense counts as nothing.
+/// An encoded reply. It may come from another node, so the accessors never panic: malformed input
+/// yields zero or an empty value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoded<'a>(pub &'a [u8]);
 
@@ -13,13 +14,13 @@ impl<'a> Encoded<'a> {
         self.0.first() == Some(&b'-')
     }
 
-    /// A whole number.
+    /// The value of an integer reply.
     #[must_use]
     pub fn integer(self) -> i64 {
         if self.0.first() == Some(&b':') { self.header().0 } else { 0 }
     }
 
-    /// The content of a bulk.
+    /// The content of a bulk string.
     #[must_use]
     pub fn bulk(self) -> &'a [u8] {
         let (len, rest) = self.header();
@@ -28,18 +29,18 @@ impl<'a> Encoded<'a> {
         len.and_then(|len| rest.get(..len)).unwrap_or_default()
     }
 
-    /// A bulk as text.
+    /// The content of a bulk string, as UTF-8.
     #[must_use]
     pub fn text(self) -> &'a str {
         std::str::from_utf8(self.bulk()).unwrap_or_default()
     }
 
-    /// What an array holds.
+    /// The elements of an array.
     #[must_use]
     pub fn elements(self) -> Elements<'a> {
         let (count, rest) = self.header();
         let is_array = self.0.first() == Some(&b'*');
-        // Each element has bytes, so there are never more elements than bytes.
+        // Every element takes at least one byte, which bounds a valid count.
         let count = usize::try_from(count).ok().filter(|count| is_array && *count <= rest.len());
         let count = count.unwrap_or(0);
         Elements { count, rest: if count > 0 { rest } else { b"" } }
@@ -60,12 +61,12 @@ impl<'a> Encoded<'a> {
     }
 }
 
-/// The elements of an encoded array, one by one or all together.
+/// An iterator over the elements of an encoded array.
 #[derive(Clone, Copy, Debug)]
 pub struct Elements<'a> {
-    /// How many follow.
+    /// The number of remaining elements.
     pub count: usize,
-    /// Their bytes.
+    /// Their encoded bytes.
     pub rest: &'a [u8],
 }
 
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_counts_as_nothing() {
+    fn malformed_replies_read_as_empty() {
         for bytes in [
             "",
             ":",

@@ -1,25 +1,24 @@
-//! Encodes replies, in both versions of the protocol.
+//! Encodes replies in RESP2 or RESP3.
 
 use std::io::Write as _;
 
 use super::error::ProtocolError;
 use crate::memcached::Form;
 
-/// Which protocol a connection speaks.
+/// The protocol of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Proto {
-    /// What every connection starts with.
+    /// The default for a new connection.
     #[default]
     Resp2,
     /// After `HELLO 3`.
     Resp3,
-    /// memcached's, with what the current request says about its answer. Only errors are written by the
-    /// encoder.
+    /// memcached, with the reply format of the current request. The encoder writes only errors.
     Memcached(Form),
 }
 
 impl Proto {
-    /// 2 or 3, as HELLO says it, or 0 for memcached.
+    /// The protocol version as HELLO reports it, or 0 for memcached.
     #[must_use]
     pub const fn number(self) -> i64 {
         match self {
@@ -43,38 +42,38 @@ impl Proto {
 /// | `Set(n)` `Push(n)` | `~n` `>n` | `*n` |
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reply<'a> {
-    /// A short status without line ends, such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(&'a str),
-    /// An error, its code first, without line ends: `ERR syntax error`.
+    /// An error, starting with its code: `ERR syntax error`.
     Error(&'a str),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(&'a [u8]),
-    /// Nothing, where bytes were expected.
+    /// A null bulk string.
     Null,
-    /// Nothing, where an array was expected.
+    /// A null array.
     NullArray,
     /// A floating-point number.
     Double(f64),
-    /// Text for people, with its format (`txt`, `mkd`).
+    /// A verbatim string.
     Verbatim {
-        /// Three ASCII letters.
+        /// The format: `txt` or `mkd`.
         format: [u8; 3],
         /// The text.
         text: &'a [u8],
     },
-    /// This many elements follow.
+    /// The header of an array with this many elements.
     Array(usize),
-    /// This many pairs follow.
+    /// The header of a map with this many pairs.
     Map(usize),
-    /// This many distinct elements follow.
+    /// The header of a set with this many elements.
     Set(usize),
-    /// This many elements follow, out of band.
+    /// The header of a push message with this many elements.
     Push(usize),
 }
 
-/// Writes tokens behind what `out` already holds.
+/// Appends replies to an output buffer.
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut Vec<u8>,
@@ -89,51 +88,51 @@ impl<'a> Encoder<'a> {
         Self { out, proto }
     }
 
-    /// Writes in another version from here on: HELLO answers in the version it chose.
+    /// Switches the protocol, so that HELLO can reply in the version that it negotiated.
     pub fn set_proto(&mut self, proto: Proto) {
         self.proto = proto;
     }
 
-    /// The version in which it writes.
+    /// The protocol in use.
     #[must_use]
     pub fn proto(&self) -> Proto {
         self.proto
     }
 
-    /// Whether the client understands all shapes of replies.
+    /// Whether the protocol is RESP3.
     #[must_use]
     pub fn is_resp3(&self) -> bool {
         self.proto == Proto::Resp3
     }
 
-    /// The form of the answer, if the client speaks memcached's protocols. Their encoders write to
-    /// [`Encoder::bytes`].
+    /// The reply format, if this is a memcached connection. The memcached encoders write directly
+    /// to [`Encoder::bytes`].
     #[inline]
     #[must_use]
     pub fn memcached(&self) -> Option<Form> {
         if let Proto::Memcached(form) = self.proto { Some(form) } else { None }
     }
 
-    /// The output, for replies that this encoder does not know.
+    /// The output buffer, for replies that this encoder cannot produce.
     #[inline]
     pub fn bytes(&mut self) -> &mut Vec<u8> {
         self.out
     }
 
-    /// Appends replies that were encoded before, in the version they should have.
+    /// Appends replies that are already encoded in the right protocol.
     #[inline]
     pub fn encoded(&mut self, replies: &[u8]) {
         self.out.extend_from_slice(replies);
     }
 
-    /// Bytes in the output so far, those from before this encoder included.
+    /// The length of the output buffer, including what preceded this encoder.
     #[inline]
     #[must_use]
     pub fn written_len(&self) -> usize {
         self.out.len()
     }
 
-    /// What has been written since there were `start` bytes.
+    /// The output from offset `start` on.
     #[inline]
     #[must_use]
     pub fn written_from(&self, start: usize) -> &[u8] {
@@ -164,13 +163,13 @@ impl<'a> Encoder<'a> {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A status; line ends in it become blanks.
+    /// Writes a simple string, replacing CR and LF with spaces.
     #[inline]
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text);
     }
 
-    /// An error, its code first; line ends in it become blanks.
+    /// Writes an error, replacing CR and LF with spaces. `text` starts with the error code.
     pub fn error(&mut self, text: &str) {
         match self.proto {
             Proto::Memcached(form) => form.refuse(text, self.out),
@@ -178,15 +177,15 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The last error to a peer that broke the protocol: `-ERR Protocol error: …`.
+    /// Writes `-ERR Protocol error: …`, the last reply before the connection is closed.
     pub fn protocol_error(&mut self, error: ProtocolError) {
         self.error(&format!("ERR {error}"));
     }
 
-    /// A whole number.
+    /// Writes an integer.
     #[inline]
     pub fn integer(&mut self, number: i64) {
-        // The commonest answers of counting commands.
+        // Fast path for the most common values.
         match number {
             0 => self.out.extend_from_slice(b":0\r\n"),
             1 => self.out.extend_from_slice(b":1\r\n"),
@@ -199,7 +198,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Bytes.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.out.reserve(bytes.len() + 16);
@@ -208,39 +207,39 @@ impl<'a> Encoder<'a> {
         self.bulk_end();
     }
 
-    /// Bytes that `write` appends, `len` of them.
+    /// Writes a bulk string whose `len` bytes are appended by `write`.
     ///
     /// # Panics
-    /// When it appends more or less.
+    /// If `write` appends a different number of bytes.
     pub fn bulk_with(&mut self, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
         self.out.reserve(len + 16);
         self.bulk_header(len);
         let end = self.out.len() + len;
         write(self.out);
-        assert_eq!(self.out.len(), end, "as many bytes as announced");
+        assert_eq!(self.out.len(), end, "the payload matches the declared length");
         self.bulk_end();
     }
 
-    /// The start of bytes that the caller sends from their own place; `len` bytes and then
-    /// [`Encoder::bulk_end`] must follow.
+    /// Writes the header of a bulk string whose payload the caller sends separately. `len` bytes
+    /// and [`Encoder::bulk_end`] must follow.
     #[inline]
     pub fn bulk_header(&mut self, len: usize) {
         self.header(b'$', len as u64);
     }
 
-    /// The line end behind a bulk's bytes.
+    /// Writes the CRLF that terminates a bulk string.
     #[inline]
     pub fn bulk_end(&mut self) {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A text as bytes.
+    /// Writes `text` as a bulk string.
     #[inline]
     pub fn bulk_str(&mut self, text: &str) {
         self.bulk(text.as_bytes());
     }
 
-    /// Nothing, where bytes were expected.
+    /// Writes a null bulk string.
     #[inline]
     pub fn null(&mut self) {
         self.out.extend_from_slice(match self.proto {
@@ -249,7 +248,7 @@ impl<'a> Encoder<'a> {
         });
     }
 
-    /// Nothing, where an array was expected.
+    /// Writes a null array.
     #[inline]
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.proto {
@@ -258,7 +257,7 @@ impl<'a> Encoder<'a> {
         });
     }
 
-    /// A floating-point number, in the shortest digits that read back as the same.
+    /// Writes a double in the shortest form that round-trips.
     pub fn double(&mut self, number: f64) {
         let mut text = [0u8; 32];
         let len = format_double(number, &mut text);
@@ -272,14 +271,14 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The same as bytes, where clients expect text.
+    /// Writes a double as a bulk string, even in RESP3.
     pub fn double_text(&mut self, number: f64) {
         let mut text = [0u8; 32];
         let len = format_double(number, &mut text);
         self.bulk(&text[..len]);
     }
 
-    /// Text for people, `format` being `txt` or `mkd`.
+    /// Writes a verbatim string. `format` is `txt` or `mkd`.
     pub fn verbatim(&mut self, format: [u8; 3], text: &[u8]) {
         match self.proto {
             Proto::Resp3 => {
@@ -293,13 +292,13 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// `len` elements follow.
+    /// Writes the header of an array of `len` elements.
     #[inline]
     pub fn array(&mut self, len: usize) {
         self.header(b'*', len as u64);
     }
 
-    /// `len` pairs follow.
+    /// Writes the header of a map of `len` pairs.
     pub fn map(&mut self, len: usize) {
         match self.proto {
             Proto::Resp3 => self.header(b'%', len as u64),
@@ -307,7 +306,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// `len` elements follow, or `len` pairs in a certain order, each of which begins with [`Encoder::pair`].
+    /// Writes the header of an array of `len` elements or, if `are_pairs`, of `len` pairs: nested
+    /// in RESP3, flat in RESP2. Start each with [`Encoder::pair`].
     pub fn pairs(&mut self, len: usize, are_pairs: bool) {
         self.array(if are_pairs && !self.is_resp3() { 2 * len } else { len });
     }
@@ -319,12 +319,12 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// `len` distinct elements follow.
+    /// Writes the header of a set of `len` elements.
     pub fn set(&mut self, len: usize) {
         self.aggregate(b'~', len);
     }
 
-    /// `len` elements follow, out of band.
+    /// Writes the header of a push message of `len` elements.
     pub fn push(&mut self, len: usize) {
         self.aggregate(b'>', len);
     }
@@ -336,7 +336,8 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Short numbers, which nearly all are, are written in one piece of known length.
+    /// Writes a type byte and a length. Lengths below 1000, the common case, take one fixed-size
+    /// copy.
     #[inline]
     fn header(&mut self, kind: u8, len: u64) {
         let digit = |unit: u64| b'0' + (len / unit % 10) as u8;
@@ -370,12 +371,13 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// Writes `number` into `text` and returns its length; every double fits 32 bytes. It has the fewest digits that read
-/// back as the same number, and an exponent where Redis writes one.
+/// Formats `number` into `text` and returns the length. Uses the fewest digits that round-trip, and
+/// switches to an exponent where Redis does.
 fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
     let mut rest = &mut text[..];
     let whole = number as i64;
-    // Most scores are whole. As in Redis, those up to 2^62 are integers, which INCRBY and the like accept.
+    // Most scores are integral. As in Redis, those up to 2^62 are formatted as integers, so that
+    // commands such as INCRBY accept them.
     let is_integer =
         (whole as f64).to_bits() == number.to_bits() && whole.unsigned_abs() <= 1 << 62;
     let written = if is_integer {
@@ -404,14 +406,14 @@ fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
     32 - rest_len
 }
 
-/// A short reply as a value, for those who answer from another thread.
+/// An owned reply that can be produced on another thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {
     /// OK.
     Ok,
-    /// A whole number.
+    /// An integer.
     Count(i64),
-    /// A bulk.
+    /// A bulk string.
     Text(String),
 }
 
@@ -487,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn last_words() {
+    fn protocol_errors_are_sanitised() {
         let mut out = Vec::new();
         Encoder::new(&mut out, Proto::Resp3).protocol_error(ProtocolError::ExpectedBulk(b'\r'));
         assert_eq!(out, b"-ERR Protocol error: expected '$', got ' '\r\n");

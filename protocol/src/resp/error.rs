@@ -1,17 +1,17 @@
-//! Protocol errors, after which it is unclear where the next request begins, so the connection must
-//! be closed. The texts are those of Redis, because operators search their logs for them.
-//! `Encoder::protocol_error` adds `ERR`.
+//! Protocol errors. After one, the start of the next request is unknown, so the connection must be
+//! closed. The messages match Redis, because operators search for them. `Encoder::protocol_error`
+//! adds the `ERR` prefix.
 
-/// The peer broke the protocol: answer with this text as an error, then close.
+/// The peer violated the protocol. Reply with this error, then close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// A line of an inline request is too long.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
-    /// The line with a request's number of arguments is too long.
+    /// The multibulk count line is too long.
     #[error("Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
-    /// The line with an argument's length is too long.
+    /// A bulk length line is too long.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
     /// A request's number of arguments is invalid or too large.
@@ -26,30 +26,30 @@ pub enum ProtocolError {
     /// A longer argument than is allowed before authentication.
     #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulkLength,
-    /// An argument does not start with its length; holds what came instead.
+    /// An argument starts with this byte instead of `$`.
     #[error("Protocol error: expected '$', got '{}'", printable(*.0))]
     ExpectedBulk(u8),
-    /// An inline request opens a quote and does not close it.
+    /// An inline request has an unclosed quote.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// The request as a whole is longer than the limit.
+    /// The request exceeds the total size limit.
     #[error("Protocol error: too big request")]
     TooBigRequest,
-    /// The lengths in a frame of memcached's binary protocol do not fit its command.
+    /// The lengths in a binary memcached frame are invalid for its opcode.
     #[error("Protocol error: invalid frame")]
     InvalidFrame,
-    /// A reply (client side) starts with no known type; holds what came.
+    /// Client side: a reply starts with this unknown type byte.
     #[error("Protocol error: unknown type '{}'", printable(*.0))]
     UnknownType(u8),
-    /// A reply's (client side) number or length is malformed.
+    /// Client side: a number or length in a reply is malformed.
     #[error("Protocol error: malformed reply")]
     InvalidReply,
-    /// A reply (client side) is nested deeper than a client follows.
+    /// Client side: a reply exceeds the nesting limit.
     #[error("Protocol error: reply nested too deeply")]
     TooDeep,
 }
 
-/// Line ends would break the error line they are quoted in.
+/// Sanitises a byte for an error message, where a newline would break the framing.
 fn printable(byte: u8) -> char {
     match byte {
         b'\r' | b'\n' => ' ',

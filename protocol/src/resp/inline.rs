@@ -10,12 +10,12 @@
 
 use super::args::{ArgBuf, Span};
 
-/// A quote was not closed, or a closing quote is glued to what follows.
+/// A quote is unclosed, or a closing quote is not followed by whitespace.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unbalanced;
 
-/// The words of a line that is written like an inline request, as those of Redis's configuration file are.
-/// `None` if a quote is not closed.
+/// Splits a line using the inline syntax, which `redis.conf` shares. `None` if its quotes are
+/// unbalanced.
 #[must_use]
 pub fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut args = ArgBuf::new();
@@ -64,7 +64,8 @@ fn word(line: &[u8], start: usize, args: &mut ArgBuf) -> Result<usize, Unbalance
     Ok(at)
 }
 
-/// Copies from behind an opening `"` and returns the offset behind the closing one.
+/// Unescapes a double-quoted string whose content starts at `at`. Returns the offset after the
+/// closing quote.
 fn double_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize, Unbalanced> {
     loop {
         match line[at..] {
@@ -93,7 +94,8 @@ fn double_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize,
     }
 }
 
-/// Copies from behind an opening `'` and returns the offset behind the closing one.
+/// Unescapes a single-quoted string whose content starts at `at`. Returns the offset after the
+/// closing quote.
 fn single_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize, Unbalanced> {
     loop {
         match line[at..] {

@@ -1,49 +1,51 @@
 //! Limits on the size of a request, before and after authentication.
 
-/// Longest unfinished line: an inline request, or the digits of a count.
+/// The maximum length of an inline request or a length line.
 pub const INLINE_LEN_MAX_BYTES: usize = 64 * 1024;
-/// Most arguments of one request.
+/// The maximum number of arguments in a request.
 pub const ARGS_MAX: usize = 1_048_576;
-/// Most arguments of a short request: their count has one digit.
+/// The maximum number of arguments on the parser's fast path, which reads a one-digit count.
 pub(super) const ARGS_SHORT_MAX: usize = 9;
-/// Most arguments of one request before authentication.
+/// The maximum number of arguments before authentication.
 pub const ARGS_UNAUTHENTICATED_MAX: usize = 10;
-/// Longest argument before authentication.
+/// The maximum argument length before authentication.
 pub const ARG_LEN_UNAUTHENTICATED_MAX_BYTES: usize = 16 * 1024;
-/// Longest name that a client gives itself or its library: each connection keeps its own.
+/// The maximum length of a client name or library name, which are stored per connection.
 pub const CLIENT_NAME_LEN_MAX_BYTES: usize = 1024;
-/// Most commands described by one request: a name may bring a thousand times its length.
+/// The maximum number of names in COMMAND INFO or DOCS. Each can produce a reply a thousand times
+/// its own length.
 pub const COMMAND_NAMES_MAX: usize = 1024;
-/// Longest value unless the configuration says otherwise.
+/// The default maximum value length.
 pub const VALUE_LEN_DEFAULT_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Room in a request beside its largest value: name, key, options and framing.
+/// The allowance on top of the largest value, for the command name, key, options and framing.
 pub(super) const REQUEST_SLACK_BYTES: usize = 1024 * 1024;
-/// Longest request under any configuration, so that offsets fit a span.
+/// The maximum request length under any configuration, so that offsets fit a `Span`.
 pub const REQUEST_LEN_HARD_MAX_BYTES: usize = 1 << 30;
-/// Deepest nesting of a reply that a client follows.
+/// The maximum nesting depth that the reply parser accepts.
 pub const REPLY_DEPTH_MAX: usize = 16;
 
-const _: () = assert!(REQUEST_LEN_HARD_MAX_BYTES < 1 << 31, "spans keep one bit of an offset");
+const _: () = assert!(REQUEST_LEN_HARD_MAX_BYTES < 1 << 31, "spans reserve the top offset bit");
 
-/// The bounds one request is parsed under.
+/// The limits that the parser applies to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// Most arguments.
+    /// The maximum number of arguments.
     pub args_max: usize,
-    /// Longest argument, bytes.
+    /// The maximum argument length in bytes.
     pub arg_len_max: usize,
-    /// Longest request with its framing, bytes; at most [`REQUEST_LEN_HARD_MAX_BYTES`].
+    /// The maximum request length in bytes, including framing. At most
+    /// [`REQUEST_LEN_HARD_MAX_BYTES`].
     pub request_len_max: usize,
-    /// Longest line, bytes.
+    /// The maximum line length in bytes.
     pub inline_len_max: usize,
-    /// Whether the sender still has to authenticate: decides the wording of refusals.
+    /// Whether the client has yet to authenticate. Selects the error messages.
     pub unauthenticated: bool,
 }
 
 impl RequestLimits {
-    /// For a peer that has authenticated, or need not.
+    /// The limits for a client that has authenticated, or need not.
     ///
-    /// `value_len_max` is the longest value the node stores, in bytes.
+    /// `value_len_max` is the node's maximum value length in bytes.
     #[must_use]
     pub const fn authenticated(value_len_max: usize) -> Self {
         assert!(value_len_max <= REQUEST_LEN_HARD_MAX_BYTES - REQUEST_SLACK_BYTES);
@@ -56,7 +58,7 @@ impl RequestLimits {
         }
     }
 
-    /// For a peer that must authenticate first: ten arguments of 16 KiB.
+    /// The limits before authentication: ten arguments of 16 KiB.
     #[must_use]
     pub const fn unauthenticated() -> Self {
         Self {

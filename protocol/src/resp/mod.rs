@@ -1,5 +1,4 @@
-//! The wire format of RESP2 and RESP3, for servers and clients. The result never depends on how a
-//! stream was split into pieces.
+//! RESP2 and RESP3, for servers and clients. Parsing never depends on how the input is fragmented.
 
 mod args;
 mod client;

@@ -11,7 +11,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    // Nineteen digits always fit 64 bits without a sign.
+    // Nineteen digits always fit a `u64`.
     if digits.is_empty() || digits.len() > 19 || digits[0] == b'0' {
         return None;
     }
@@ -26,8 +26,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// The finite or infinite number that `text` spells, or `None`; blanks, NaN and what a double cannot hold are
-/// refused.
+/// Parses a double, which may be infinite. Rejects whitespace, NaN, overflow and underflow.
 #[must_use]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
@@ -43,7 +42,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (!is_beyond).then_some(number)
 }
 
-/// A number such as `-0x1F.8p2`, as C reads it.
+/// Parses a hexadecimal float such as `-0x1F.8p2`, as `strtod` does.
 fn hexadecimal(text: &str) -> Option<f64> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1.0, digits),

@@ -1,11 +1,11 @@
-//! The server's side: parses incoming bytes, one request at a time.
+//! The server side: an incremental request parser.
 //!
 //! ```text
 //! *3\r\n  $3\r\n SET\r\n  $1\r\n k\r\n  $5\r\n value\r\n      or an inline line:  SET k value\r\n
-//! └ args_left            └ pos: understood up to here
+//! └ args_left            └ pos: parsed up to here
 //! ```
 //!
-//! The result depends only on the bytes, never on how they were split into pieces.
+//! The result does not depend on how the input is fragmented.
 
 use memchr::memchr;
 
@@ -24,31 +24,31 @@ pub enum Parsed {
         /// Length of the request in bytes.
         consumed: usize,
     },
-    /// A blank line, `*0` or `*-1`: nothing to answer.
+    /// A blank line, `*0` or `*-1`, which gets no reply.
     Empty {
-        /// Length of these bytes.
+        /// The number of bytes to skip.
         consumed: usize,
     },
     /// The request is incomplete. Keep its bytes, and call again when more have arrived.
     Incomplete {
-        /// Bytes known to be missing, at least 1.
+        /// A lower bound on the number of missing bytes, at least 1.
         hint: usize,
     },
-    /// Answer with the error's text and close.
+    /// A protocol error. Reply with it and close the connection.
     Refused(ProtocolError),
 }
 
-/// No length of the next argument is known yet.
+/// The value of `bulk_len` before the next argument's length has been parsed.
 const UNKNOWN: u32 = u32::MAX;
 
-/// Progress inside one connection's current request.
+/// An incremental parser for one connection's requests.
 #[derive(Debug)]
 pub struct RequestParser {
-    /// Arguments found so far, when the request did not arrive whole.
+    /// The arguments parsed so far of an incomplete request.
     partial: Vec<Span>,
-    /// Bytes understood.
+    /// The number of bytes parsed so far.
     pos: u32,
-    /// Bytes searched for a line end, when beyond `pos`.
+    /// How far the search for a line end has progressed, if beyond `pos`.
     scanned: u32,
     /// Arguments still missing; 0 before the count is known.
     args_left: u32,
@@ -69,14 +69,14 @@ impl RequestParser {
         Self::default()
     }
 
-    /// Looks at `bytes`, which start where the current request starts, and appends the spans of
-    /// that request to `args` when it is complete; `args` is as it was otherwise.
+    /// Parses the request at the start of `bytes`. If it is complete, appends its spans to `args`;
+    /// otherwise leaves `args` unchanged.
     ///
-    /// After `Command` and `Empty` the next call's bytes start `consumed` further; after
-    /// `Incomplete` they start at the same place and are at least as many.
+    /// After `Command` or `Empty`, advance the buffer by `consumed`. After `Incomplete`, call again
+    /// with the same bytes plus any new ones.
     ///
     /// # Panics
-    /// When `bytes` are fewer than those of the `Incomplete` before.
+    /// If `bytes` is shorter than in the preceding call that returned `Incomplete`.
     #[inline]
     pub fn next(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         debug_assert!(limits.request_len_max <= REQUEST_LEN_HARD_MAX_BYTES, "spans have 31 bits");
@@ -89,7 +89,7 @@ impl RequestParser {
         self.next_of_any_form(bytes, args, limits)
     }
 
-    /// Goes on with a request that is not short, or not whole.
+    /// The slow path, for requests that are long, inline or incomplete.
     fn next_of_any_form(
         &mut self,
         bytes: &[u8],
@@ -125,19 +125,19 @@ impl RequestParser {
         }
     }
 
-    /// Heap bytes held for the unfinished request.
+    /// The heap memory used for the incomplete request, in bytes.
     #[must_use]
     pub fn memory_len(&self) -> usize {
         self.partial.capacity() * size_of::<Span>()
     }
 
-    /// The position (offset and length) of the argument that is incomplete.
+    /// The offset and length of an argument that has not fully arrived.
     #[must_use]
     pub fn pending_argument(&self) -> Option<(usize, usize)> {
         (self.bulk_len != UNKNOWN).then_some((self.pos as usize, self.bulk_len as usize))
     }
 
-    /// Leaves the parser ready for the next request unless this one goes on.
+    /// Resets the parser for the next request, unless the current one is incomplete.
     #[inline]
     fn settle(&mut self, outcome: Parsed) -> Parsed {
         if !matches!(outcome, Parsed::Incomplete { .. }) {
@@ -152,7 +152,7 @@ impl RequestParser {
         outcome
     }
 
-    /// Reads `*<count>\r\n`; an error carries the outcome when no argument is to be read.
+    /// Parses `*<count>\r\n`. If no arguments are to be parsed, `Err` carries the outcome.
     #[inline]
     fn header(&mut self, bytes: &[u8], limits: &RequestLimits) -> Result<(), Parsed> {
         let (count, next) = match short_number(bytes, 0, b'*') {
@@ -177,9 +177,9 @@ impl RequestParser {
         }
     }
 
-    /// Reads arguments into `spans` until the request is complete or the bytes end.
+    /// Parses arguments into `spans` until the request is complete or the input runs out.
     fn bulks(&mut self, bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) -> Parsed {
-        assert!(bytes.len() >= self.pos as usize, "a request's bytes do not vanish");
+        assert!(bytes.len() >= self.pos as usize, "the buffer of an incomplete request shrank");
         let mut pos = self.pos as usize;
         while self.args_left > 0 {
             let len = if self.bulk_len != UNKNOWN {
@@ -214,8 +214,7 @@ impl RequestParser {
         Parsed::Command { consumed: pos }
     }
 
-    /// Reads `$<length>\r\n` at `pos` in all its odd forms; gives the length and where the
-    /// argument starts.
+    /// The slow path for `$<length>\r\n` at `pos`. Returns the argument's length and offset.
     #[cold]
     fn bulk_header(
         &mut self,
@@ -248,7 +247,7 @@ impl RequestParser {
         Ok((len, next))
     }
 
-    /// Reads a line typed by hand.
+    /// Parses an inline request.
     #[cold]
     fn inline(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         let from = self.scanned as usize;
@@ -281,7 +280,7 @@ impl RequestParser {
         self.settle(outcome)
     }
 
-    /// Finds the end of the line at `pos`, remembering what was searched.
+    /// Finds the end of the line at `pos`, without rescanning bytes from earlier calls.
     fn line(&mut self, bytes: &[u8], len_max: usize) -> Line {
         let pos = self.pos as usize;
         let from = pos.max(self.scanned as usize);
@@ -341,7 +340,7 @@ fn short_request(bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) ->
     consumed
 }
 
-/// Fills the spans of all arguments and gives the length of the request.
+/// Fills in the span of every argument and returns the request's length.
 #[inline]
 fn arguments(bytes: &[u8], spans: &mut [Span], limits: &RequestLimits) -> Option<usize> {
     let mut pos = 4;
@@ -350,11 +349,11 @@ fn arguments(bytes: &[u8], spans: &mut [Span], limits: &RequestLimits) -> Option
         *span = Span::of_request(start, end - start);
         pos = end + 2;
     }
-    // The last argument ends farthest from the start.
+    // Checking the last argument against the size limit covers all of them.
     (pos - 2 < limits.request_len_max).then_some(pos)
 }
 
-/// Where the argument that `pos` begins with starts and ends, its line end being there too.
+/// Parses the bulk string at `pos` and returns the bounds of its payload, if it is complete.
 #[inline]
 fn argument(bytes: &[u8], pos: usize, limits: &RequestLimits) -> Option<(usize, usize)> {
     let digit = |byte: u8| usize::from(byte - b'0');
@@ -373,8 +372,8 @@ fn argument(bytes: &[u8], pos: usize, limits: &RequestLimits) -> Option<(usize, 
     fits.then_some((start, end))
 }
 
-/// Reads `<kind><1 to 9 digits>\r?` at `pos`, the form nearly every count has; `None` sends the
-/// caller to the form that handles everything. Gives the number and the offset behind the line.
+/// The fast path for `<kind><1 to 9 digits>\r?` at `pos`. Returns the number and the offset after
+/// the line, or `None` to fall back to the slow path.
 #[inline]
 fn short_number(bytes: &[u8], pos: usize, kind: u8) -> Option<(u32, usize)> {
     let line = bytes.get(pos..)?;
@@ -424,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_answer() {
+    fn empty_requests_are_skipped() {
         for (bytes, consumed) in
             [(&b"\r\n"[..], 2), (b"\n", 1), (b"  \r\n", 4), (b"*0\r\n", 4), (b"*-1\r\n", 5)]
         {
@@ -434,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_say_what_is_missing() {
+    fn hints_report_the_missing_length() {
         let limits = RequestLimits::default();
         for (bytes, hint) in
             [(&b""[..], 1), (b"*1\r\n$10\r\nabc", 9), (b"*1\r\n", 1), (b"*1\r\n$1\r\na\r", 1)]
@@ -444,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn protocol_errors() {
         let limits = RequestLimits::default();
         let long = |start: &str| [start.as_bytes(), &[b'1'; 65 * 1024]].concat();
         let cases: &[(&[u8], &str)] = &[
@@ -470,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_line_leaves_nothing_behind() {
+    fn an_invalid_line_leaves_no_arguments() {
         let mut args = ArgBuf::new();
         for line in [&b"a 'b' \"c\r\n"[..], b"\"\r\n"] {
             let parsed = RequestParser::new().next(line, &mut args, &RequestLimits::default());
@@ -480,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_get_less_room() {
+    fn unauthenticated_limits_apply() {
         let limits = RequestLimits::unauthenticated();
         let error = "Protocol error: unauthenticated multibulk length";
         check_refused(b"*11\r\n", &limits, error);

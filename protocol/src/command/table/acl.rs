@@ -1,4 +1,4 @@
-//! Users and their rights.
+//! ACL commands: users and their permissions.
 
 use crate::command::flags::{ADMIN, ANYTIME, Flags, LOADING, STALE};
 use crate::command::spec::{Arg, Spec};
@@ -36,7 +36,7 @@ pub enum AclCommand<'a> {
     Load,
     /// `SAVE`
     Save,
-    /// `ACT name`: ours, for the HTTP server's own connections.
+    /// `ACT name` (Velodrome extension), for the HTTP server's internal connections.
     Act { name: &'a [u8] },
     /// `HELP`
     Help,
@@ -50,62 +50,62 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("acl|setuser", -3, CHANGES, |args| {
         Ok(Command::Acl(AclCommand::SetUser { name: args.get(2), rules: args.slice(3) }))
     })
-    .about("6.0.0", "Creates a user or changes its rights")
+    .about("6.0.0", "Creates a user or modifies its ACL rules")
     .costs("O(N) with N the number of rules")
     .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()]),
     Spec::new("acl|deluser", -3, CHANGES, |args| {
         Ok(Command::Acl(AclCommand::DelUser { names: args.slice(2) }))
     })
-    .about("6.0.0", "Deletes users and ends their connections")
+    .about("6.0.0", "Deletes users and closes their connections")
     .costs("O(N) with N the number of connections")
     .args(&[Arg::string("username").multiple()]),
     Spec::new("acl|getuser", 3, CHANGES, |args| {
         Ok(Command::Acl(AclCommand::GetUser { name: args.get(2) }))
     })
-    .about("6.0.0", "Tells a user's rights")
+    .about("6.0.0", "Returns the ACL rules of a user")
     .costs("O(N) with N the number of rules")
     .args(&[Arg::string("username")]),
     Spec::new("acl|list", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::List)))
-        .about("6.0.0", "Lists all users with their rules")
+        .about("6.0.0", "Lists all users and their rules in ACL file format")
         .costs("O(N) with N the number of users"),
     Spec::new("acl|users", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Users)))
-        .about("6.0.0", "Lists the names of all users")
+        .about("6.0.0", "Lists all usernames")
         .costs("O(N) with N the number of users"),
     Spec::new("acl|whoami", 2, ANYTIME, |_| Ok(Command::Acl(AclCommand::WhoAmI)))
-        .about("6.0.0", "Tells the connection's user"),
+        .about("6.0.0", "Returns the username of the current connection"),
     Spec::new("acl|cat", -2, ANYTIME, cat)
-        .about("6.0.0", "Lists the categories of commands, or the commands of one")
+        .about("6.0.0", "Lists the ACL categories, or the commands in one category")
         .costs("O(N) with N the number of commands")
         .args(&[Arg::string("category").optional()]),
     Spec::new("acl|dryrun", -4, CHANGES, |args| {
         Ok(Command::Acl(AclCommand::DryRun { name: args.get(2), request: args.slice(3) }))
     })
-    .about("7.0.0", "Tells whether a user may run a command, without running it")
+    .about("7.0.0", "Checks whether a user may run a command, without executing it")
     .args(&[
         Arg::string("username"),
         Arg::string("command"),
         Arg::string("arg").optional().multiple(),
     ]),
     Spec::new("acl|genpass", -2, ANYTIME, genpass)
-        .about("6.0.0", "Makes a password that nobody can guess")
+        .about("6.0.0", "Generates a secure random password")
         .args(&[Arg::integer("bits").optional()]),
     Spec::new("acl|log", -2, CHANGES, log)
-        .about("6.0.0", "Lists what was denied, or forgets it")
+        .about("6.0.0", "Lists or clears recent ACL denials and authentication failures")
         .costs("O(N) with N the number of entries")
         .args(&[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("RESET")]).optional()]),
     Spec::new("acl|load", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Load)))
-        .about("6.0.0", "Reads the users from the file again")
+        .about("6.0.0", "Reloads the users from the ACL file")
         .costs("O(N) with N the number of users"),
     Spec::new("acl|save", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Save)))
-        .about("6.0.0", "Writes the users to the file")
+        .about("6.0.0", "Saves the users to the ACL file")
         .costs("O(N) with N the number of users"),
     Spec::new("acl|act", 3, CHANGES, |args| {
         Ok(Command::Acl(AclCommand::Act { name: args.get(2) }))
     })
-    .about("7.2.4", "Gives a connection of the HTTP server the rights of a user")
+    .about("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
     .args(&[Arg::string("username")]),
     Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Acl(AclCommand::Help)))
-        .about("6.0.0", "Explains the sub-commands"),
+        .about("6.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn too_many(word: &[u8]) -> Refused {

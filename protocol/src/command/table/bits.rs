@@ -1,4 +1,4 @@
-//! Bits of strings, counted from the highest bit of the first byte.
+//! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -6,7 +6,7 @@ use crate::command::words::{choice, integer, is};
 use crate::command::{Command, Decoded, Keys, Refused};
 use crate::resp::{Args, parse_i64};
 
-/// Bits of the longest value that Redis, and any setting of ours, allows.
+/// The number of bits in a 512 MiB string, the maximum in Redis and under any setting here.
 const BITS_MAX: i64 = 1 << 32;
 
 const BAD_OFFSET: Refused = Refused::Text("ERR bit offset is not an integer or out of range");
@@ -15,7 +15,7 @@ const BAD_ENCODING: Refused = Refused::Text(
      is.",
 );
 
-/// What the ends of a range count.
+/// The unit of a range's offsets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BitUnit {
     /// Bytes.
@@ -25,69 +25,69 @@ pub enum BitUnit {
     Bit,
 }
 
-/// Part of a value; both ends are inclusive and counted from the end when negative.
+/// A range within a string. Both offsets are inclusive; negative ones count from the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitRange {
     /// The first byte or bit.
     pub start: i64,
     /// The last one; `None` for the end of the value.
     pub end: Option<i64>,
-    /// What both count.
+    /// The unit of both offsets.
     pub unit: BitUnit,
 }
 
-/// How `BITOP` joins values.
+/// The operation of `BITOP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitOp {
-    /// Bits that are set in all.
+    /// Bitwise AND.
     And,
-    /// Bits that are set in any.
+    /// Bitwise OR.
     Or,
-    /// Bits that are set in an odd number.
+    /// Bitwise XOR.
     Xor,
-    /// Bits that are not set in the only one.
+    /// Bitwise NOT of a single source.
     Not,
 }
 
-/// The steps of `BITFIELD`, syntactically right.
+/// The validated operations of a `BITFIELD` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitFields<'a> {
     args: Args<'a>,
 }
 
-/// One step of `BITFIELD`.
+/// One `BITFIELD` operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitField {
-    /// The first bit.
+    /// The offset in bits.
     pub offset: u64,
-    /// How many bits: up to 63, or 64 when signed.
+    /// The width in bits: up to 63, or 64 if signed.
     pub width: u32,
-    /// Whether the highest bit is the sign.
+    /// Whether the integer is signed.
     pub signed: bool,
-    /// What is done with the number there.
+    /// The action to perform.
     pub action: BitAction,
 }
 
-/// What `BITFIELD` does with a number.
+/// What `BITFIELD` does with an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitAction {
     /// Reads it.
     Get,
-    /// Replaces it and answers what it was.
+    /// Sets it and returns the old value.
     Set(i64, Overflow),
-    /// Adds to it and answers the sum.
+    /// Increments it and returns the new value.
     IncrBy(i64, Overflow),
 }
 
-/// What happens to a number that has too many bits.
+/// The overflow behaviour of SET and INCRBY.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// The upper bits are lost.
+    /// Wrap around.
     #[default]
     Wrap,
-    /// The nearest number that fits is taken.
+    /// Clamp to the minimum or maximum.
     Saturate,
-    /// Nothing is written, and null answered.
+    /// Write nothing and return null.
     Fail,
 }
 
@@ -98,19 +98,19 @@ impl<'a> BitFields<'a> {
         Ok(Self { args })
     }
 
-    /// The steps in order.
+    /// The operations in request order.
     pub fn iter(&self) -> impl Iterator<Item = BitField> + Clone + use<'a> {
         Steps { args: self.args, at: 0, overflow: Overflow::default() }
     }
 
-    /// Whether nothing is written.
+    /// Whether every operation is a GET.
     #[must_use]
     pub fn is_readonly(&self) -> bool {
         self.iter().all(|step| step.action == BitAction::Get)
     }
 }
 
-/// Reads steps one after the other.
+/// Parses `BITFIELD` operations one at a time.
 #[derive(Clone, Debug)]
 struct Steps<'a> {
     args: Args<'a>,
@@ -122,7 +122,7 @@ impl Iterator for Steps<'_> {
     type Item = BitField;
 
     fn next(&mut self) -> Option<BitField> {
-        // Refused before it became a command.
+        // Decoding has already rejected invalid operations.
         self.read().ok().flatten()
     }
 }
@@ -167,7 +167,7 @@ impl Steps<'_> {
     }
 }
 
-/// `i16`, `u8`: whether there is a sign, and the number of bits.
+/// Parses an encoding such as `i16` or `u8` into its signedness and width.
 fn encoding(word: &[u8]) -> Result<(bool, u32), Refused> {
     let (signed, digits) = match word {
         [b'i', digits @ ..] => (true, digits),
@@ -182,7 +182,7 @@ fn encoding(word: &[u8]) -> Result<(bool, u32), Refused> {
     }
 }
 
-/// The bit that `word` names, counted in steps of `step` bits.
+/// Parses an offset in units of `step` bits, and returns it in bits.
 fn offset_of(word: &[u8], step: i64) -> Result<u64, Refused> {
     let offset = parse_i64(word).and_then(|number| number.checked_mul(step));
     let offset = offset.filter(|offset| (0..BITS_MAX).contains(offset));
@@ -202,16 +202,16 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("getbit", 3, READONLY.and(FAST), |args| {
         Ok(Command::GetBit { key: args.get(1), offset: bit_offset(args.get(2))? })
     })
-    .about("2.2.0", "Reads a bit of a string")
+    .about("2.2.0", "Returns the bit at an offset in a string")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("offset")]),
     Spec::new("setbit", 4, WRITE.and(DENYOOM), setbit)
-        .about("2.2.0", "Writes a bit of a string and answers what it was")
+        .about("2.2.0", "Sets or clears the bit at an offset and returns its old value")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::integer("offset"), Arg::integer("value")]),
     Spec::new("bitcount", -2, READONLY, bitcount)
-        .about("2.6.0", "Counts the bits that are set in a string or a part of it")
-        .costs("O(N) with N the bytes looked at")
+        .about("2.6.0", "Counts the set bits in a string or a range of it")
+        .costs("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
             KEY,
@@ -219,8 +219,8 @@ pub(super) const ROWS: &[Spec] = &[
                 .optional(),
         ]),
     Spec::new("bitpos", -3, READONLY, bitpos)
-        .about("2.8.7", "Finds the first bit that is set, or is not, in a string or a part of it")
-        .costs("O(N) with N the bytes looked at")
+        .about("2.8.7", "Returns the position of the first set or clear bit in a string")
+        .costs("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
             KEY,
@@ -235,14 +235,14 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("bitop", -4, WRITE.and(DENYOOM), bitop)
-        .about("2.6.0", "Joins strings bit by bit and keeps the result under another key")
+        .about("2.6.0", "Stores the bitwise AND, OR, XOR or NOT of strings")
         .costs("O(N) with N the bytes of all strings")
         .keys(&[KeySpec::one(2, &["OW", "update"]), KeySpec::to_end(3, 1, &["RO", "access"])])
         .args(&[Arg::string("operation"), Arg::key("destkey", 0), Arg::key("key", 1).multiple()]),
     Spec::new("bitfield", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::BitField { key: args.get(1), fields: BitFields::read(args.slice(2))? })
     })
-    .about("3.2.0", "Reads, writes and adds to whole numbers of any width in a string")
+    .about("3.2.0", "Gets, sets and increments integer bit fields in a string")
     .costs("O(1) for each operation")
     .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
     .args(&[
@@ -283,7 +283,7 @@ pub(super) const ROWS: &[Spec] = &[
         .multiple(),
     ]),
     Spec::new("bitfield_ro", -2, READONLY.and(FAST), bitfield_ro)
-        .about("6.0.0", "Reads whole numbers of any width in a string")
+        .about("6.0.0", "Returns integer bit fields of a string; read-only BITFIELD")
         .costs("O(1) for each operation")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[

@@ -18,15 +18,15 @@ pub enum ClientCommand<'a> {
     Info,
     /// `GETNAME`
     GetName,
-    /// `SETNAME name`; the name is checked, empty takes it away.
+    /// `SETNAME name`. The name is validated; an empty one clears it.
     SetName { name: &'a [u8] },
-    /// `SETINFO LIB-NAME|LIB-VER value`; the value is checked.
+    /// `SETINFO LIB-NAME|LIB-VER value`. The value is validated.
     SetInfo { attribute: ClientAttribute, value: &'a [u8] },
     /// `LIST [TYPE type] [ID id…]`
     List(ClientList<'a>),
     /// `KILL filter value …`
     Kill(ClientFilter<'a>),
-    /// `KILL addr:port`, which is an error when there is no such client.
+    /// `KILL addr:port`, the legacy form, which fails if no client matches.
     KillAddress { address: &'a [u8] },
     /// `REPLY ON|OFF|SKIP`
     Reply { mode: ReplyMode },
@@ -36,21 +36,21 @@ pub enum ClientCommand<'a> {
     Unpause,
     /// `NO-EVICT ON|OFF`
     NoEvict { on: bool },
-    /// `CONSISTENCY ONE|QUORUM|ALL|DEFAULT`, which is Velodrome's own. The server reads the level.
+    /// `CONSISTENCY ONE|QUORUM|ALL|DEFAULT` (Velodrome extension). The server parses the level.
     Consistency { level: &'a [u8] },
     /// `NO-TOUCH ON|OFF`
     NoTouch { on: bool },
-    /// `COST ON|OFF`, which is Velodrome's own.
+    /// `COST ON|OFF` (Velodrome extension).
     Cost { on: bool },
-    /// `COST GET`, which is Velodrome's own.
+    /// `COST GET` (Velodrome extension).
     CostGet,
     /// `UNBLOCK id [TIMEOUT|ERROR]`
     Unblock { id: u64, is_refused: bool },
-    /// `THROTTLE id commands-per-second`, which is Velodrome's own.
+    /// `THROTTLE id commands-per-second` (Velodrome extension).
     Throttle { id: u64, per_s: u32 },
     /// `TRACKING ON|OFF …`
     Tracking(Tracking<'a>),
-    /// `CACHING YES|NO`; `None` for another word.
+    /// `CACHING YES|NO`; `None` for any other argument.
     Caching { yes: Option<bool> },
     /// `TRACKINGINFO`
     TrackingInfo,
@@ -65,22 +65,22 @@ pub enum ClientCommand<'a> {
 pub struct Tracking<'a> {
     /// `ON`
     pub on: bool,
-    /// `REDIRECT`: the client that hears of changes in place of this one.
+    /// `REDIRECT`: the client that receives the invalidation messages instead.
     pub redirect: Option<u64>,
-    /// `BCAST`: it hears of all changes, whatever it has read.
+    /// `BCAST`: invalidate keys whether or not the client has read them.
     pub broadcast: bool,
     /// `OPTIN`
     pub opt_in: bool,
     /// `OPTOUT`
     pub opt_out: bool,
-    /// `NOLOOP`: it does not hear of its own changes.
+    /// `NOLOOP`: send no invalidations for the client's own writes.
     pub no_loop: bool,
     /// The whole request; read its prefixes with [`Tracking::prefixes`].
     pub(super) args: Args<'a>,
 }
 
 impl<'a> Tracking<'a> {
-    /// `PREFIX`: with BCAST, only changes of keys with one of these prefixes are told.
+    /// The `PREFIX` options, which restrict BCAST to matching keys.
     pub fn prefixes(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut words = Words::new(self.args, 3);
         std::iter::from_fn(move || {
@@ -106,18 +106,18 @@ pub enum ClientAttribute {
     LibVersion,
 }
 
-/// When a connection is answered.
+/// The mode of `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// Always.
+    /// Send replies.
     On,
-    /// Never.
+    /// Suppress all replies.
     Off,
-    /// Not the next command.
+    /// Suppress the reply to the next command.
     Skip,
 }
 
-/// Kinds of connections.
+/// The client types of the `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientKind {
     /// An ordinary client.
@@ -133,14 +133,14 @@ pub enum ClientKind {
 /// `CLIENT LIST`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientList<'a> {
-    /// Only this kind.
+    /// The `TYPE` filter.
     pub kind: Option<ClientKind>,
-    /// Only these, each a number above 0; read them with [`ClientList::ids`].
+    /// The validated `ID` filter. Read it with [`ClientList::ids`].
     pub(super) ids: Option<Args<'a>>,
 }
 
 impl ClientList<'_> {
-    /// The identifiers asked for, `None` for everybody.
+    /// The requested client IDs, or `None` for all clients.
     #[must_use]
     pub fn ids(&self) -> Option<impl Iterator<Item = u64>> {
         let parse = |id: &[u8]| parse_i64(id).map_or(0, i64::unsigned_abs);
@@ -148,7 +148,7 @@ impl ClientList<'_> {
     }
 }
 
-/// Whom `CLIENT KILL` means: all of what is given must hold.
+/// The filters of `CLIENT KILL`. A client must match all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientFilter<'a> {
     /// `ID`
@@ -163,7 +163,7 @@ pub struct ClientFilter<'a> {
     pub local_address: Option<&'a [u8]>,
     /// `MAXAGE`: only connections at least this old.
     pub age_min_s: Option<u64>,
-    /// `SKIPME`: spare the caller; yes unless said otherwise.
+    /// `SKIPME`: exclude the caller. Defaults to yes.
     pub skip_me: bool,
 }
 
@@ -183,26 +183,26 @@ impl Default for ClientFilter<'_> {
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|id", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Id)))
-        .about("5.0.0", "Tells this connection's number"),
+        .about("5.0.0", "Returns the ID of the current connection"),
     Spec::new("client|info", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Info)))
-        .about("6.2.0", "Describes this connection")
+        .about("6.2.0", "Returns information about the current connection")
         .tips(&["nondeterministic_output"]),
     Spec::new("client|getname", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetName)))
-        .about("2.6.9", "Tells this connection's name"),
+        .about("2.6.9", "Returns the name of the current connection"),
     Spec::new("client|setname", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::SetName { name: client_name(args.get(2))? }))
     })
-    .about("2.6.9", "Names this connection")
+    .about("2.6.9", "Sets the name of the current connection")
     .args(&[Arg::string("connection-name")]),
     Spec::new("client|setinfo", 4, ANYTIME, setinfo)
-        .about("7.2.0", "Tells the server which library is talking")
+        .about("7.2.0", "Records the name or version of the client library")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::one_of(
             "attr",
             &[Arg::string("libname").after("LIB-NAME"), Arg::string("libver").after("LIB-VER")],
         )]),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
-        .about("2.4.0", "Describes the open connections")
+        .about("2.4.0", "Lists the client connections")
         .costs("O(N) with N the number of connections")
         .tips(&["nondeterministic_output"])
         .args(&[
@@ -224,7 +224,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
                 .since("6.2.0"),
         ]),
     Spec::new("client|kill", -3, ANYTIME.and(ADMIN), kill)
-        .about("2.4.0", "Closes connections")
+        .about("2.4.0", "Closes the client connections that match a filter")
         .costs("O(N) with N the number of connections")
         .args(&[Arg::one_of(
             "filter",
@@ -261,10 +261,10 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         let modes = [("ON", ReplyMode::On), ("OFF", ReplyMode::Off), ("SKIP", ReplyMode::Skip)];
         Ok(Command::Client(ClientCommand::Reply { mode: choice(args.get(2), &modes)? }))
     })
-    .about("3.2.0", "Turns replies to this connection on and off")
+    .about("3.2.0", "Enables or suppresses replies on the current connection")
     .args(&[Arg::one_of("on_off_skip", &[Arg::word("ON"), Arg::word("OFF"), Arg::word("SKIP")])]),
     Spec::new("client|pause", -3, ANYTIME.and(ADMIN), pause)
-        .about("2.9.50", "Holds the commands of all clients back for a while")
+        .about("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
         .args(&[
             Arg::integer("timeout"),
             Arg::one_of("mode", &[Arg::word("WRITE"), Arg::word("ALL")]).optional().since("6.2.0"),
@@ -272,22 +272,22 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|unpause", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Client(ClientCommand::Unpause))
     })
-    .about("6.2.0", "Lets paused clients go on")
+    .about("6.2.0", "Resumes the clients paused by CLIENT PAUSE")
     .costs("O(N) with N the number of connections"),
     Spec::new("client|no-evict", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Client(ClientCommand::NoEvict { on: on_off(args.get(2))? }))
     })
-    .about("7.0.0", "Spares this connection when clients' memory runs short")
+    .about("7.0.0", "Exempts the current connection from client eviction")
     .args(&[Arg::one_of("enabled", &[Arg::word("ON"), Arg::word("OFF")])]),
     Spec::new("client|no-touch", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::NoTouch { on: on_off(args.get(2))? }))
     })
-    .about("7.2.0", "Keeps this connection's reads from counting as use")
+    .about("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
     .args(&[Arg::one_of("enabled", &[Arg::word("ON"), Arg::word("OFF")])]),
     Spec::new("client|consistency", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Consistency { level: args.get(2) }))
     })
-    .about("7.2.0", "Sets how many copies must agree with what this connection reads and writes")
+    .about("7.2.0", "Sets the consistency level of the connection's reads and writes")
     .args(&[Arg::one_of(
         "level",
         &[Arg::word("ONE"), Arg::word("QUORUM"), Arg::word("ALL"), Arg::word("DEFAULT")],
@@ -298,19 +298,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
             word => ClientCommand::Cost { on: on_off(word)? },
         }))
     })
-    .about("7.2.0", "Tells on which cores this connection's commands ran, and for how long")
+    .about("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
     .args(&[Arg::one_of("action", &[Arg::word("ON"), Arg::word("OFF"), Arg::word("GET")])]),
     Spec::new("client|unblock", -3, ANYTIME.and(ADMIN), unblock)
-        .about("5.0.0", "Ends another connection's wait in a blocking command")
+        .about("5.0.0", "Unblocks a client that is waiting in a blocking command")
         .args(&[
             Arg::integer("client-id"),
             Arg::one_of("timeout_error", &[Arg::word("TIMEOUT"), Arg::word("ERROR")]).optional(),
         ]),
     Spec::new("client|throttle", 4, ANYTIME.and(ADMIN), throttle)
-        .about("7.2.4", "Slows a connection down to so many commands a second; 0 lifts the limit")
+        .about("7.2.4", "Limits a connection's commands per second; 0 removes the limit")
         .args(&[Arg::integer("client-id"), Arg::integer("commands-per-second")]),
     Spec::new("client|tracking", -3, ANYTIME, tracking)
-        .about("6.0.0", "Tells this connection when keys change that it has read")
+        .about("6.0.0", "Enables or disables invalidation messages for client-side caching")
         .args(&[
             Arg::one_of("status", &[Arg::word("ON"), Arg::word("OFF")]),
             Arg::integer("client-id").after("REDIRECT").optional(),
@@ -323,17 +323,20 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|trackinginfo", 2, ANYTIME, |_| {
         Ok(Command::Client(ClientCommand::TrackingInfo))
     })
-    .about("6.2.0", "Describes this connection's client-side caching"),
+    .about("6.2.0", "Returns the connection's client-side caching settings"),
     Spec::new("client|caching", 3, ANYTIME, |args| {
         let yes = choice(args.get(2), &[("YES", true), ("NO", false)]).ok();
         Ok(Command::Client(ClientCommand::Caching { yes }))
     })
-    .about("6.0.0", "Tells whether the next command's keys are cached")
+    .about("6.0.0", "Controls whether the keys of the next command are tracked")
     .args(&[Arg::one_of("mode", &[Arg::word("YES"), Arg::word("NO")])]),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
-        .about("6.0.0", "Tells who hears of changes to this one's cached keys"),
+        .about(
+            "6.0.0",
+            "Returns the ID of the client that receives this connection's invalidations",
+        ),
     Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Client(ClientCommand::Help)))
-        .about("5.0.0", "Explains the sub-commands"),
+        .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn setinfo(args: Args<'_>) -> Decoded<'_> {
@@ -449,7 +452,7 @@ fn unblock(args: Args<'_>) -> Decoded<'_> {
 }
 
 fn throttle(args: Args<'_>) -> Decoded<'_> {
-    let expected = Refused::Text("ERR expected commands a second, or 0 to lift the limit");
+    let expected = Refused::Text("ERR expected commands per second, or 0 to remove the limit");
     let per_s = u32::try_from(integer(args.get(3))?).map_err(|_| expected)?;
     let id = integer(args.get(2))?.cast_unsigned();
     Ok(Command::Client(ClientCommand::Throttle { id, per_s }))

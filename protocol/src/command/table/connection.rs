@@ -1,4 +1,4 @@
-//! The connection itself.
+//! Connection commands.
 
 use crate::command::flags::{ALLOW_BUSY, ANYTIME, FAST, LOADING, NO_AUTH, STALE};
 use crate::command::spec::{Arg, Spec};
@@ -8,35 +8,35 @@ use crate::resp::{Args, CLIENT_NAME_LEN_MAX_BYTES, Proto, parse_i64};
 
 use super::client;
 
-/// `HELLO`: the version asked for and what to do on the way.
+/// The arguments of `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hello<'a> {
-    /// The version asked for; `None` keeps the current one.
+    /// The requested protocol. `None` keeps the current one.
     pub version: Option<Proto>,
-    /// User and password of `AUTH`.
+    /// The username and password of `AUTH`.
     pub auth: Option<(&'a [u8], &'a [u8])>,
-    /// Name of `SETNAME`, already checked.
+    /// The validated name of `SETNAME`.
     pub name: Option<&'a [u8]>,
 }
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("ping", -1, FAST, ping)
-        .about("1.0.0", "Asks for a sign of life")
+        .about("1.0.0", "Returns PONG or the given message, to test the connection")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[Arg::string("message").optional()]),
     Spec::new("echo", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Echo { message: args.get(1) })
     })
-    .about("1.0.0", "Sends a message back")
+    .about("1.0.0", "Returns the given message")
     .args(&[Arg::string("message")]),
     Spec::new("quit", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Quit))
         .about("1.0.0", "Closes the connection"),
     Spec::new("reset", 1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Reset))
-        .about("6.2.0", "Puts the connection back into its first state"),
+        .about("6.2.0", "Resets the connection to its initial state"),
     Spec::new("hello", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), hello)
         .about(
             "6.0.0",
-            "Chooses the protocol version, and logs in and names the connection if asked",
+            "Negotiates the RESP version; can also authenticate and set the client name",
         )
         .args(&[Arg::block(
             "arguments",
@@ -59,14 +59,14 @@ pub(super) const ROWS: &[Spec] = &[
             _ => Err(Refused::Syntax),
         }
     })
-    .about("1.0.0", "Logs in")
+    .about("1.0.0", "Authenticates the connection")
     .args(&[Arg::string("username").optional().since("6.0.0"), Arg::string("password")]),
     Spec::new("select", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Select { db: database(args.get(1))? })
     })
-    .about("1.0.0", "Chooses the database")
+    .about("1.0.0", "Selects the database for the current connection")
     .args(&[Arg::integer("index")]),
-    Spec::container("client", "2.4.0", "Deals with connections", client::SUBCOMMANDS),
+    Spec::container("client", "2.4.0", "Manages client connections", client::SUBCOMMANDS),
 ];
 
 fn ping(args: Args<'_>) -> Decoded<'_> {
@@ -100,7 +100,7 @@ fn hello(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Hello(hello))
 }
 
-/// A name that CLIENT LIST can show: visible ASCII without blanks.
+/// Validates a client name. CLIENT LIST requires printable ASCII without spaces.
 pub(super) fn client_name(name: &[u8]) -> Result<&[u8], Refused> {
     if name.len() > CLIENT_NAME_LEN_MAX_BYTES {
         return Err(Refused::Text("ERR Client names cannot be longer than 1024 bytes."));

@@ -1,4 +1,4 @@
-//! Fields of hashes that expire: HEXPIRE, HGETEX and their relatives.
+//! Hash field expiry: HEXPIRE, HGETEX and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -9,7 +9,7 @@ use crate::resp::{Args, parse_i64};
 use super::hashes::{HashCommand, HashRead};
 use super::keyspace::TimeUnit;
 
-/// A command that changes fields and their deadlines, and answers for each of them.
+/// A command that modifies hash fields or their TTLs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum FieldCommand<'a> {
@@ -17,7 +17,7 @@ pub enum FieldCommand<'a> {
     Expire { fields: Args<'a>, expiry: Expiry, condition: ExpireCondition },
     /// `HPERSIST key FIELDS count field…`
     Persist { fields: Args<'a> },
-    /// `HGETEX key [expiry] FIELDS count field…`; without an expiry, fields keep theirs.
+    /// `HGETEX key [expiry] FIELDS count field…`. Without an expiry, the TTLs are unchanged.
     GetEx { fields: Args<'a>, expiry: Expiry },
     /// `HGETDEL key FIELDS count field…`
     GetDel { fields: Args<'a> },
@@ -38,7 +38,7 @@ const TIMES: [Arg; 4] = [
     Arg::unix_time("unix-time-seconds").after("EXAT"),
     Arg::unix_time("unix-time-milliseconds").after("PXAT"),
 ];
-const COST: &str = "O(N log M) with N the fields asked for and M those of the hash";
+const COST: &str = "O(N log M) with N the fields requested and M the size of the hash";
 
 const SECONDS: &[Arg] = &[KEY, Arg::integer("seconds"), CONDITION, FIELDS];
 const MILLISECONDS: &[Arg] = &[KEY, Arg::integer("milliseconds"), CONDITION, FIELDS];
@@ -47,27 +47,27 @@ const AT_MILLISECONDS: &[Arg] = &[KEY, Arg::unix_time("unix-time-milliseconds"),
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("hexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Ex))
-        .about("7.4.0", "Gives fields of a hash a time to live in seconds")
+        .about("7.4.0", "Sets the TTL of hash fields in seconds")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(SECONDS),
     Spec::new("hpexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Px))
-        .about("7.4.0", "Gives fields of a hash a time to live in milliseconds")
+        .about("7.4.0", "Sets the TTL of hash fields in milliseconds")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(MILLISECONDS),
     Spec::new("hexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::ExAt))
-        .about("7.4.0", "Lets fields of a hash expire at a time in seconds since 1970")
+        .about("7.4.0", "Sets the expiry time of hash fields as a Unix time in seconds")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(AT_SECONDS),
     Spec::new("hpexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::PxAt))
-        .about("7.4.0", "Lets fields of a hash expire at a time in milliseconds since 1970")
+        .about("7.4.0", "Sets the expiry time of hash fields as a Unix time in milliseconds")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(AT_MILLISECONDS),
     Spec::new("httl", -5, READONLY.and(FAST), |args| deadlines(args, TimeUnit::Seconds, false))
-        .about("7.4.0", "Tells for how many seconds fields of a hash will still live")
+        .about("7.4.0", "Returns the remaining TTL of hash fields in seconds")
         .costs(COST)
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -75,7 +75,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hpttl", -5, READONLY.and(FAST), |args| {
         deadlines(args, TimeUnit::Milliseconds, false)
     })
-    .about("7.4.0", "Tells for how many milliseconds fields of a hash will still live")
+    .about("7.4.0", "Returns the remaining TTL of hash fields in milliseconds")
     .costs(COST)
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -83,26 +83,26 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hexpiretime", -5, READONLY.and(FAST), |args| {
         deadlines(args, TimeUnit::Seconds, true)
     })
-    .about("7.4.0", "Tells when fields of a hash expire, in seconds since 1970")
+    .about("7.4.0", "Returns the expiry time of hash fields as a Unix time in seconds")
     .costs(COST)
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hpexpiretime", -5, READONLY.and(FAST), |args| {
         deadlines(args, TimeUnit::Milliseconds, true)
     })
-    .about("7.4.0", "Tells when fields of a hash expire, in milliseconds since 1970")
+    .about("7.4.0", "Returns the expiry time of hash fields as a Unix time in milliseconds")
     .costs(COST)
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hpersist", -5, WRITE.and(FAST), |args| {
         change(args, FieldCommand::Persist { fields: counted(args)? })
     })
-    .about("7.4.0", "Lets fields of a hash live for ever")
+    .about("7.4.0", "Removes the TTL of hash fields")
     .costs(COST)
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hgetex", -5, WRITE.and(FAST), get_ex)
-        .about("8.0.0", "Reads fields of a hash and changes their time to live")
+        .about("8.0.0", "Returns the values of hash fields and optionally changes their TTL")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[
@@ -117,12 +117,12 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hgetdel", -5, WRITE.and(FAST), |args| {
         change(args, FieldCommand::GetDel { fields: counted(args)? })
     })
-    .about("8.0.0", "Reads fields of a hash and deletes them")
+    .about("8.0.0", "Returns the values of hash fields and deletes the fields")
     .costs(COST)
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hsetex", -6, WRITE.and(DENYOOM).and(FAST), set_ex)
-        .about("8.0.0", "Writes fields of a hash with a time to live")
+        .about("8.0.0", "Sets hash fields, with an optional condition and TTL")
         .costs(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
@@ -153,7 +153,7 @@ fn deadlines(args: Args<'_>, unit: TimeUnit, absolute: bool) -> Decoded<'_> {
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Read(command) })
 }
 
-/// The fields of a command that has no options.
+/// Parses `FIELDS numfields field…` for a command without options.
 fn counted(args: Args<'_>) -> Result<Args<'_>, Refused> {
     if !is(args.get(2), "FIELDS") {
         let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
@@ -169,9 +169,9 @@ fn counted(args: Args<'_>) -> Result<Args<'_>, Refused> {
     }
 }
 
-/// Finds the fields among the words from `from` on, each of them `width` words. `option` reads any other word, which the
-/// next one may belong to, and returns how many words that were. The two texts say that there is no field, and that
-/// there cannot be so many.
+/// Parses `FIELDS numfields …` and the options around it, starting at `from`. Each field takes
+/// `width` arguments. `option` gets every other token and its successor, and returns how many it
+/// consumed. The two messages are the errors for missing fields and for an invalid count.
 fn among_options<'a>(
     args: Args<'a>,
     (from, width): (usize, usize),
@@ -237,8 +237,8 @@ fn expire(args: Args<'_>, expiry: fn(i64) -> Expiry) -> Decoded<'_> {
     change(args, FieldCommand::Expire { fields, expiry, condition })
 }
 
-/// Reads a word about deadlines and the time behind it, if it has one. `without` is the word for none. Returns how many
-/// words that were; 0 if it is another word.
+/// Parses an expiry option and its value, if any. `no_expiry` is the keyword that takes no value.
+/// Returns the number of tokens consumed, which is 0 for any other option.
 fn read_expiry(
     expiry: &mut Expiry,
     (word, next): (&[u8], Option<&[u8]>),

@@ -1,4 +1,4 @@
-//! Libraries of functions.
+//! FUNCTION: function libraries.
 
 use crate::command::flags::{ALLOW_BUSY, DENYOOM, LOADING, NOSCRIPT, STALE, WRITE};
 use crate::command::spec::{Arg, Spec};
@@ -32,14 +32,14 @@ pub enum FunctionCommand<'a> {
     Help,
 }
 
-/// What happens to the libraries that there are when others are restored.
+/// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// `APPEND`: they stay, and there must be none of the same name.
+    /// `APPEND`: keep them, and fail on a name collision.
     Append,
-    /// `REPLACE`: those of the same name go.
+    /// `REPLACE`: replace those with the same name.
     Replace,
-    /// `FLUSH`: all go.
+    /// `FLUSH`: delete them all first.
     Flush,
 }
 
@@ -47,22 +47,22 @@ const CHANGES_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|load", -3, WRITE.and(DENYOOM).and(NOSCRIPT), load)
-        .about("7.0.0", "Adds a library of functions")
+        .about("7.0.0", "Loads a function library")
         .tips(CHANGES_ALL)
         .args(&[Arg::word("REPLACE").optional(), Arg::string("function-code")]),
     Spec::new("function|delete", 3, WRITE.and(NOSCRIPT), |args| {
         Ok(Command::Function(FunctionCommand::Delete { library: args.get(2) }))
     })
-    .about("7.0.0", "Removes a library")
+    .about("7.0.0", "Deletes a function library")
     .tips(CHANGES_ALL)
     .args(&[Arg::string("library-name")]),
     Spec::new("function|flush", -2, WRITE.and(NOSCRIPT), flush)
-        .about("7.0.0", "Removes all libraries")
+        .about("7.0.0", "Deletes all function libraries")
         .costs("O(N) with N the number of functions")
         .tips(CHANGES_ALL)
         .args(&[Arg::one_of("flush-type", &[Arg::word("ASYNC"), Arg::word("SYNC")]).optional()]),
     Spec::new("function|list", -2, NOSCRIPT, list)
-        .about("7.0.0", "Lists libraries and their functions")
+        .about("7.0.0", "Lists the libraries and their functions")
         .costs("O(N) with N the number of functions")
         .tips(&["nondeterministic_output_order"])
         .args(&[
@@ -72,17 +72,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|stats", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Stats))
     })
-    .about("7.0.0", "Tells how many functions there are")
+    .about("7.0.0", "Returns statistics about the loaded libraries and functions")
     .tips(&[
         "nondeterministic_output",
         "request_policy:all_shards",
         "response_policy:special",
     ]),
     Spec::new("function|dump", 2, NOSCRIPT, |_| Ok(Command::Function(FunctionCommand::Dump)))
-        .about("7.0.0", "Returns all libraries for FUNCTION RESTORE")
+        .about("7.0.0", "Serialises all libraries for FUNCTION RESTORE")
         .costs("O(N) with N the number of functions"),
     Spec::new("function|restore", -3, WRITE.and(DENYOOM).and(NOSCRIPT), restore)
-        .about("7.0.0", "Adds the libraries that FUNCTION DUMP has returned")
+        .about("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
         .costs("O(N) with N the number of functions")
         .tips(CHANGES_ALL)
         .args(&[
@@ -93,12 +93,12 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Kill))
     })
-    .about("7.0.0", "Stops the function that is running")
+    .about("7.0.0", "Terminates the running function")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("function|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Function(FunctionCommand::Help))
     })
-    .about("7.0.0", "Explains the sub-commands"),
+    .about("7.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn load(args: Args<'_>) -> Decoded<'_> {

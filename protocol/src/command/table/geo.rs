@@ -1,4 +1,4 @@
-//! Places on the earth: GEOADD, GEOSEARCH and their relatives.
+//! Geospatial indexes: GEOADD, GEOSEARCH and related commands.
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
@@ -6,10 +6,10 @@ use crate::command::words::{Words, choice, integer, is};
 use crate::command::{AddRules, Command, Decoded, Keys, Refused};
 use crate::resp::{Args, parse_f64};
 
-/// Highest latitude; beyond it are no places.
+/// The highest latitude that can be indexed.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
 
-/// What a command does with places, which are members of a sorted set.
+/// A command on a geospatial index, which is stored as a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum GeoCommand<'a> {
@@ -19,41 +19,41 @@ pub enum GeoCommand<'a> {
     Positions { members: Args<'a> },
     /// `GEOHASH key member…`
     Hashes { members: Args<'a> },
-    /// `GEODIST key member member [unit]`, whose unit has so many metres
+    /// `GEODIST key member member [unit]`, with the unit's length in metres.
     Distance { one: &'a [u8], other: &'a [u8], unit_m: f64 },
-    /// `GEOSEARCH key …`, and `GEORADIUS` and its relatives
+    /// `GEOSEARCH key …`, and `GEORADIUS` and related commands
     Search(GeoSearch<'a>),
 }
 
-/// Which places are searched.
+/// The parameters of a geospatial search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct GeoSearch<'a> {
-    /// The middle: a member, or longitude and latitude.
+    /// The centre.
     pub from: GeoFrom<'a>,
-    /// What is around it.
+    /// The search area.
     pub shape: GeoShape,
-    /// How many metres the unit has in which distances are told.
+    /// The length in metres of the unit for distances in the reply.
     pub unit_m: f64,
-    /// Whether the nearest comes first, or last; `None` for any order.
+    /// Whether to return the nearest member first or last. `None` for unsorted.
     pub ascending: Option<bool>,
-    /// Most places.
+    /// The maximum number of results.
     pub count: Option<u64>,
-    /// Any of them will do, not the nearest.
+    /// `ANY`: stop at `count` matches, even if they are not the nearest.
     pub any: bool,
-    /// What is told of each.
+    /// The details to return for each member.
     pub with: GeoDetails,
 }
 
-/// The middle of a search.
+/// The centre of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum GeoFrom<'a> {
-    /// This member's place.
+    /// The position of this member.
     Member(&'a [u8]),
     /// Longitude and latitude.
     Place(f64, f64),
 }
 
-/// Lengths in metres.
+/// A search area, in metres.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum GeoShape {
     /// `BYRADIUS`
@@ -62,7 +62,7 @@ pub enum GeoShape {
     Box(f64, f64),
 }
 
-/// What is told of a place beside its name.
+/// The details to return with each member's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GeoDetails {
     /// `WITHDIST`
@@ -109,12 +109,13 @@ const STORE: Arg = Arg::one_of(
     &[Arg::key("storekey", 1).after("STORE"), Arg::key("storedistkey", 2).after("STOREDIST")],
 )
 .optional();
-const SEARCH_COST: &str = "O(N + log M) with N the places near the shape and M all places";
+const SEARCH_COST: &str =
+    "O(N + log M) with N the members near the search area and M the size of the index";
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("geoadd", -5, WRITE.and(DENYOOM), add)
-        .about("3.2.0", "Adds places to a sorted set")
-        .costs("O(log N) for each place")
+        .about("3.2.0", "Adds members with their coordinates to a geospatial index")
+        .costs("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
             KEY,
@@ -129,14 +130,14 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("geopos", -2, READONLY, |args| {
         of(args, GeoCommand::Positions { members: args.slice(2) })
     })
-    .about("3.2.0", "Answers with longitudes and latitudes")
+    .about("3.2.0", "Returns the longitude and latitude of members of a geospatial index")
     .costs("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
     Spec::new("geohash", -2, READONLY, |args| {
         of(args, GeoCommand::Hashes { members: args.slice(2) })
     })
-    .about("3.2.0", "Answers with places as geohash strings")
+    .about("3.2.0", "Returns the geohash strings of members of a geospatial index")
     .costs("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
@@ -148,13 +149,13 @@ pub(super) const ROWS: &[Spec] = &[
         };
         of(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit_m })
     })
-    .about("3.2.0", "Answers with the distance between two members")
+    .about("3.2.0", "Returns the distance between two members of a geospatial index")
     .keys(READS)
     .args(&[KEY, Arg::string("member1"), Arg::string("member2"), UNIT.optional()]),
     Spec::new("geosearch", -7, READONLY, |args| {
         of(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
     })
-    .about("6.2.0", "Finds members inside of a circle or a box")
+    .about("6.2.0", "Searches a geospatial index within a radius or a box")
     .costs(SEARCH_COST)
     .keys(READS)
     .args(&[KEY, FROM, BY, ORDER, COUNT, PLACE, DISTANCE, HASH]),
@@ -162,7 +163,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (search, distances) = search(args, 3, "geosearchstore")?;
         Ok(Command::StorePlaces { keys: Keys::plain(args.range(1..3)), search, distances })
     })
-    .about("6.2.0", "Stores the members inside of a circle or a box")
+    .about("6.2.0", "Searches a geospatial index within a radius or a box and stores the result")
     .costs(SEARCH_COST)
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
@@ -175,7 +176,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::word("STOREDIST").optional(),
     ]),
     Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| around(args, false, true))
-        .about("3.2.0", "Finds members inside of a circle, or stores them")
+        .about("3.2.0", "Returns or stores the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
         .costs(SEARCH_COST)
         .keys(&[
@@ -185,13 +186,13 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .args(AROUND_PLACE),
     Spec::new("georadius_ro", -6, READONLY, |args| around(args, false, false))
-        .about("3.2.10", "Finds members inside of a circle")
+        .about("3.2.10", "Returns the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH")
         .costs(SEARCH_COST)
         .keys(READS)
         .args(all_but_last(AROUND_PLACE)),
     Spec::new("georadiusbymember", -5, WRITE.and(DENYOOM), |args| around(args, true, true))
-        .about("3.2.0", "Finds members inside of a circle around one of them, or stores them")
+        .about("3.2.0", "Returns or stores the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
         .costs(SEARCH_COST)
         .keys(&[
@@ -201,7 +202,7 @@ pub(super) const ROWS: &[Spec] = &[
         ])
         .args(AROUND_MEMBER),
     Spec::new("georadiusbymember_ro", -5, READONLY, |args| around(args, true, false))
-        .about("3.2.10", "Finds members inside of a circle around one of them")
+        .about("3.2.10", "Returns the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH")
         .costs(SEARCH_COST)
         .keys(READS)
@@ -248,7 +249,7 @@ fn number(word: &[u8], refused: &'static str) -> Result<f64, Refused> {
     parse_f64(word).ok_or(Refused::Text(refused))
 }
 
-/// A length in metres.
+/// Parses a length and converts it to metres.
 fn length(word: &[u8], unit_m: f64, what: &'static str) -> Result<f64, Refused> {
     let (no_number, negative) = match what {
         "radius" => ("ERR need numeric radius", "ERR radius cannot be negative"),
@@ -261,10 +262,10 @@ fn length(word: &[u8], unit_m: f64, what: &'static str) -> Result<f64, Refused> 
     }
 }
 
-/// Reads a longitude and a latitude.
+/// Parses a longitude and a latitude.
 ///
 /// # Errors
-/// If they are no numbers, or out of range.
+/// If either is not a number or is out of range.
 pub fn place(longitude: &[u8], latitude: &[u8]) -> Result<(f64, f64), Refused> {
     const NO_NUMBER: &str = "ERR value is not a valid float";
     let (longitude, latitude) = (number(longitude, NO_NUMBER)?, number(latitude, NO_NUMBER)?);
@@ -292,7 +293,7 @@ fn add(args: Args<'_>) -> Decoded<'_> {
     of(args, GeoCommand::Add { rules, places: args.slice(at) })
 }
 
-/// GEOSEARCH and GEOSEARCHSTORE. Also tells whether distances are stored.
+/// Parses GEOSEARCH or GEOSEARCHSTORE. Also returns whether STOREDIST was given.
 fn search<'a>(args: Args<'a>, from: usize, name: &str) -> Result<(GeoSearch<'a>, bool), Refused> {
     let (mut middle, mut shape, mut unit_m, mut distances) = (None, None, 1.0, false);
     let mut options = Options::default();
@@ -336,7 +337,7 @@ fn search<'a>(args: Args<'a>, from: usize, name: &str) -> Result<(GeoSearch<'a>,
     Ok((options.search(from, shape, unit_m)?, distances))
 }
 
-/// GEORADIUS and its relatives.
+/// Decodes GEORADIUS, GEORADIUSBYMEMBER and their read-only variants.
 fn around(args: Args<'_>, of_member: bool, may_store: bool) -> Decoded<'_> {
     let (from, at) = match of_member {
         true => (GeoFrom::Member(args.get(2)), 3),
@@ -348,7 +349,7 @@ fn around(args: Args<'_>, of_member: bool, may_store: bool) -> Decoded<'_> {
     let unit_m = unit(args.get(at + 1))?;
     let shape = GeoShape::Circle(length(args.get(at), unit_m, "radius")?);
     let (mut options, mut words) = (Options::default(), Words::new(args, at + 2));
-    // The place of the key that is written, and whether it gets distances.
+    // The argument index of the destination key, and whether it stores distances.
     let mut target = None;
     while let Some(word) = words.next() {
         let distances = is(word, "STOREDIST");
@@ -373,7 +374,7 @@ fn around(args: Args<'_>, of_member: bool, may_store: bool) -> Decoded<'_> {
     }
 }
 
-/// What all searches may say.
+/// The options common to all searches.
 #[derive(Default)]
 struct Options {
     ascending: Option<bool>,
@@ -411,7 +412,7 @@ impl Options {
         if any && count.is_none() {
             return Err(Refused::Text("ERR the ANY argument requires COUNT argument"));
         }
-        // The nearest ones are wanted.
+        // COUNT without ANY returns the nearest members, so it implies ASC.
         if count.is_some() && !any && ascending.is_none() {
             ascending = Some(true);
         }

@@ -1,4 +1,4 @@
-//! Hashes: HSET, HGET and their relatives.
+//! Hashes: HSET, HGET and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -10,14 +10,14 @@ use super::fields::FieldCommand;
 use super::keyspace::{TimeUnit, scan_options};
 use super::sets::{MemberScan, any_count_of};
 
-/// What a command does with the fields of a hash.
+/// A command on a hash.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum HashCommand<'a> {
-    /// It reads them.
+    /// Reads fields.
     Read(HashRead<'a>),
-    /// It changes them.
+    /// Writes fields.
     Change(HashChange<'a>),
-    /// It changes them and their deadlines.
+    /// Writes fields or their TTLs.
     Fields(FieldCommand<'a>),
 }
 
@@ -43,19 +43,19 @@ pub enum HashRead<'a> {
     StrLen { field: &'a [u8] },
     /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME key FIELDS count field…`
     Deadlines { fields: Args<'a>, unit: TimeUnit, absolute: bool },
-    /// `HRANDFIELD key [count [WITHVALUES]]`; a negative count may tell a field more than once.
+    /// `HRANDFIELD key [count [WITHVALUES]]`. A negative count allows repeated fields.
     Random { count: Option<i64>, with_values: bool },
     /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
     Scan { scan: MemberScan<'a>, names_only: bool },
 }
 
-/// A command that changes fields.
+/// A command that writes fields.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum HashChange<'a> {
-    /// `HSET key (field value)…`: answers how many fields are new.
+    /// `HSET key (field value)…`: returns the number of fields added.
     Set { pairs: Keys<'a> },
-    /// `HMSET key (field value)…`: answers `OK`.
+    /// `HMSET key (field value)…`: returns `OK`.
     MSet { pairs: Keys<'a> },
     /// `HSETNX key field value`
     SetNx { field: &'a [u8], value: &'a [u8] },
@@ -75,74 +75,74 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         change(args, HashChange::Set { pairs: pairs(args, "hset")? })
     })
-    .about("2.0.0", "Writes fields of a hash")
+    .about("2.0.0", "Sets one or more hash fields")
     .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS_AND_VALUES]),
     Spec::new("hmset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         change(args, HashChange::MSet { pairs: pairs(args, "hmset")? })
     })
-    .about("2.0.0", "Writes fields of a hash")
-    .costs("O(N) with N the fields of the hash")
+    .about("2.0.0", "Sets one or more hash fields")
+    .costs("O(log N) for each field")
     .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS_AND_VALUES]),
     Spec::new("hsetnx", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         change(args, HashChange::SetNx { field: args.get(2), value: args.get(3) })
     })
-    .about("2.0.0", "Writes a field of a hash unless the field exists")
+    .about("2.0.0", "Sets a hash field only if it does not exist")
     .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, FIELD, VALUE]),
     Spec::new("hdel", -3, WRITE.and(FAST), |args| {
         change(args, HashChange::Del { fields: args.slice(2) })
     })
-    .about("2.0.0", "Deletes fields of a hash, and the key with the last of them")
+    .about("2.0.0", "Deletes hash fields, and the key if none remain")
     .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         change(args, HashChange::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
     })
-    .about("2.0.0", "Adds a whole number to a field of a hash")
+    .about("2.0.0", "Increments a hash field by an integer")
     .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::integer("increment")]),
     Spec::new("hincrbyfloat", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         change(args, HashChange::IncrByFloat { field: args.get(2), delta: args.get(3) })
     })
-    .about("2.6.0", "Adds a floating-point number to a field of a hash")
+    .about("2.6.0", "Increments a hash field by a floating-point number")
     .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::double("increment")]),
     Spec::new("hget", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Get { field: args.get(2) })
     })
-    .about("2.0.0", "Reads a field of a hash")
-    .costs("O(N) with N the fields of the hash")
+    .about("2.0.0", "Returns the value of a hash field")
+    .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD]),
     Spec::new("hmget", -3, READONLY.and(FAST), |args| {
         read(args, HashRead::MGet { fields: args.slice(2) })
     })
-    .about("2.0.0", "Reads many fields of a hash")
-    .costs("O(N) with N the fields of the hash")
+    .about("2.0.0", "Returns the values of one or more hash fields")
+    .costs("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hgetall", 2, READONLY, |args| read(args, HashRead::GetAll))
-        .about("2.0.0", "Reads all fields of a hash and their values")
+        .about("2.0.0", "Returns all fields of a hash with their values")
         .costs("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hkeys", 2, READONLY, |args| read(args, HashRead::Keys))
-        .about("2.0.0", "Lists the fields of a hash")
+        .about("2.0.0", "Returns all field names of a hash")
         .costs("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hvals", 2, READONLY, |args| read(args, HashRead::Values))
-        .about("2.0.0", "Reads the values of all fields of a hash")
+        .about("2.0.0", "Returns all values of a hash")
         .costs("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -150,20 +150,20 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hexists", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Exists { field: args.get(2) })
     })
-    .about("2.0.0", "Tells whether a hash has a field")
-    .costs("O(N) with N the fields of the hash")
+    .about("2.0.0", "Checks whether a hash field exists")
+    .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
     Spec::new("hlen", 2, READONLY.and(FAST), |args| read(args, HashRead::Len))
-        .about("2.0.0", "Counts the fields of a hash")
+        .about("2.0.0", "Returns the number of fields in a hash")
         .costs("O(N) with N the fields of the hash")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("hstrlen", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::StrLen { field: args.get(2) })
     })
-    .about("3.2.0", "Tells how long the value of a field is")
-    .costs("O(N) with N the fields of the hash")
+    .about("3.2.0", "Returns the length of a hash field's value")
+    .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
     Spec::new("hrandfield", -2, READONLY, |args| {
@@ -175,7 +175,7 @@ pub(super) const ROWS: &[Spec] = &[
         let count = any_count_of(args.range(0..args.len().min(3)))?;
         read(args, HashRead::Random { count, with_values })
     })
-    .about("6.2.0", "Answers with random fields of a hash")
+    .about("6.2.0", "Returns random fields of a hash")
     .costs("O(log N) for each field")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -197,8 +197,8 @@ pub(super) const ROWS: &[Spec] = &[
         let scan = MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count };
         read(args, HashRead::Scan { scan, names_only })
     })
-    .about("2.8.0", "Reads the fields of a hash that match a pattern")
-    .costs("O(N) with N the fields of the hash")
+    .about("2.8.0", "Iterates over the fields of a hash with a cursor")
+    .costs("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[

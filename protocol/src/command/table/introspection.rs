@@ -10,13 +10,13 @@ use crate::resp::{Args, COMMAND_NAMES_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum CommandCommand<'a> {
-    /// Nothing further: every command.
+    /// No subcommand: describes every command.
     All,
     /// `COUNT`
     Count,
-    /// `INFO [name…]`; none for all.
+    /// `INFO [name…]`. No names means all commands.
     Info { names: Args<'a> },
-    /// `DOCS [name…]`; none for all.
+    /// `DOCS [name…]`. No names means all commands.
     Docs { names: Args<'a> },
     /// `LIST [FILTERBY …]`
     List { filter: CommandFilter<'a> },
@@ -28,17 +28,17 @@ pub enum CommandCommand<'a> {
     Help,
 }
 
-/// Which commands `COMMAND LIST` names.
+/// The filter of `COMMAND LIST`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CommandFilter<'a> {
-    /// All.
+    /// No filter.
     #[default]
     All,
-    /// Those of a module.
+    /// By module.
     Module(&'a [u8]),
-    /// Those of an ACL category.
+    /// By ACL category.
     AclCategory(&'a [u8]),
-    /// Those whose name matches a glob.
+    /// By glob pattern on the name.
     Pattern(&'a [u8]),
 }
 
@@ -46,12 +46,12 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|count", 2, LOADING.and(STALE), |_| {
         Ok(Command::Command(CommandCommand::Count))
     })
-    .about("2.8.13", "Counts the commands")
+    .about("2.8.13", "Returns the number of commands")
     .categories(&["connection"]),
     Spec::new("command|info", -2, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::Info { names: command_names(args)? }))
     })
-    .about("2.8.13", "Describes these commands for clients")
+    .about("2.8.13", "Returns the arity, flags and key positions of commands")
     .costs("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
@@ -59,13 +59,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|docs", -2, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::Docs { names: command_names(args)? }))
     })
-    .about("7.0.0", "Documents these commands for people")
+    .about("7.0.0", "Returns the documentation of commands")
     .costs("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
     .args(&[Arg::string("command-name").optional().multiple()]),
     Spec::new("command|list", -2, LOADING.and(STALE), command_list)
-        .about("7.0.0", "Lists the names of commands")
+        .about("7.0.0", "Lists command names, optionally filtered")
         .costs("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
@@ -82,29 +82,27 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|getkeys", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeys { request: args.slice(2) }))
     })
-    .about("2.8.13", "Finds the keys of a command line")
+    .about("2.8.13", "Extracts the keys from a command's arguments")
     .costs("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|getkeysandflags", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeysAndFlags { request: args.slice(2) }))
     })
-    .about("7.0.0", "Finds the keys of a command line and what is done to them")
+    .about("7.0.0", "Extracts the keys and their access flags from a command's arguments")
     .costs("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Command(CommandCommand::Help))
     })
-    .about("5.0.0", "Explains the sub-commands")
+    .about("5.0.0", "Lists the subcommands with their syntax")
     .categories(&["connection"]),
 ];
 
-/// The commands to be described.
+/// The command names given to COMMAND INFO or DOCS, limited in number.
 fn command_names(args: Args<'_>) -> Result<Args<'_>, Refused> {
     let names = args.slice(2);
     if names.len() > COMMAND_NAMES_MAX {
-        return Err(Refused::Text(
-            "ERR too many commands to describe at once; ask for 1024 at most",
-        ));
+        return Err(Refused::Text("ERR too many command names: request at most 1024 at a time"));
     }
     Ok(names)
 }

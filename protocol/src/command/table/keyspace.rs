@@ -1,4 +1,4 @@
-//! Keys of any type, and transactions.
+//! Generic commands on keys of any type, and transactions.
 
 use crate::command::flags::{
     ADMIN, ALLOW_BUSY, ANYTIME, ASKING, DENYOOM, FAST, LOADING, NOSCRIPT, READONLY, SKIP_SLOWLOG,
@@ -10,7 +10,7 @@ use crate::command::words::{Words, database, integer, is, timeout_ms};
 use crate::command::{Command, Decoded, ExpireCondition, Expiry, Keys, Refused};
 use crate::resp::Args;
 
-/// Unit of a time to live.
+/// The unit of a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
     /// Seconds.
@@ -22,15 +22,15 @@ pub enum TimeUnit {
 /// `SCAN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scan<'a> {
-    /// 0 to begin, then what the reply before said.
+    /// 0 to start, then the cursor from the previous reply.
     pub cursor: u64,
     /// Only keys that match this glob.
     pub pattern: Option<&'a [u8]>,
-    /// About how many keys to look at, at least 1.
+    /// A hint for how many keys to examine, at least 1.
     pub count: u64,
     /// Only keys of this type.
     pub type_name: Option<&'a [u8]>,
-    /// Only slots from the cursor's, which is this one, up to the first that another shard has.
+    /// Internal: the cursor's slot. The scan stops at the first slot that another shard owns.
     pub slot: Option<u16>,
 }
 
@@ -39,9 +39,10 @@ pub struct Scan<'a> {
 pub struct KeyTree<'a> {
     /// Only keys that begin with this.
     pub prefix: &'a [u8],
-    /// What ends the name of a folder; not empty.
+    /// The separator between the levels of a key name. Not empty.
     pub separator: &'a [u8],
-    /// The most folders, and the most keys outside of folders, to tell one by one.
+    /// The maximum number of sub-prefixes, and of keys directly under the prefix, to list
+    /// individually.
     pub count: u64,
 }
 
@@ -57,24 +58,24 @@ pub enum ObjectCommand<'a> {
     IdleTime { key: &'a [u8] },
     /// `REFCOUNT key`
     RefCount { key: &'a [u8] },
-    /// `VERSION key`: ours.
+    /// `VERSION key` (Velodrome extension).
     Version { key: &'a [u8] },
     /// `HELP`
     Help,
 }
 
-/// What `RESTORE` stores.
+/// The arguments of `RESTORE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restore<'a> {
-    /// 0 for ever.
+    /// The TTL, or 0 for none.
     pub ttl_ms: i64,
-    /// What `DUMP` has answered.
+    /// The serialised value from `DUMP`.
     pub payload: &'a [u8],
-    /// The key may exist.
+    /// `REPLACE`: overwrite an existing key.
     pub replaces: bool,
-    /// The time to live is a moment.
+    /// `ABSTTL`: `ttl_ms` is a Unix time.
     pub is_absolute: bool,
-    /// The elements are added to those that the key has. This is ours.
+    /// `APPEND` (Velodrome extension): add the elements to the existing collection.
     pub appends: bool,
 }
 
@@ -85,7 +86,7 @@ const CONDITION: Arg =
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("del", -2, WRITE, |args| Ok(Command::Del { keys: Keys::plain(args.slice(1)) }))
-        .about("1.0.0", "Deletes keys")
+        .about("1.0.0", "Deletes one or more keys")
         .costs("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
@@ -93,7 +94,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("unlink", -2, WRITE.and(FAST), |args| {
         Ok(Command::Del { keys: Keys::plain(args.slice(1)) })
     })
-    .about("4.0.0", "Deletes keys, their memory being freed later")
+    .about("4.0.0", "Deletes one or more keys; equivalent to DEL")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
@@ -101,7 +102,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("exists", -2, READONLY.and(FAST), |args| {
         Ok(Command::Exists { keys: Keys::plain(args.slice(1)) })
     })
-    .about("1.0.0", "Counts how many of these keys exist")
+    .about("1.0.0", "Returns how many of the given keys exist")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
@@ -109,75 +110,75 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("touch", -2, READONLY.and(FAST), |args| {
         Ok(Command::Touch { keys: Keys::plain(args.slice(1)) })
     })
-    .about("3.2.1", "Marks keys as used and counts those that exist")
+    .about("3.2.1", "Updates the last access time of keys and returns how many exist")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .args(&[KEY.multiple()]),
     Spec::new("expire", -3, WRITE.and(FAST), |args| timed(args, Expiry::Ex, "expire"))
-        .about("1.0.0", "Gives a key some seconds to live")
+        .about("1.0.0", "Sets a key's TTL in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), CONDITION]),
     Spec::new("pexpire", -3, WRITE.and(FAST), |args| timed(args, Expiry::Px, "pexpire"))
-        .about("2.6.0", "Gives a key some milliseconds to live")
+        .about("2.6.0", "Sets a key's TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), CONDITION]),
     Spec::new("expireat", -3, WRITE.and(FAST), |args| timed(args, Expiry::ExAt, "expireat"))
-        .about("1.2.0", "Sets the second at which a key ends")
+        .about("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-seconds"), CONDITION]),
     Spec::new("pexpireat", -3, WRITE.and(FAST), |args| timed(args, Expiry::PxAt, "pexpireat"))
-        .about("2.6.0", "Sets the millisecond at which a key ends")
+        .about("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-milliseconds"), CONDITION]),
     Spec::new("ttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: false })
     })
-    .about("1.0.0", "Tells how many seconds a key has to live")
+    .about("1.0.0", "Returns a key's remaining TTL in seconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("pttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: false })
     })
-    .about("2.6.0", "Tells how many milliseconds a key has to live")
+    .about("2.6.0", "Returns a key's remaining TTL in milliseconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("expiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: true })
     })
-    .about("7.0.0", "Tells the second at which a key ends")
+    .about("7.0.0", "Returns a key's expiry time as a Unix time in seconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("pexpiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: true })
     })
-    .about("7.0.0", "Tells the millisecond at which a key ends")
+    .about("7.0.0", "Returns a key's expiry time as a Unix time in milliseconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("persist", 2, WRITE.and(FAST), |args| Ok(Command::Persist { key: args.get(1) }))
-        .about("2.2.0", "Takes a key's time to live away")
+        .about("2.2.0", "Removes a key's TTL")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY]),
     Spec::new("type", 2, READONLY.and(FAST), |args| Ok(Command::Type { key: args.get(1) }))
-        .about("1.0.0", "Tells the type of a key's value")
+        .about("1.0.0", "Returns the type of a key's value")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("rename", 3, WRITE, |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), if_none: false })
     })
-    .about("1.0.0", "Gives a key another name")
+    .about("1.0.0", "Renames a key, overwriting any existing destination")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "update"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("renamenx", 3, WRITE.and(FAST), |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), if_none: true })
     })
-    .about("1.0.0", "Gives a key another name unless that exists")
+    .about("1.0.0", "Renames a key only if the new name is not in use")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "insert"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("copy", -3, WRITE.and(DENYOOM), copy)
-        .about("6.2.0", "Copies a key's value and time to live to another key")
+        .about("6.2.0", "Copies a key's value and TTL to another key")
         .costs("O(N) with N the bytes of the value")
         .keys(&[KeySpec::one(1, &["RO", "access"]), KeySpec::one(2, &["OW", "update"])])
         .args(&[
@@ -187,19 +188,19 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::word("REPLACE").optional(),
         ]),
     Spec::new("dump", 2, READONLY, |args| Ok(Command::Dump { key: args.get(1) }))
-        .about("2.6.0", "Answers with a value in Redis's own format")
+        .about("2.6.0", "Serialises a key's value in the Redis RDB format")
         .costs("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
-        .about("2.6.0", "Stores what DUMP has answered")
+        .about("2.6.0", "Creates a key from a DUMP payload")
         .costs("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(RESTORE),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
-        .about("3.0.0", "RESTORE to a slot that is on its way")
+        .about("3.0.0", "Creates a key from a DUMP payload during slot migration")
         .costs("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
@@ -211,7 +212,7 @@ pub(super) const ROWS: &[Spec] = &[
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("db")]),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
-        .about("1.0.0", "Lists every key that matches a glob")
+        .about("1.0.0", "Returns all keys that match a glob pattern")
         .costs("O(N) with N the number of keys in the database")
         .categories(&["keyspace", "dangerous"])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
@@ -219,7 +220,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("scan", -2, READONLY, |args| {
         let mut slot = None;
         let scan = scan_options(args, |word, words| {
-            // Shards ask each other for one run of slots at a time.
+            // Internal option: a shard scans one contiguous range of slots per request.
             let is_slot = is(word, "SLOT");
             if is_slot {
                 slot = cluster::slot(words.value()?)?;
@@ -228,8 +229,8 @@ pub(super) const ROWS: &[Spec] = &[
         })?;
         Ok(Command::Scan(Scan { slot, ..scan }))
     })
-    .about("2.8.0", "Lists the keys piece by piece")
-    .costs("O(1) a call, O(N) in total")
+    .about("2.8.0", "Iterates over the keys of the database with a cursor")
+    .costs("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output", "request_policy:special"])
     .args(&[
         Arg::integer("cursor"),
@@ -238,7 +239,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::string("type").after("TYPE").optional().since("6.0.0"),
     ]),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
-        .about("7.2.4", "Sums up the keys below a prefix, folder by folder")
+        .about("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
         .costs("O(N) with N the number of keys in the database")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[
@@ -247,11 +248,11 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("randomkey", 1, READONLY, |_| Ok(Command::RandomKey))
-        .about("1.0.0", "Picks any key")
+        .about("1.0.0", "Returns a random key")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
-    Spec::container("object", "2.2.3", "Looks behind a value", OBJECT),
+    Spec::container("object", "2.2.3", "Inspects the internals of a key", OBJECT),
     Spec::new("wait", 3, NOSCRIPT, wait)
-        .about("3.0.0", "Waits until replicas have confirmed the writes of this connection")
+        .about("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")]),
@@ -261,64 +262,64 @@ const OBJECT: &[Spec] = &[
     Spec::new("object|encoding", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Encoding { key: args.get(2) }))
     })
-    .about("2.2.3", "Tells how a value is stored")
+    .about("2.2.3", "Returns the encoding of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|freq", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Freq { key: args.get(2) }))
     })
-    .about("4.0.0", "Tells how often a key is used, on a logarithmic scale")
+    .about("4.0.0", "Returns a key's logarithmic access frequency")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|idletime", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::IdleTime { key: args.get(2) }))
     })
-    .about("2.2.3", "Tells for how many seconds a key has not been used")
+    .about("2.2.3", "Returns the number of seconds since a key was last accessed")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|refcount", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::RefCount { key: args.get(2) }))
     })
-    .about("2.2.3", "Tells how many references a value has")
+    .about("2.2.3", "Returns the reference count of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|version", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Version { key: args.get(2) }))
     })
-    .about("7.2.4", "Tells the version of a key, which each change raises")
+    .about("7.2.4", "Returns a key's version, which increases with every write")
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Object(ObjectCommand::Help)))
-        .about("6.2.0", "Explains the sub-commands"),
+        .about("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
-/// The commands of transactions.
+/// The transaction commands.
 pub(super) const TRANSACTIONS: &[Spec] = &[
     Spec::new("multi", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Multi))
-        .about("1.2.0", "Begins a transaction"),
+        .about("1.2.0", "Starts a transaction"),
     Spec::new("exec", 1, ANYTIME.and(SKIP_SLOWLOG), |_| Ok(Command::Exec))
-        .about("1.2.0", "Runs the queued commands as one")
-        .costs("The sum of its commands'"),
+        .about("1.2.0", "Executes the commands queued in a transaction")
+        .costs("Depends on the queued commands"),
     Spec::new("discard", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Discard))
-        .about("2.0.0", "Drops the queued commands")
+        .about("2.0.0", "Aborts a transaction and discards its queued commands")
         .costs("O(N) with N the number of queued commands"),
     Spec::new("watch", -2, ANYTIME.and(FAST).and(ALLOW_BUSY), |args| {
         Ok(Command::Watch { keys: Keys::plain(args.slice(1)) })
     })
-    .about("2.2.0", "Makes the next transaction fail if one of these keys changes")
+    .about("2.2.0", "Watches keys, so that EXEC aborts if any of them changes")
     .costs("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .runs_here()
     .args(&[KEY.multiple()]),
     Spec::new("unwatch", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Unwatch))
-        .about("2.2.0", "Forgets the watched keys"),
+        .about("2.2.0", "Stops watching all keys"),
 ];
 
-/// Databases that a node may have.
+/// The maximum number of databases.
 const DATABASES_MAX: i64 = 16;
 
 /// Options are checked before the number, so an unknown option is reported first.
@@ -380,7 +381,7 @@ fn restore(args: Args<'_>) -> Decoded<'_> {
             () if is(word, "REPLACE") => replaces = true,
             () if is(word, "ABSTTL") => is_absolute = true,
             () if is(word, "APPEND") => appends = true,
-            // When a key was last used is found out anew.
+            // IDLETIME and FREQ are validated but ignored: access statistics start afresh.
             () if is(word, "IDLETIME") && integer(words.value()?)? < 0 => {
                 return Err(Refused::Text("ERR Invalid IDLETIME value, must be >= 0"));
             }
@@ -418,11 +419,11 @@ fn copy(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Copy { keys: Keys::plain(args.range(1..3)), db, replace })
 }
 
-/// Keys that SCAN looks at when nothing is said.
+/// The default COUNT of SCAN.
 const SCAN_COUNT_DEFAULT: u64 = 10;
 
-/// Reads `cursor [MATCH pattern] [COUNT count] [TYPE type]` behind the first argument. `takes` gets every
-/// other option, and says whether the command has it.
+/// Parses `cursor [MATCH pattern] [COUNT count] [TYPE type]` from index 1 on. `parse_extra_option`
+/// gets every other option, and returns whether it recognised it.
 pub(super) fn scan_options(
     args: Args<'_>,
     mut takes: impl FnMut(&[u8], &mut Words<'_>) -> Result<bool, Refused>,
@@ -453,7 +454,7 @@ pub(super) fn scan_options(
     Ok(scan)
 }
 
-/// Folders and keys that KEYTREE tells one by one when nothing is said.
+/// The default COUNT of KEYTREE.
 const TREE_COUNT_DEFAULT: u64 = 1000;
 
 fn keytree(args: Args<'_>) -> Decoded<'_> {

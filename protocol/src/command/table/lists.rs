@@ -1,4 +1,4 @@
-//! Lists: LPUSH, LRANGE and their relatives.
+//! Lists: LPUSH, LRANGE and related commands.
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -9,23 +9,24 @@ use crate::resp::Args;
 /// An end of a list, or of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// `LEFT`, and the lowest scores.
+    /// `LEFT` of a list, or `MIN` of a sorted set.
     First,
-    /// `RIGHT`, and the highest scores.
+    /// `RIGHT` of a list, or `MAX` of a sorted set.
     Last,
 }
 
-/// What a command does with the elements of a list.
+/// A command on a list.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum ListCommand<'a> {
-    /// `LPUSH` and `RPUSH key element…`, and `LPUSHX` and `RPUSHX`, which make no new list.
+    /// `LPUSH` and `RPUSH key element…`, and `LPUSHX` and `RPUSHX`, which never create the list.
     Push { end: End, elements: Args<'a>, if_exists: bool },
     /// `LPOP` and `RPOP key [count]`
     Pop { end: End, count: Option<u64> },
     /// `LLEN key`
     Len,
-    /// `LINDEX key index`. An invalid index matters only if the key exists, here and below.
+    /// `LINDEX key index`. As for LSET, the index is left unparsed, because an invalid one is an
+    /// error only if the key exists.
     Get { index: &'a [u8] },
     /// `LSET key index element`
     Set { index: &'a [u8], element: &'a [u8] },
@@ -50,48 +51,48 @@ const ENDS: &[Arg] = &[Arg::word("LEFT"), Arg::word("RIGHT")];
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("lpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, false))
-        .about("1.0.0", "Adds elements at the start of a list, one before the other")
+        .about("1.0.0", "Inserts elements at the head of a list")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, false))
-        .about("1.0.0", "Adds elements at the end of a list")
+        .about("1.0.0", "Inserts elements at the tail of a list")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, true))
-        .about("2.2.0", "Adds elements at the start of a list that exists")
+        .about("2.2.0", "Inserts elements at the head of a list only if it exists")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, true))
-        .about("2.2.0", "Adds elements at the end of a list that exists")
+        .about("2.2.0", "Inserts elements at the tail of a list only if it exists")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpop", -2, WRITE.and(FAST), |args| pop(args, End::First, "lpop"))
-        .about("1.0.0", "Removes elements from the start of a list and answers with them")
+        .about("1.0.0", "Removes and returns elements from the head of a list")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
     Spec::new("rpop", -2, WRITE.and(FAST), |args| pop(args, End::Last, "rpop"))
-        .about("1.0.0", "Removes elements from the end of a list and answers with them")
+        .about("1.0.0", "Removes and returns elements from the tail of a list")
         .costs("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
     Spec::new("llen", 2, READONLY.and(FAST), |args| of(args, ListCommand::Len))
-        .about("1.0.0", "Tells how long a list is")
+        .about("1.0.0", "Returns the length of a list")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("lindex", 3, READONLY, |args| of(args, ListCommand::Get { index: args.get(2) }))
-        .about("1.0.0", "Reads the element at a place of a list")
+        .about("1.0.0", "Returns the list element at an index")
         .costs("O(log N)")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("index")]),
     Spec::new("lset", 4, WRITE.and(DENYOOM), |args| {
         of(args, ListCommand::Set { index: args.get(2), element: args.get(3) })
     })
-    .about("1.0.0", "Replaces the element at a place of a list")
+    .about("1.0.0", "Sets the list element at an index")
     .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, Arg::integer("index"), ELEMENT]),
@@ -99,7 +100,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (start, stop) = range(args)?;
         of(args, ListCommand::Range { start, stop })
     })
-    .about("1.0.0", "Reads the elements between two places of a list")
+    .about("1.0.0", "Returns the list elements in an index range")
     .costs("O(log N + M) with M the elements read")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
@@ -107,14 +108,14 @@ pub(super) const ROWS: &[Spec] = &[
         let (start, stop) = range(args)?;
         of(args, ListCommand::Trim { start, stop })
     })
-    .about("1.0.0", "Removes all elements but those between two places of a list")
+    .about("1.0.0", "Trims a list to an index range")
     .costs("O(log N + M) with M the elements removed")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("lrem", 4, WRITE, |args| {
         of(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
     })
-    .about("1.0.0", "Removes elements from a list that are equal to this one")
+    .about("1.0.0", "Removes occurrences of an element from a list")
     .costs("O(N) with N the elements of the list")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("count"), ELEMENT]),
@@ -122,8 +123,8 @@ pub(super) const ROWS: &[Spec] = &[
         let after = choice(args.get(2), &[("BEFORE", false), ("AFTER", true)])?;
         of(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
     })
-    .about("2.2.0", "Adds an element to a list before or after another one")
-    .costs("O(N) with N the elements before it")
+    .about("2.2.0", "Inserts an element before or after a pivot element of a list")
+    .costs("O(N) with N the elements before the pivot")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[
         KEY,
@@ -132,7 +133,7 @@ pub(super) const ROWS: &[Spec] = &[
         ELEMENT,
     ]),
     Spec::new("lpos", -3, READONLY, find)
-        .about("6.0.6", "Finds the places of an element in a list")
+        .about("6.0.6", "Returns the indices at which an element occurs in a list")
         .costs("O(N) with N the elements of the list")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
@@ -146,7 +147,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (keys, wait_ms) = (Keys::plain(args.slice(1)), None);
         Ok(Command::MoveElement { keys, from: End::Last, to: End::First, wait_ms })
     })
-    .about("1.2.0", "Moves the last element of a list to the start of another")
+    .about("1.2.0", "Moves the tail of one list to the head of another")
     .costs("O(log N)")
     .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
@@ -155,7 +156,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         Ok(Command::MoveElement { keys: Keys::plain(args.range(1..3)), from, to, wait_ms: None })
     })
-    .about("6.2.0", "Moves an element from an end of a list to an end of another")
+    .about("6.2.0", "Pops an element from one list and pushes it onto another")
     .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[
@@ -165,7 +166,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::one_of("whereto", ENDS),
     ]),
     Spec::new("lmpop", -4, WRITE, |args| pop_first(args, 1, false))
-        .about("7.0.0", "Removes elements from the first of these lists that has any")
+        .about("7.0.0", "Pops elements from the first non-empty list")
         .costs("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
         .args(&[
@@ -175,19 +176,13 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| pop_or_wait(args, End::First, false))
-        .about(
-            "2.0.0",
-            "Removes the first element of the first of these lists that has any, or waits for one",
-        )
+        .about("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
         .costs("O(N) with N the number of keys")
         .keys(WAITS)
         .runs_here()
         .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| pop_or_wait(args, End::Last, false))
-        .about(
-            "2.0.0",
-            "Removes the last element of the first of these lists that has any, or waits for one",
-        )
+        .about("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
         .costs("O(N) with N the number of keys")
         .keys(WAITS)
         .runs_here()
@@ -196,7 +191,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (keys, wait_ms) = (Keys::plain(args.range(1..3)), timeout_of_seconds(args.get(3))?);
         Ok(Command::MoveElement { keys, from: End::Last, to: End::First, wait_ms: Some(wait_ms) })
     })
-    .about("2.2.0", "Moves the last element of a list to the start of another, or waits for one")
+    .about("2.2.0", "Moves the tail of one list to the head of another, blocking if empty")
     .costs("O(log N)")
     .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
@@ -207,7 +202,7 @@ pub(super) const ROWS: &[Spec] = &[
         let (keys, wait_ms) = (Keys::plain(args.range(1..3)), timeout_of_seconds(args.get(5))?);
         Ok(Command::MoveElement { keys, from, to, wait_ms: Some(wait_ms) })
     })
-    .about("6.2.0", "Moves an element from an end of a list to an end of another, or waits for one")
+    .about("6.2.0", "Moves an element between lists, blocking if the source is empty")
     .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .runs_here()
@@ -219,10 +214,7 @@ pub(super) const ROWS: &[Spec] = &[
         TIMEOUT,
     ]),
     Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| pop_first(args, 2, false))
-        .about(
-            "7.0.0",
-            "Removes elements from the first of these lists that has any, or waits for some",
-        )
+        .about("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
         .costs("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .runs_here()
@@ -250,7 +242,7 @@ fn pop<'a>(args: Args<'a>, end: End, command: &'static str) -> Decoded<'a> {
     of(args, ListCommand::Pop { end, count: count_of(args)? })
 }
 
-/// A count that may stand behind the key.
+/// Parses the optional count after the key.
 pub(super) fn count_of(args: Args<'_>) -> Result<Option<u64>, Refused> {
     match (args.len(), args.try_get(2)) {
         (4.., _) => Err(Refused::Syntax),
@@ -296,21 +288,21 @@ fn find(args: Args<'_>) -> Decoded<'_> {
     of(args, ListCommand::Find { element: args.get(2), rank, count, len_max })
 }
 
-/// A number that is not negative.
+/// Parses a non-negative integer, failing with the given message.
 pub(super) fn natural(word: &[u8], refused: &'static str) -> Result<u64, Refused> {
     let number = integer(word).ok().and_then(|number| u64::try_from(number).ok());
     number.ok_or(Refused::Text(refused))
 }
 
-/// `key… timeout`, as BLPOP and BZPOPMIN have it.
+/// Decodes `key… timeout`, as in BLPOP and BZPOPMIN.
 pub(super) fn pop_or_wait(args: Args<'_>, end: End, sorted: bool) -> Decoded<'_> {
     let last = args.len() - 1;
     let (keys, wait_ms) = (Keys::plain(args.range(1..last)), timeout_of_seconds(args.get(last))?);
     Ok(Command::PopFirst { keys, sorted, end, count: None, wait_ms: Some(wait_ms) })
 }
 
-/// `numkeys key… end [COUNT count]`, as LMPOP and ZMPOP have it. The number stands at `at`; if a time to wait stands
-/// before it, the command waits.
+/// Decodes `numkeys key… end [COUNT count]`, as in LMPOP and ZMPOP, with `numkeys` at index `at`.
+/// The blocking variants have a timeout before it.
 pub(super) fn pop_first(args: Args<'_>, at: usize, sorted: bool) -> Decoded<'_> {
     let wait_ms = if at > 1 { Some(timeout_of_seconds(args.get(1))?) } else { None };
     let keys = counted_keys(args, at, "numkeys")?;
@@ -332,7 +324,7 @@ pub(super) fn pop_first(args: Args<'_>, at: usize, sorted: bool) -> Decoded<'_> 
     Ok(Command::PopFirst { keys, sorted, end, count: count.or(Some(1)), wait_ms })
 }
 
-/// The keys behind their number, which is the argument `at`.
+/// Parses `numkeys key…`, with `numkeys` at index `at`.
 pub(super) fn counted_keys<'a>(
     args: Args<'a>,
     at: usize,

@@ -1,5 +1,5 @@
-//! The commands that requests of memcached's clients become; see `memcached`. Redis clients see them
-//! listed, but are refused when they call one.
+//! The internal commands that memcached requests are translated into; see `memcached`. COMMAND
+//! lists them, but RESP clients cannot call them.
 
 use crate::command::flags::{
     ALLOW_BUSY, ANYTIME, DENYOOM, FAST, NO_AUTH, NOSCRIPT, READONLY, WRITE,
@@ -9,33 +9,33 @@ use crate::command::{Command, Decoded, Refused};
 use crate::memcached::{self, Ask, Expiry, binary};
 use crate::resp::Args;
 
-/// A request of a memcached client.
+/// A memcached request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "commands are decoded in place and never moved")]
 pub enum MemcachedCommand<'a> {
-    /// It concerns one key.
+    /// A request on a single key.
     Ask(Ask<'a>),
     /// `flush_all [delay]`
     Flush {
-        /// When all items expire; 0 is at once.
+        /// When all items expire. 0 means immediately.
         at: Expiry,
     },
     /// `stats [group]`
     Stats {
-        /// Which figures; empty for the general ones.
+        /// The statistics group, or empty for the general statistics.
         group: &'a [u8],
     },
     /// `version`
     Version,
     /// `config get cluster`
     Nodes,
-    /// A request that only wants this answer.
+    /// A no-op with this reply.
     Tell(&'static str),
     /// `quit`
     Quit,
-    /// Asks for the ways to authenticate.
+    /// Lists the SASL mechanisms.
     Mechanisms,
-    /// User and password.
+    /// Authenticates the connection.
     Auth {
         /// The user's name.
         user: &'a [u8],
@@ -44,45 +44,45 @@ pub enum MemcachedCommand<'a> {
     },
 }
 
-/// The groups of figures.
+/// The supported arguments of `stats`.
 const STATS: [&[u8]; 7] = [b"", b"settings", b"items", b"slabs", b"sizes", b"conns", b"reset"];
 
 const WORDS: Arg = Arg::string("request").multiple();
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("mcget", -3, READONLY.and(FAST), |args| ask(args, false))
-        .about("7.2.4", "Reads an item for a memcached client")
+        .about("7.2.4", "Internal: memcached get, gets, mg and me")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, WORDS]),
     Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| ask(args, true))
-        .about("7.2.4", "Writes an item for a memcached client")
+        .about("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::string("value"), WORDS]),
     Spec::new("mctouch", -3, WRITE.and(FAST), |args| ask(args, false))
-        .about("7.2.4", "Changes when an item expires for a memcached client, and may read it")
+        .about("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, WORDS]),
     Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| ask(args, false))
-        .about("7.2.4", "Changes a counter for a memcached client")
+        .about("7.2.4", "Internal: memcached incr, decr and ma")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, WORDS]),
     Spec::new("mcdelete", -3, WRITE.and(FAST), |args| ask(args, false))
-        .about("7.2.4", "Deletes an item for a memcached client, or marks it as stale")
+        .about("7.2.4", "Internal: memcached delete and md")
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
         .args(&[KEY, WORDS]),
     Spec::new("mcflush", -2, WRITE, flush)
-        .about("7.2.4", "Removes all items for a memcached client")
+        .about("7.2.4", "Internal: memcached flush_all")
         .costs("O(1)")
         .categories(&["keyspace", "dangerous"])
         .args(&[WORDS]),
     Spec::new("mcstats", -2, ANYTIME, stats)
-        .about("7.2.4", "Tells figures to a memcached client")
+        .about("7.2.4", "Internal: memcached stats")
         .args(&[WORDS]),
     Spec::new("mcself", -2, ANYTIME.and(FAST), own)
-        .about("7.2.4", "Answers a memcached client's question about the server")
+        .about("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
         .args(&[WORDS]),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
-        .about("7.2.4", "Logs a memcached client in")
+        .about("7.2.4", "Internal: memcached authentication")
         .args(&[WORDS]),
 ];
 
@@ -95,7 +95,7 @@ fn ask(args: Args<'_>, has_value: bool) -> Decoded<'_> {
     Ok(Command::Memcached(MemcachedCommand::Ask(memcached::ask(args.get(1), value, words)?)))
 }
 
-/// The header of a binary request, which is its last argument.
+/// The header of a binary request, which the parser passes as the last argument.
 fn header(args: Args<'_>) -> Option<&[u8]> {
     let last = args.get(args.len() - 1);
     (last.first() == Some(&binary::REQUEST)).then_some(last)
@@ -154,7 +154,7 @@ fn auth(args: Args<'_>) -> Decoded<'_> {
     let command = match header(args) {
         Some(header) if header.get(1) == Some(&binary::SASL_LIST) => MemcachedCommand::Mechanisms,
         Some(_) => {
-            // An identity to act for, the user and the password.
+            // SASL PLAIN: authorisation identity, username and password, separated by NUL.
             let mut words = args.try_get(2).unwrap_or_default().splitn(3, |byte| *byte == 0);
             let (Some(b"PLAIN"), Some(_), Some(user), Some(password)) =
                 (args.try_get(1), words.next(), words.next(), words.next())

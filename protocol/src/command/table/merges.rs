@@ -1,4 +1,5 @@
-//! Commands that make one set of several: SINTER, ZUNIONSTORE and their relatives.
+//! Union, intersection and difference of sets and sorted sets: SINTER, ZUNIONSTORE and related
+//! commands.
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -8,57 +9,57 @@ use crate::resp::{Args, parse_f64};
 
 use super::lists::{counted_keys, natural};
 
-/// A set made of others.
+/// A union, intersection or difference.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Merge<'a> {
-    /// The sets. If the result is stored, the first key is its own.
+    /// The source keys, preceded by the destination if the result is stored.
     pub keys: Keys<'a>,
     /// Whether the result is stored.
     pub stores: bool,
-    /// What is in the result.
+    /// The set operation.
     pub how: MergeHow,
     /// The result is a sorted set.
     pub sorted: bool,
-    /// What the scores of each set are multiplied with; empty for 1.
+    /// `WEIGHTS`: a score multiplier for each source. Empty means 1 for all.
     pub weights: Args<'a>,
-    /// The score of a member that several sets have.
+    /// How to combine the scores of a member that occurs in several sources.
     pub aggregate: Aggregate,
-    /// What is answered if nothing is stored.
+    /// The reply, if the result is not stored.
     pub reply: MergeReply,
-    /// What is wrong with the rest of the request. It matters only if all keys are sets.
+    /// An error in the options. It is reported only after the keys have passed the type check.
     pub refused: Option<&'static str>,
 }
 
-/// Which members a merge has.
+/// A set operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeHow {
-    /// Those that any set has.
+    /// Union.
     Union,
-    /// Those that all sets have.
+    /// Intersection.
     Inter,
-    /// Those that only the first set has.
+    /// The first set minus all others.
     Diff,
 }
 
-/// How scores of the same member become one.
+/// How to combine the scores of a member: the `AGGREGATE` option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aggregate {
-    /// They are added.
+    /// Their sum.
     Sum,
-    /// The lowest counts.
+    /// The minimum.
     Min,
-    /// The highest counts.
+    /// The maximum.
     Max,
 }
 
-/// What a merge answers.
+/// The reply to a set operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeReply {
     /// The members.
     Members,
     /// The members with their scores.
     Scores,
-    /// Their number; counting ends at this one, unless it is 0.
+    /// The cardinality, capped at this limit unless it is 0.
     Count(u64),
 }
 
@@ -84,40 +85,40 @@ const ANY_ORDER: &[&str] = &["nondeterministic_output_order"];
 
 pub(super) const SETS: &[Spec] = &[
     Spec::new("sinter", -2, READONLY, |args| plain(args, MergeHow::Inter, false))
-        .about("1.0.0", "Answers with the members that all these sets have")
+        .about("1.0.0", "Returns the intersection of sets")
         .costs(ALL)
         .tips(ANY_ORDER)
         .keys(READS)
         .args(&[KEY.multiple()]),
     Spec::new("sinterstore", -3, WRITE.and(DENYOOM), |args| plain(args, MergeHow::Inter, true))
-        .about("1.0.0", "Stores the members that all these sets have")
+        .about("1.0.0", "Stores the intersection of sets")
         .costs(ALL)
         .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
         .args(&[TARGET, SOURCES]),
     Spec::new("sintercard", -3, READONLY, |args| count(args, false))
-        .about("7.0.0", "Counts the members that all these sets have")
+        .about("7.0.0", "Returns the cardinality of the intersection of sets")
         .costs(ALL)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
     Spec::new("sunion", -2, READONLY, |args| plain(args, MergeHow::Union, false))
-        .about("1.0.0", "Answers with the members that any of these sets has")
+        .about("1.0.0", "Returns the union of sets")
         .costs(ALL)
         .tips(ANY_ORDER)
         .keys(READS)
         .args(&[KEY.multiple()]),
     Spec::new("sunionstore", -3, WRITE.and(DENYOOM), |args| plain(args, MergeHow::Union, true))
-        .about("1.0.0", "Stores the members that any of these sets has")
+        .about("1.0.0", "Stores the union of sets")
         .costs(ALL)
         .keys(STORES)
         .args(&[TARGET, SOURCES]),
     Spec::new("sdiff", -2, READONLY, |args| plain(args, MergeHow::Diff, false))
-        .about("1.0.0", "Answers with the members that only the first of these sets has")
+        .about("1.0.0", "Returns the difference between the first set and the others")
         .costs(ALL)
         .tips(ANY_ORDER)
         .keys(READS)
         .args(&[KEY.multiple()]),
     Spec::new("sdiffstore", -3, WRITE.and(DENYOOM), |args| plain(args, MergeHow::Diff, true))
-        .about("1.0.0", "Stores the members that only the first of these sets has")
+        .about("1.0.0", "Stores the difference between the first set and the others")
         .costs(ALL)
         .keys(STORES)
         .args(&[TARGET, SOURCES]),
@@ -125,43 +126,43 @@ pub(super) const SETS: &[Spec] = &[
 
 pub(super) const SORTED: &[Spec] = &[
     Spec::new("zinter", -3, READONLY, |args| scored(args, MergeHow::Inter, "zinter"))
-        .about("6.2.0", "Answers with the members that all these sorted sets have")
+        .about("6.2.0", "Returns the intersection of sorted sets")
         .costs(ALL_SORTED)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
     Spec::new("zinterstore", -4, WRITE.and(DENYOOM), |args| {
         scored(args, MergeHow::Inter, "zinterstore")
     })
-    .about("2.0.0", "Stores the members that all these sorted sets have")
+    .about("2.0.0", "Stores the intersection of sorted sets")
     .costs(ALL_SORTED)
     .keys(STORES_COUNTED)
     .args(&[TARGET, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
     Spec::new("zintercard", -3, READONLY, |args| count(args, true))
-        .about("7.0.0", "Counts the members that all these sorted sets have")
+        .about("7.0.0", "Returns the cardinality of the intersection of sorted sets")
         .costs(ALL)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
     Spec::new("zunion", -3, READONLY, |args| scored(args, MergeHow::Union, "zunion"))
-        .about("6.2.0", "Answers with the members that any of these sorted sets has")
+        .about("6.2.0", "Returns the union of sorted sets")
         .costs(ALL_SORTED)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
     Spec::new("zunionstore", -4, WRITE.and(DENYOOM), |args| {
         scored(args, MergeHow::Union, "zunionstore")
     })
-    .about("2.0.0", "Stores the members that any of these sorted sets has")
+    .about("2.0.0", "Stores the union of sorted sets")
     .costs(ALL_SORTED)
     .keys(STORES_COUNTED)
     .args(&[TARGET, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
     Spec::new("zdiff", -3, READONLY, |args| scored(args, MergeHow::Diff, "zdiff"))
-        .about("6.2.0", "Answers with the members that only the first of these sorted sets has")
+        .about("6.2.0", "Returns the difference between the first sorted set and the others")
         .costs(ALL_SORTED)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), WITH_SCORES]),
     Spec::new("zdiffstore", -4, WRITE.and(DENYOOM), |args| {
         scored(args, MergeHow::Diff, "zdiffstore")
     })
-    .about("6.2.0", "Stores the members that only the first of these sorted sets has")
+    .about("6.2.0", "Stores the difference between the first sorted set and the others")
     .costs(ALL_SORTED)
     .keys(STORES_COUNTED)
     .args(&[TARGET, NUMKEYS, SOURCES]),
@@ -224,7 +225,7 @@ fn scored<'a>(args: Args<'a>, how: MergeHow, name: &'static str) -> Decoded<'a> 
     Ok(Command::Merge(merge))
 }
 
-/// Reads what stands behind the keys.
+/// Parses the options after the keys.
 fn options<'a>(
     args: Args<'a>,
     sources: usize,

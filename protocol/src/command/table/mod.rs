@@ -1,8 +1,8 @@
-//! All commands, with one file per group: their syntax, the decoding of their arguments, and the
-//! documentation that COMMAND returns. A name leads to its row like this:
+//! The command table, with one file per group: syntax, decoders, and the documentation that COMMAND
+//! returns. Lookup uses a hash table built at compile time:
 //!
 //! ```text
-//! word of the name ─► SLOTS[1024] ─► COMMANDS[row]     linear probing, NO_NAME ends the search
+//! encoded name ─► BUCKETS[1024] ─► COMMANDS[row]     linear probing, EMPTY_NAME ends the search
 //! ```
 
 pub(super) mod acl;
@@ -34,7 +34,7 @@ use super::name::{self, NO_NAME};
 use super::{Refused, Spec};
 use crate::resp::Args;
 
-/// The rows of each group in Redis' documentation, and the ACL categories of those that name none.
+/// For each documentation group: its name, its default ACL categories and its commands.
 const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("string", &["string"], strings::ROWS),
     ("bitmap", &["bitmap"], bits::ROWS),
@@ -63,10 +63,10 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
 const ROW_COUNT: usize = count(false);
 const SUBCOMMAND_COUNT: usize = count(true);
 
-/// Commands and sub-commands together: one more than the largest [`Spec::id`].
+/// The number of commands and subcommands: one more than the largest [`Spec::id`].
 pub const SPEC_COUNT: usize = ROW_COUNT + SUBCOMMAND_COUNT;
 
-/// Rows of all groups, or the sub-commands inside them.
+/// Counts either the top-level commands or the subcommands.
 const fn count(subcommands: bool) -> usize {
     let (mut count, mut group) = (0, 0);
     while group < GROUPS.len() {
@@ -80,7 +80,7 @@ const fn count(subcommands: bool) -> usize {
     count
 }
 
-/// Every command, and then every sub-command, each with its number and its group.
+/// All commands and all subcommands, with their IDs and groups assigned.
 static ALL: ([Spec; ROW_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
     let any = GROUPS[0].2[0];
     let (mut rows, mut subcommands) = ([any; ROW_COUNT], [any; SUBCOMMAND_COUNT]);
@@ -103,7 +103,7 @@ static ALL: ([Spec; ROW_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
     (rows, subcommands)
 };
 
-/// The commands, their sub-commands being the numbered ones.
+/// The commands, with `subcommands` pointing at the entries in `ALL`, which have IDs.
 static TABLE: [Spec; ROW_COUNT] = {
     let (mut rows, mut row) = (ALL.0, 0);
     let mut left: &'static [Spec] = &ALL.1;
@@ -114,13 +114,13 @@ static TABLE: [Spec; ROW_COUNT] = {
     rows
 };
 
-/// Every command offered; sub-commands stand in their containers.
+/// All top-level commands. Subcommands are nested in their containers.
 pub static COMMANDS: &[Spec] = &TABLE;
 
 const SLOT_COUNT: usize = 1024;
 const _: () = assert!(ROW_COUNT * 2 < SLOT_COUNT);
 
-/// A row and its name as a word; `NO_NAME` ends the search.
+/// A bucket of the lookup table. `EMPTY_NAME` marks an empty one.
 #[derive(Clone, Copy)]
 struct Slot {
     word: u64,
@@ -143,17 +143,16 @@ static SLOTS: [Slot; SLOT_COUNT] = {
     slots
 };
 
-/// Found by trial, so that the most frequent names collide with no other. Those that collide are still
-/// found.
+/// Chosen by search so that the most common commands need a single probe. Affects only speed.
 const MULTIPLIER: u64 = 0x5c92_133c_e896_d5c7;
 
-/// A slot for a name's word.
+/// The first bucket to probe for an encoded name.
 #[inline]
 const fn place(word: u64) -> usize {
     (word.wrapping_mul(MULTIPLIER) >> (64 - SLOT_COUNT.ilog2())) as usize
 }
 
-/// The command of this name, in any mixture of capitals.
+/// Looks up a command by name, ignoring case.
 #[inline]
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
@@ -171,7 +170,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The command or sub-command of a full name such as `client|kill`.
+/// Looks up a command or subcommand by its full name, such as `client|kill`.
 #[must_use]
 pub fn find_full(full_name: &[u8]) -> Option<&'static Spec> {
     match full_name.iter().position(|byte| *byte == b'|') {
@@ -181,32 +180,32 @@ pub fn find_full(full_name: &[u8]) -> Option<&'static Spec> {
 }
 
 impl Spec {
-    /// The row of the request `args`, whose name exists and whose arity is right.
+    /// Looks up the entry for the request `args` and checks its arity.
     ///
     /// # Errors
-    /// With the error to answer.
+    /// The error to send to the client.
     ///
     /// # Panics
-    /// When `args` is empty, which no parser gives.
+    /// If `args` is empty, which the parsers rule out.
     #[inline]
     pub fn of(args: Args<'_>) -> Result<&'static Self, Refused> {
         Self::of_sound(args).ok_or_else(|| Self::refused(args))
     }
 
-    /// The row of the request `args`; `None` when [`Spec::of`] has an error for it.
+    /// Like [`Spec::of`], but returns `None` instead of building an error.
     ///
     /// # Panics
-    /// When `args` is empty, which no parser gives.
+    /// If `args` is empty, which the parsers rule out.
     #[inline]
     #[must_use]
     pub fn of_sound(args: Args<'_>) -> Option<&'static Self> {
         Self::named(args).filter(|spec| spec.takes(args.len()))
     }
 
-    /// The row that the request `args` names, whatever its other arguments are.
+    /// Looks up the entry for the request `args` without checking its arity.
     ///
     /// # Panics
-    /// When `args` is empty, which no parser gives.
+    /// If `args` is empty, which the parsers rule out.
     #[inline]
     #[must_use]
     pub fn named(args: Args<'_>) -> Option<&'static Self> {
@@ -217,7 +216,7 @@ impl Spec {
         args.try_get(1).map_or(Some(spec), |word| spec.subcommand(word))
     }
 
-    /// Why a request has no row.
+    /// The error for a request with an unknown name or the wrong arity.
     #[cold]
     fn refused(args: Args<'_>) -> Refused {
         match (Self::named(args), find(args.get(0))) {
@@ -227,7 +226,7 @@ impl Spec {
         }
     }
 
-    /// The sub-command of this name, in any mixture of capitals.
+    /// Looks up a subcommand by name, ignoring case.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Self> {
         self.subcommands.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
@@ -243,8 +242,8 @@ mod tests {
         for (row, spec) in COMMANDS.iter().enumerate() {
             assert_eq!(spec.name, spec.name.to_ascii_lowercase());
             for name in [spec.name.to_string(), spec.name.to_ascii_uppercase()] {
-                let found = find(name.as_bytes()).expect("the name stands in the table");
-                assert!(std::ptr::eq(found, &COMMANDS[row]), "{name} is there twice");
+                let found = find(name.as_bytes()).expect("the name is in the table");
+                assert!(std::ptr::eq(found, &COMMANDS[row]), "{name} is a duplicate");
             }
         }
         for name in ["", "g", "gett", "ge", "unknown", "set\0", "\u{7}et"] {
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn searches_are_short() {
+    fn probe_sequences_are_short() {
         let probes = |name: &str| {
             let mut slot = place(name::word(name.as_bytes()));
             let mut probes = 1;

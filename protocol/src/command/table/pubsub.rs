@@ -1,18 +1,18 @@
-//! Messages to whoever has subscribed.
+//! Pub/sub commands.
 
 use crate::command::flags::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
 use crate::command::spec::{Arg, KeySpec, Spec};
 use crate::command::{Command, Decoded, Flags, Refused};
 use crate::resp::Args;
 
-/// What a client can subscribe to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Topic {
-    /// `SUBSCRIBE`: the channel of this name.
+    /// `SUBSCRIBE`: a channel.
     Channel,
-    /// `PSUBSCRIBE`: all channels whose names match.
+    /// `PSUBSCRIBE`: all channels that match a pattern.
     Pattern,
-    /// `SSUBSCRIBE`: the channel of this name for `SPUBLISH`, apart from all others.
+    /// `SSUBSCRIBE`: a shard channel. These have their own namespace, used by `SPUBLISH`.
     ShardChannel,
 }
 
@@ -36,44 +36,44 @@ const ABOUT_CLIENT: Flags = ANYTIME.and(NOSCRIPT);
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("subscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::Channel, args))
-        .about("2.0.0", "Listens to channels")
+        .about("2.0.0", "Subscribes to pub/sub channels")
         .costs("O(N) with N the number of channels")
         .args(&[Arg::string("channel").multiple()]),
     Spec::new("unsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::Channel, args))
-        .about("2.0.0", "Stops listening to channels, or to all")
+        .about("2.0.0", "Unsubscribes from the given channels, or from all")
         .costs("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
     Spec::new("psubscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::Pattern, args))
-        .about("2.0.0", "Listens to all channels whose names match")
+        .about("2.0.0", "Subscribes to the channels that match glob patterns")
         .costs("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").multiple()]),
     Spec::new("punsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::Pattern, args))
-        .about("2.0.0", "Stops listening to patterns, or to all")
+        .about("2.0.0", "Unsubscribes from the given patterns, or from all")
         .costs("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").optional().multiple()]),
     Spec::new("ssubscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::ShardChannel, args))
-        .about("7.0.0", "Listens to shard channels")
+        .about("7.0.0", "Subscribes to shard channels")
         .costs("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .runs_here()
         .args(&[Arg::string("shardchannel").multiple()]),
     Spec::new("sunsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::ShardChannel, args))
-        .about("7.0.0", "Stops listening to shard channels, or to all")
+        .about("7.0.0", "Unsubscribes from the given shard channels, or from all")
         .costs("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .runs_here()
         .args(&[Arg::string("shardchannel").optional().multiple()]),
     Spec::new("publish", 3, PUBLISHES, |args| publish(Topic::Channel, args))
-        .about("2.0.0", "Sends a message to a channel")
+        .about("2.0.0", "Publishes a message to a channel")
         .costs("O(N+M) with N the channel's subscribers and M the number of all patterns")
         .args(&[Arg::string("channel"), Arg::string("message")]),
     Spec::new("spublish", 3, PUBLISHES, |args| publish(Topic::ShardChannel, args))
-        .about("7.0.0", "Sends a message to a shard channel")
+        .about("7.0.0", "Publishes a message to a shard channel")
         .costs("O(N) with N the channel's subscribers")
         .keys(&[KeySpec::one(1, &["not_key"])])
         .runs_here()
         .args(&[Arg::string("shardchannel"), Arg::string("message")]),
-    Spec::container("pubsub", "2.8.0", "Tells who listens to what", PUBSUB_COMMANDS),
+    Spec::container("pubsub", "2.8.0", "Inspects the pub/sub state", PUBSUB_COMMANDS),
 ];
 
 const PUBSUB_COMMANDS: &[Spec] = &[
@@ -82,24 +82,24 @@ const PUBSUB_COMMANDS: &[Spec] = &[
         .costs("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|numsub", -2, ANYTIME, |args| numsub(Topic::Channel, args))
-        .about("2.8.0", "Counts the subscribers of channels, without those of patterns")
+        .about("2.8.0", "Returns the subscriber count of channels, excluding pattern subscribers")
         .costs("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
     Spec::new("pubsub|numpat", 2, ANYTIME, |_| Ok(Command::PubSub(PubSubCommand::NumPat)))
-        .about("2.8.0", "Counts the patterns that have subscribers"),
+        .about("2.8.0", "Returns the number of patterns that have subscribers"),
     Spec::new("pubsub|shardchannels", -2, ANYTIME, |args| channels(Topic::ShardChannel, args))
         .about("7.0.0", "Lists the shard channels that have subscribers")
         .costs("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|shardnumsub", -2, ANYTIME, |args| numsub(Topic::ShardChannel, args))
-        .about("7.0.0", "Counts the subscribers of shard channels")
+        .about("7.0.0", "Returns the subscriber count of shard channels")
         .costs("O(N) with N the number of channels")
         .args(&[Arg::string("shardchannel").optional().multiple()]),
     Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::PubSub(PubSubCommand::Help)))
-        .about("6.2.0", "Explains the sub-commands"),
+        .about("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
-/// The channels that a request listens to or sends to, and whether they are patterns.
+/// The channels that a request subscribes or publishes to, and whether they are patterns.
 #[must_use]
 pub fn channels_of<'a>(spec: &Spec, request: Args<'a>) -> Option<(Args<'a>, bool)> {
     match spec.name {
@@ -130,12 +130,12 @@ fn channels(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     Ok(Command::PubSub(PubSubCommand::Channels { topic, pattern: args.try_get(2) }))
 }
 
-/// Most channels that PUBSUB NUMSUB counts at once.
+/// The maximum number of channels in one PUBSUB NUMSUB.
 const COUNTED_CHANNELS_MAX: usize = 10_000;
 
 fn numsub(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 2 + COUNTED_CHANNELS_MAX {
-        return Err(Refused::Text("ERR too many channels: ask for 10000 at a time"));
+        return Err(Refused::Text("ERR too many channels: request at most 10000 at a time"));
     }
     Ok(Command::PubSub(PubSubCommand::NumSub { topic, channels: args.slice(2) }))
 }

@@ -1,4 +1,4 @@
-//! Scripts.
+//! Scripting commands.
 
 use crate::command::flags::{
     ALLOW_BUSY, Flags, LOADING, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT, SKIP_MONITOR,
@@ -40,43 +40,38 @@ const fn arguments(script: Arg) -> [Arg; 4] {
     [script, Arg::integer("numkeys"), keys, args]
 }
 
-/// The script that a client wants to run.
+/// Identifies the script or function to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program<'a> {
-    /// `EVAL`: its text.
+    /// `EVAL`: the source code.
     Text(&'a [u8]),
-    /// `EVALSHA`: its name.
+    /// `EVALSHA`: the SHA-1 digest of the source.
     Sha1(&'a [u8]),
-    /// `FCALL`: a function of a library.
+    /// `FCALL`: a function name.
     Function(&'a [u8]),
 }
 
 pub(super) const ROWS: &[Spec] = &[
     writes("eval", |args| evaluate(args, Program::Text, false))
-        .about("2.6.0", "Runs a script in Lua")
+        .about("2.6.0", "Runs a Lua script")
         .args(OF_TEXT),
     writes("evalsha", |args| evaluate(args, Program::Sha1, false))
-        .about("2.6.0", "Runs a script that the server has, named by its SHA-1")
+        .about("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
         .args(OF_SHA1),
     writes("fcall", |args| evaluate(args, Program::Function, false))
-        .about("7.0.0", "Runs a function of a library")
+        .about("7.0.0", "Calls a library function")
         .args(OF_FUNCTION),
     reads("eval_ro", |args| evaluate(args, Program::Text, true))
-        .about("7.0.0", "Runs a script in Lua that only reads")
+        .about("7.0.0", "Runs a read-only Lua script")
         .args(OF_TEXT),
     reads("evalsha_ro", |args| evaluate(args, Program::Sha1, true))
-        .about("7.0.0", "Runs a script that the server has and that only reads")
+        .about("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest")
         .args(OF_SHA1),
     reads("fcall_ro", |args| evaluate(args, Program::Function, true))
-        .about("7.0.0", "Runs a function of a library that only reads")
+        .about("7.0.0", "Calls a read-only library function")
         .args(OF_FUNCTION),
-    Spec::container("script", "2.6.0", "Deals with scripts", SCRIPT),
-    Spec::container(
-        "function",
-        "7.0.0",
-        "Deals with libraries of functions",
-        functions::SUBCOMMANDS,
-    ),
+    Spec::container("script", "2.6.0", "Manages the Lua script cache", SCRIPT),
+    Spec::container("function", "7.0.0", "Manages function libraries", functions::SUBCOMMANDS),
 ];
 
 const WRITTEN: &[KeySpec] = &[KeySpec::counted(2, 1, &["RW", "access", "update"])];
@@ -84,14 +79,14 @@ const READ: &[KeySpec] = &[KeySpec::counted(2, 1, &["RO", "access"])];
 
 const fn writes(name: &'static str, decode: Decode) -> Spec {
     Spec::new(name, -3, RUNS.and(WRITE), decode)
-        .costs("The sum of what it calls")
+        .costs("Depends on the script")
         .keys(WRITTEN)
         .runs_here()
 }
 
 const fn reads(name: &'static str, decode: Decode) -> Spec {
     Spec::new(name, -3, RUNS.and(READONLY), decode)
-        .costs("The sum of what it calls")
+        .costs("Depends on the script")
         .keys(READ)
         .runs_here()
 }
@@ -100,19 +95,19 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|load", 3, NOSCRIPT.and(STALE), |args| {
         Ok(Command::Script(ScriptCommand::Load { script: args.get(2) }))
     })
-    .about("2.6.0", "Makes a script known")
+    .about("2.6.0", "Adds a script to the script cache and returns its SHA-1 digest")
     .costs("O(N) with N the script's length")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("script")]),
     Spec::new("script|exists", -3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Exists { sha1s: args.slice(2) }))
     })
-    .about("2.6.0", "Tells which scripts are known")
+    .about("2.6.0", "Checks whether scripts are in the script cache")
     .costs("O(N) with N the number of scripts")
     .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
     .args(&[Arg::string("sha1").multiple()]),
     Spec::new("script|flush", -2, NOSCRIPT, flush)
-        .about("2.6.0", "Forgets all scripts")
+        .about("2.6.0", "Empties the script cache")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::one_of("async", &[Arg::word("ASYNC"), Arg::word("SYNC")])
             .optional()
@@ -120,13 +115,13 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Script(ScriptCommand::Kill))
     })
-    .about("2.6.0", "Stops the script that is running")
+    .about("2.6.0", "Terminates the running script")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("script|help", 2, LOADING.and(STALE), |_| Ok(Command::Script(ScriptCommand::Help)))
-        .about("5.0.0", "Explains the sub-commands"),
+        .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
-/// `command program numkeys key… arg…`
+/// Decodes `command script numkeys key… arg…`.
 fn evaluate<'a>(
     args: Args<'a>,
     program: fn(&'a [u8]) -> Program<'a>,

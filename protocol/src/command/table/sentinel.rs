@@ -1,4 +1,4 @@
-//! SENTINEL, for clients that look for their server that way.
+//! SENTINEL, for clients that use it for service discovery.
 
 use crate::command::Command;
 use crate::command::flags::{LOADING, STALE};
@@ -26,7 +26,7 @@ pub enum SentinelCommand {
 pub(super) const ROWS: &[Spec] = &[Spec::container(
     "sentinel",
     "2.8.4",
-    "Answers clients of Sentinel: this node is the master of any name",
+    "Emulates Sentinel discovery: this node is the master for every name",
     SENTINEL,
 )];
 
@@ -36,44 +36,44 @@ const SENTINEL: &[Spec] = &[
     Spec::new("sentinel|get-master-addr-by-name", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Address))
     })
-    .about("2.8.4", "Tells the address through which the client reached this node")
+    .about("2.8.4", "Returns the address through which the client reached this node")
     .args(NAME),
     Spec::new("sentinel|masters", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Masters))
     })
-    .about("2.8.4", "Describes this node as the only master"),
+    .about("2.8.4", "Lists this node as the only master"),
     Spec::new("sentinel|master", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Master))
     })
-    .about("2.8.4", "Describes this node as the master of that name")
+    .about("2.8.4", "Returns this node as the master of the given name")
     .args(NAME),
     Spec::new("sentinel|sentinels", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Others))
     })
-    .about("2.8.4", "Lists no other Sentinels")
+    .about("2.8.4", "Returns an empty list, because there are no other Sentinels")
     .args(NAME),
     Spec::new("sentinel|replicas", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Others))
     })
-    .about("5.0.0", "Lists no replicas, since any node answers any key")
+    .about("5.0.0", "Returns an empty list, because every node serves every key")
     .args(NAME),
     Spec::new("sentinel|slaves", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Others))
     })
-    .about("2.8.0", "Lists no replicas, under its old name")
+    .about("2.8.0", "Returns an empty list; alias of SENTINEL REPLICAS")
     .deprecated("5.0.0", "`SENTINEL REPLICAS`")
     .args(NAME),
     Spec::new("sentinel|ckquorum", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Quorum))
     })
-    .about("2.8.4", "Says that this node can be used")
+    .about("2.8.4", "Reports that the quorum is reachable")
     .args(NAME),
     Spec::new("sentinel|myid", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::MyId))
     })
-    .about("6.2.0", "Tells this node's identifier"),
+    .about("6.2.0", "Returns the ID of this node"),
     Spec::new("sentinel|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Help))
     })
-    .about("6.2.0", "Explains the sub-commands"),
+    .about("6.2.0", "Lists the subcommands with their syntax"),
 ];

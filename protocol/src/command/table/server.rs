@@ -1,4 +1,4 @@
-//! The server: its databases, settings, memory and what it records.
+//! Server commands: databases, configuration, persistence, memory and diagnostics.
 
 use crate::command::flags::{
     ADMIN, ALLOW_BUSY, ANYTIME, FAST, Flags, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT,
@@ -12,10 +12,10 @@ use crate::resp::{Args, parse_i64};
 use super::acl;
 use super::introspection::{self, CommandCommand};
 
-/// How FLUSHDB and FLUSHALL go about it.
+/// The mode of FLUSHDB and FLUSHALL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FlushMode {
-    /// Nothing said.
+    /// No mode given.
     #[default]
     Default,
     /// `ASYNC`
@@ -31,9 +31,9 @@ pub struct Shutdown {
     pub save: Option<bool>,
     /// `NOW`: do not wait for replicas.
     pub now: bool,
-    /// `FORCE`: ignore what would prevent it.
+    /// `FORCE`: ignore errors that would prevent the shutdown.
     pub force: bool,
-    /// `ABORT`: take a shutdown under way back.
+    /// `ABORT`: cancel a shutdown in progress.
     pub abort: bool,
 }
 
@@ -61,9 +61,9 @@ pub enum MemoryCommand<'a> {
     Usage { key: &'a [u8], samples: Option<u64> },
     /// `STATS`
     Stats,
-    /// `MAP`: ours.
+    /// `MAP` (Velodrome extension).
     Map,
-    /// `FORECAST`: ours.
+    /// `FORECAST` (Velodrome extension).
     Forecast,
     /// `DOCTOR`
     Doctor,
@@ -79,7 +79,7 @@ pub enum MemoryCommand<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum SlowlogCommand {
-    /// `GET [count]`; `None` for all (`-1`), 10 when nothing is said.
+    /// `GET [count]`. The count defaults to 10; `None` (`-1`) means all entries.
     Get { count: Option<u64> },
     /// `LEN`
     Len,
@@ -97,11 +97,11 @@ pub enum LatencyCommand<'a> {
     Latest,
     /// `HISTORY event`
     History { event: &'a [u8] },
-    /// `RESET [event…]`; none for all.
+    /// `RESET [event…]`. No events means all.
     Reset { events: Args<'a> },
-    /// `HISTOGRAM [command…]`; none for all.
+    /// `HISTOGRAM [command…]`. No commands means all.
     Histogram { commands: Args<'a> },
-    /// `COMMANDS`: ours.
+    /// `COMMANDS` (Velodrome extension).
     Commands,
     /// `HELP`
     Help,
@@ -120,74 +120,72 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("flushdb", -1, WRITE, |args| {
         Ok(Command::FlushDb { mode: flush_mode(args.slice(1)).ok_or(Refused::Syntax)? })
     })
-    .about("1.0.0", "Deletes every key of the database")
-    .costs("O(1) at once, O(N) in the background")
+    .about("1.0.0", "Deletes all keys in the current database")
+    .costs("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .args(FLUSH_MODE),
     Spec::new("flushall", -1, WRITE, |args| {
         Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(Refused::Syntax)? })
     })
-    .about("1.0.0", "Deletes every key of every database")
-    .costs("O(1) at once, O(N) in the background")
+    .about("1.0.0", "Deletes all keys in all databases")
+    .costs("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .args(FLUSH_MODE),
     Spec::new("swapdb", 3, WRITE.and(FAST), swapdb)
-        .about("4.0.0", "Lets two databases change places")
+        .about("4.0.0", "Swaps the contents of two databases")
         .costs("O(N) with N the watched keys of both databases")
         .categories(&["keyspace", "dangerous"])
         .args(&[Arg::integer("index1"), Arg::integer("index2")]),
     Spec::new("monitor", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Monitor))
-        .about("1.0.0", "Shows this connection every command that the server runs"),
+        .about("1.0.0", "Streams every command that the server executes"),
     Spec::new("dbsize", 1, READONLY.and(FAST), |_| Ok(Command::DbSize))
-        .about("1.0.0", "Counts the keys of the database")
+        .about("1.0.0", "Returns the number of keys in the current database")
         .categories(&["keyspace"])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),
     Spec::new("info", -1, LOADING.and(STALE), |args| Ok(Command::Info { sections: args.slice(1) }))
-        .about("1.0.0", "Reports on the server, section by section")
+        .about("1.0.0", "Returns server information and statistics, by section")
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[Arg::string("section").optional().multiple()]),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
-        .about("7.2.4", "Tells the figures that each core has published last, as JSON")
-        .costs("O(N) with N the number of cores")
+        .about("7.2.4", "Returns the latest metrics of each shard, as JSON")
+        .costs("O(N) with N the number of shards")
         .tips(&["nondeterministic_output"]),
     Spec::new("time", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::Time))
-        .about("2.6.0", "Tells the server's time")
+        .about("2.6.0", "Returns the server's current time")
         .tips(&["nondeterministic_output"]),
     Spec::new("role", 1, ANYTIME.and(FAST), |_| Ok(Command::Role))
-        .about("2.8.12", "Tells the node's part in replication")
+        .about("2.8.12", "Returns the node's replication role")
         .categories(&["admin", "dangerous"]),
     Spec::new("save", 1, SAVES.and(NO_MULTI), |_| Ok(Command::Save))
-        .about("1.0.0", "Writes a snapshot, and answers when it is on the disk")
+        .about("1.0.0", "Writes a snapshot and replies once it is on disk")
         .costs("O(N) with N the number of keys"),
-    Spec::new("bgsave", -1, SAVES, bgsave).about("1.0.0", "Begins a snapshot").args(&[Arg::word(
-        "SCHEDULE",
-    )
-    .optional()
-    .since("3.2.2")]),
+    Spec::new("bgsave", -1, SAVES, bgsave)
+        .about("1.0.0", "Writes a snapshot in the background")
+        .args(&[Arg::word("SCHEDULE").optional().since("3.2.2")]),
     Spec::new("bgrewriteaof", 1, SAVES, |_| Ok(Command::BgRewriteAof))
-        .about("1.0.0", "Begins a snapshot, which replaces the log"),
+        .about("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
     Spec::new("lastsave", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::LastSave))
-        .about("1.0.0", "Tells when the last snapshot was written")
+        .about("1.0.0", "Returns the Unix time of the last snapshot")
         .categories(&["admin", "dangerous"])
         .tips(&["nondeterministic_output"]),
     Spec::new("shutdown", -1, ANYTIME.and(ADMIN).and(NO_MULTI).and(ALLOW_BUSY), shutdown)
-        .about("1.0.0", "Ends the server")
+        .about("1.0.0", "Shuts down the server")
         .args(&[
             Arg::one_of("nosave_save", &[Arg::word("NOSAVE"), Arg::word("SAVE")]).optional(),
             Arg::word("NOW").optional().since("7.0.0"),
             Arg::word("FORCE").optional().since("7.0.0"),
             Arg::word("ABORT").optional().since("7.0.0"),
         ]),
-    Spec::container("acl", "6.0.0", "Deals with users and their rights", acl::SUBCOMMANDS),
+    Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
     Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
-    Spec::container("memory", "4.0.0", "Looks at memory", MEMORY),
-    Spec::container("slowlog", "2.2.12", "Deals with the log of slow commands", SLOWLOG),
-    Spec::container("latency", "2.8.13", "Looks at latencies", LATENCY),
+    Spec::container("memory", "4.0.0", "Inspects memory usage", MEMORY),
+    Spec::container("slowlog", "2.2.12", "Inspects the slow log", SLOWLOG),
+    Spec::container("latency", "2.8.13", "Inspects latency statistics", LATENCY),
     Spec::new("command", -1, LOADING.and(STALE), |_| Ok(Command::Command(CommandCommand::All)))
-        .about("2.8.13", "Describes every command")
+        .about("2.8.13", "Returns the metadata of all commands")
         .costs("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
@@ -195,13 +193,13 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("hotkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::HotKeys { count: count(args)? })
     })
-    .about("7.2.4", "Names the keys with more than 1 % of the last minute's traffic")
+    .about("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic")
     .tips(RANKING_TIPS)
     .args(COUNT),
     Spec::new("bigkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::BigKeys { count: count(args)? })
     })
-    .about("7.2.4", "Names the keys whose items take most memory")
+    .about("7.2.4", "Lists the keys that use the most memory")
     .tips(RANKING_TIPS)
     .args(COUNT),
 ];
@@ -210,11 +208,11 @@ const CONFIG: &[Spec] = &[
     Spec::new("config|get", -3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Config(ConfigCommand::Get { patterns: args.slice(2) }))
     })
-    .about("2.0.0", "Reads settings")
+    .about("2.0.0", "Returns the configuration parameters that match glob patterns")
     .costs("O(N) with N the number of settings")
     .args(&[Arg::block("parameter", &[Arg::string("parameter")]).multiple()]),
     Spec::new("config|set", -4, ANYTIME.and(ADMIN), config_set)
-        .about("2.0.0", "Changes settings while the server runs")
+        .about("2.0.0", "Sets configuration parameters at runtime")
         .costs("O(N) with N the number of settings")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::block("parameter_value", &[Arg::string("parameter"), Arg::string("value")])
@@ -222,105 +220,105 @@ const CONFIG: &[Spec] = &[
     Spec::new("config|resetstat", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::ResetStat))
     })
-    .about("2.0.0", "Sets the counters of INFO back to zero"),
+    .about("2.0.0", "Resets the statistics reported by INFO"),
     Spec::new("config|rewrite", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::Rewrite))
     })
-    .about("2.8.0", "Writes the settings back into the configuration file"),
+    .about("2.8.0", "Saves the current settings to the configuration file"),
     Spec::new("config|help", 2, LOADING.and(STALE), |_| Ok(Command::Config(ConfigCommand::Help)))
-        .about("5.0.0", "Explains the sub-commands"),
+        .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const MEMORY: &[Spec] = &[
     Spec::new("memory|usage", -3, READONLY, memory_usage)
-        .about("4.0.0", "Tells how many bytes a key takes")
+        .about("4.0.0", "Returns the memory used by a key and its value, in bytes")
         .keys(&[KeySpec::one(2, &["RO"])])
         .args(&[KEY, Arg::integer("count").after("SAMPLES").optional()]),
     Spec::new("memory|stats", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Stats)))
-        .about("4.0.0", "Reports on memory in detail")
+        .about("4.0.0", "Returns a breakdown of memory usage")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|map", 2, ADMIN.and(READONLY), |_| Ok(Command::Memory(MemoryCommand::Map)))
-        .about("7.2.4", "Describes the segments in which each core keeps its items, as JSON")
+        .about("7.2.4", "Returns the memory segments of each shard, as JSON")
         .costs("O(N) with N the number of segments")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|forecast", 2, READONLY, |_| Ok(Command::Memory(MemoryCommand::Forecast)))
-        .about("7.2.4", "Tells how many reads of each core would hit at other sizes, as JSON")
+        .about("7.2.4", "Returns each shard's hit-ratio curve for other memory limits, as JSON")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|doctor", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Doctor)))
-        .about("4.0.0", "Says what about the node's memory deserves attention")
+        .about("4.0.0", "Reports memory problems, with advice")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|malloc-stats", 2, Flags::NONE, |_| {
         Ok(Command::Memory(MemoryCommand::MallocStats))
     })
-    .about("4.0.0", "Tells where the memory comes from")
+    .about("4.0.0", "Returns information about the memory allocator")
     .tips(&[
         "nondeterministic_output",
         "request_policy:all_shards",
         "response_policy:special",
     ]),
     Spec::new("memory|purge", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Purge)))
-        .about("4.0.0", "Gives a turn's worth of unused memory back")
+        .about("4.0.0", "Releases a bounded amount of unused memory")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("memory|help", 2, LOADING.and(STALE), |_| Ok(Command::Memory(MemoryCommand::Help)))
-        .about("4.0.0", "Explains the sub-commands"),
+        .about("4.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const SLOWLOG: &[Spec] = &[
     Spec::new("slowlog|get", -2, ADMIN.and(LOADING).and(STALE), slowlog_get)
-        .about("2.2.12", "Reads the latest slow commands")
+        .about("2.2.12", "Returns the most recent slow log entries")
         .costs("O(N) with N the number of entries")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .args(&[Arg::integer("count").optional()]),
     Spec::new("slowlog|len", 2, ADMIN.and(LOADING).and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Len))
     })
-    .about("2.2.12", "Counts the slow commands on record")
+    .about("2.2.12", "Returns the number of slow log entries")
     .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
     Spec::new("slowlog|reset", 2, ADMIN.and(LOADING).and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Reset))
     })
-    .about("2.2.12", "Empties the log of slow commands")
+    .about("2.2.12", "Clears the slow log")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("slowlog|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Help))
     })
-    .about("6.2.0", "Explains the sub-commands"),
+    .about("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
 const LATENCY: &[Spec] = &[
     Spec::new("latency|latest", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Latest))
     })
-    .about("2.8.13", "Reports the latest spike of each kind")
+    .about("2.8.13", "Returns the latest latency spike of each event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     Spec::new("latency|history", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::History { event: args.get(2) }))
     })
-    .about("2.8.13", "Lists the spikes of one kind")
+    .about("2.8.13", "Returns the recorded latency spikes of an event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("event")]),
     Spec::new("latency|reset", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Reset { events: args.slice(2) }))
     })
-    .about("2.8.13", "Forgets spikes")
+    .about("2.8.13", "Clears the latency spikes of the given events, or of all")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("event").optional().multiple()]),
     Spec::new("latency|histogram", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Histogram { commands: args.slice(2) }))
     })
-    .about("7.0.0", "Reports the distribution of commands' latencies")
+    .about("7.0.0", "Returns the latency histograms of commands")
     .costs("O(N) with N the number of commands")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("command").optional().multiple()]),
     Spec::new("latency|commands", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Commands))
     })
-    .about("7.0.0", "Reports as JSON how long each command waited and ran")
+    .about("7.0.0", "Returns each command's queueing and execution time, as JSON")
     .tips(&["nondeterministic_output"]),
     Spec::new("latency|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Latency(LatencyCommand::Help))
     })
-    .about("2.8.13", "Explains the sub-commands"),
+    .about("2.8.13", "Lists the subcommands with their syntax"),
 ];
 
 fn swapdb(args: Args<'_>) -> Decoded<'_> {
@@ -377,7 +375,7 @@ fn memory_usage(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Memory(MemoryCommand::Usage { key: args.get(2), samples }))
 }
 
-/// Entries that SLOWLOG GET gives when nothing is said.
+/// The default count of SLOWLOG GET.
 const SLOWLOG_COUNT_DEFAULT: u64 = 10;
 
 fn slowlog_get(args: Args<'_>) -> Decoded<'_> {
@@ -393,7 +391,7 @@ fn slowlog_get(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Slowlog(SlowlogCommand::Get { count }))
 }
 
-/// Keys named when nothing is said.
+/// The default COUNT of HOTKEYS and BIGKEYS.
 const COUNT_DEFAULT: u64 = 10;
 
 /// `[COUNT count]`

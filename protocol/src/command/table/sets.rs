@@ -1,4 +1,5 @@
-//! Sets: SADD, SMEMBERS and their relatives. Those on several sets are in `merges.rs`.
+//! Sets: SADD, SMEMBERS and related commands. Union, intersection and difference are in
+//! `merges.rs`.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -8,7 +9,7 @@ use crate::resp::Args;
 use super::keyspace::scan_options;
 use super::lists::count_of;
 
-/// What a command does with the members of a set.
+/// A command on a set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum SetCommand<'a> {
@@ -26,20 +27,20 @@ pub enum SetCommand<'a> {
     All,
     /// `SPOP key [count]`
     Pop { count: Option<u64> },
-    /// `SRANDMEMBER key [count]`; a negative count may tell a member more than once.
+    /// `SRANDMEMBER key [count]`. A negative count allows repeated members.
     Random { count: Option<i64> },
     /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
     Scan(MemberScan<'a>),
 }
 
-/// Where a scan of one key goes on.
+/// The arguments of SSCAN, HSCAN and ZSCAN.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct MemberScan<'a> {
-    /// 0 to begin, then what the reply before said.
+    /// 0 to start, then the cursor from the previous reply.
     pub cursor: u64,
     /// Only names that match this glob.
     pub pattern: Option<&'a [u8]>,
-    /// About how many to look at.
+    /// A hint for how many elements to examine.
     pub count: u64,
 }
 
@@ -62,7 +63,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("srem", -3, WRITE.and(FAST), |args| {
         of(args, SetCommand::Remove { members: args.slice(2) })
     })
-    .about("1.0.0", "Removes members from a set, and the key with the last of them")
+    .about("1.0.0", "Removes members from a set, and the key if none remain")
     .costs("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, MEMBER.multiple()]),
@@ -76,23 +77,23 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("sismember", 3, READONLY.and(FAST), |args| {
         of(args, SetCommand::Has { member: args.get(2) })
     })
-    .about("1.0.0", "Tells whether a set has a member")
+    .about("1.0.0", "Checks whether a value is a member of a set")
     .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, MEMBER]),
     Spec::new("smismember", -3, READONLY.and(FAST), |args| {
         of(args, SetCommand::HasMany { members: args.slice(2) })
     })
-    .about("6.2.0", "Tells which members a set has")
+    .about("6.2.0", "Checks whether each of several values is a member of a set")
     .costs("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("scard", 2, READONLY.and(FAST), |args| of(args, SetCommand::Len))
-        .about("1.0.0", "Counts the members of a set")
+        .about("1.0.0", "Returns the cardinality of a set")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("smembers", 2, READONLY, |args| of(args, SetCommand::All))
-        .about("1.0.0", "Lists the members of a set")
+        .about("1.0.0", "Returns all members of a set")
         .costs("O(N) with N the members of the set")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -100,7 +101,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("spop", -2, WRITE.and(FAST), |args| {
         of(args, SetCommand::Pop { count: count_of(args)? })
     })
-    .about("1.0.0", "Removes random members from a set and answers with them")
+    .about("1.0.0", "Removes and returns random members of a set")
     .costs("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
@@ -108,14 +109,14 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("srandmember", -2, READONLY, |args| {
         of(args, SetCommand::Random { count: any_count_of(args)? })
     })
-    .about("1.0.0", "Answers with random members of a set")
+    .about("1.0.0", "Returns random members of a set")
     .costs("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("count").optional().since("2.6.0")]),
     Spec::new("sscan", -3, READONLY, |args| of(args, SetCommand::Scan(member_scan(args)?)))
-        .about("2.8.0", "Reads some members of a set that match a pattern")
-        .costs("O(1) for each call, O(N) for all members")
+        .about("2.8.0", "Iterates over the members of a set with a cursor")
+        .costs("O(1) per call, O(N) for a full iteration")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(SCAN_ARGS),
@@ -125,7 +126,7 @@ fn of<'a>(args: Args<'a>, command: SetCommand<'a>) -> Decoded<'a> {
     Ok(Command::Members { key: args.get(1), command })
 }
 
-/// The options of a scan of one key.
+/// Parses the arguments of SSCAN or ZSCAN.
 pub(super) fn member_scan(args: Args<'_>) -> Result<MemberScan<'_>, Refused> {
     let scan = scan_options(args.slice(1), |_, _| Ok(false))?;
     if scan.type_name.is_some() {
@@ -134,7 +135,7 @@ pub(super) fn member_scan(args: Args<'_>) -> Result<MemberScan<'_>, Refused> {
     Ok(MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count })
 }
 
-/// A count that may stand behind the key, and may be negative.
+/// Parses the optional count after the key, which may be negative.
 pub(super) fn any_count_of(args: Args<'_>) -> Result<Option<i64>, Refused> {
     if args.len() > 3 {
         return Err(Refused::Syntax);

@@ -6,28 +6,29 @@ use crate::command::words::{Words, is};
 use crate::command::{Command, Decoded, Keys, Refused};
 use crate::resp::Args;
 
-/// How SORT arranges the elements of a list, a set or a sorted set, and what it tells of them.
+/// The options of SORT.
 ///
-/// A pattern stands for a key, whose `*` is an element. What stands behind `->` is a field of it.
+/// A pattern expands to a key name by replacing `*` with an element. A suffix `->field` selects a
+/// hash field of that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sort<'a> {
-    /// A pattern for values that are compared in place of the elements.
+    /// `BY`: the pattern for external sort keys.
     pub by: Option<&'a [u8]>,
-    /// How many elements to leave out at first.
+    /// The number of elements to skip.
     pub offset: i64,
-    /// The most to tell; negative for all.
+    /// The maximum number of elements to return. Negative means all.
     pub count: i64,
-    /// Highest first.
+    /// `DESC`
     pub descending: bool,
-    /// Texts are compared, not numbers.
+    /// `ALPHA`: compare lexicographically instead of numerically.
     pub alpha: bool,
-    /// The result becomes a list.
+    /// `STORE`: store the result as a list.
     pub stores: bool,
     options: Args<'a>,
 }
 
 impl<'a> Sort<'a> {
-    /// Patterns for what is told of each element, `#` being the element itself. Without any, elements are told.
+    /// The `GET` patterns, where `#` is the element itself. Without any, SORT returns the elements.
     pub fn gets(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let (options, mut at) = (self.options, 0);
         std::iter::from_fn(move || {
@@ -45,19 +46,19 @@ impl<'a> Sort<'a> {
         })
     }
 
-    /// All patterns that stand for keys.
+    /// The BY and GET patterns that refer to other keys.
     pub fn patterns(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.by.into_iter().chain(self.gets()).filter(|pattern| pattern.contains(&b'*'))
     }
 
-    /// Whether the elements stay in their order, as BY names no key.
+    /// Whether sorting is skipped because the BY pattern has no `*`.
     #[must_use]
     pub fn keeps_order(&self) -> bool {
         self.by.is_some_and(|pattern| !pattern.contains(&b'*'))
     }
 }
 
-const COSTS: &str = "O(N + M log M) with N elements, M of which are told";
+const COSTS: &str = "O(N + M log M) with N elements, M of which are returned";
 const READS: KeySpec = KeySpec::one(1, &["RO", "access"]);
 const PATTERNS: KeySpec = KeySpec::behind(2, &["BY", "GET"], &["RO", "access", "incomplete"]);
 const OPTIONS: &[Arg] = &[
@@ -72,16 +73,13 @@ const OPTIONS: &[Arg] = &[
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("sort", -2, WRITE.and(DENYOOM), |args| sort(args, true))
-        .about(
-            "1.0.0",
-            "Sorts the elements of a list, a set or a sorted set, or stores them in order",
-        )
+        .about("1.0.0", "Sorts a list, set or sorted set, and returns or stores the result")
         .costs(COSTS)
         .categories(CATEGORIES)
         .keys(&[READS, PATTERNS, KeySpec::behind(2, &["STORE"], &["OW", "update", "incomplete"])])
         .args(OPTIONS),
     Spec::new("sort_ro", -2, READONLY, |args| sort(args, false))
-        .about("7.0.0", "Sorts the elements of a list, a set or a sorted set")
+        .about("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
         .costs(COSTS)
         .categories(CATEGORIES)
         .keys(&[READS, PATTERNS])

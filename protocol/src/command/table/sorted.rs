@@ -1,4 +1,5 @@
-//! Sorted sets: ZADD, ZRANGE and their relatives. Those on several sets are in `merges.rs`.
+//! Sorted sets: ZADD, ZRANGE and related commands. Union, intersection and difference are in
+//! `merges.rs`.
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -9,7 +10,7 @@ use crate::resp::Args;
 use super::lists::{End, TIMEOUT, WAITS, count_of, pop_first, pop_or_wait};
 use super::sets::{MemberScan, any_count_of, member_scan};
 
-/// What a command does with the members of a sorted set.
+/// A command on a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum SortedCommand<'a> {
@@ -33,69 +34,69 @@ pub enum SortedCommand<'a> {
     RemoveRange(SortedRange<'a>),
     /// `ZPOPMIN` and `ZPOPMAX key [count]`
     Pop { end: End, count: Option<u64> },
-    /// `ZRANDMEMBER key [count [WITHSCORES]]`; a negative count may tell a member more than once.
+    /// `ZRANDMEMBER key [count [WITHSCORES]]`. A negative count allows repeated members.
     Random { count: Option<i64>, with_scores: bool },
     /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
     Scan(MemberScan<'a>),
 }
 
-/// What `ZADD` may change and what it answers.
+/// The options of `ZADD`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddRules {
-    /// `NX`: only new members.
+    /// `NX`: only add new members.
     pub only_new: bool,
-    /// `XX`: only members that are there.
+    /// `XX`: only update existing members.
     pub only_known: bool,
-    /// `GT`: no lower scores.
+    /// `GT`: update only if the new score is greater.
     pub only_higher: bool,
-    /// `LT`: no higher scores.
+    /// `LT`: update only if the new score is less.
     pub only_lower: bool,
-    /// `CH`: changed members count, too.
+    /// `CH`: count updated members in the reply, as well as added ones.
     pub counts_changed: bool,
-    /// `INCR`: the score is added to the one of the member.
+    /// `INCR`: increment the score instead of setting it.
     pub adds: bool,
 }
 
-/// What the limits of a range are.
+/// How to interpret the bounds of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeBy {
-    /// Places from 0 on; negative ones count from the end.
+    /// As zero-based ranks. Negative ones count from the end.
     Rank,
-    /// Scores.
+    /// As scores.
     Score,
-    /// Members, which all have the same score.
+    /// Lexicographically, assuming that all members have the same score.
     Lex,
 }
 
-/// A part of a sorted set.
+/// A range of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortedRange<'a> {
-    /// What the limits are.
+    /// How to interpret the bounds.
     pub by: RangeBy,
-    /// The lower limit, as the client wrote it.
+    /// The lower bound, unparsed.
     pub min: &'a [u8],
-    /// The upper one.
+    /// The upper bound, unparsed.
     pub max: &'a [u8],
-    /// Highest first.
+    /// Descending order.
     pub reversed: bool,
-    /// How many to leave out at first.
+    /// The number of members to skip.
     pub offset: i64,
-    /// The most to answer with; negative for all.
+    /// The maximum number of members to return. Negative means all.
     pub count: i64,
-    /// Scores are answered, too.
+    /// `WITHSCORES`
     pub with_scores: bool,
 }
 
-/// A limit of a range of scores.
+/// A bound of a score range.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreLimit {
     /// The score.
     pub score: f64,
-    /// Members with just this score are left out.
+    /// Whether the bound is exclusive.
     pub excluded: bool,
 }
 
-/// A limit of a range of members.
+/// A bound of a lexicographic range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexLimit<'a> {
     /// `-`
@@ -109,25 +110,25 @@ pub enum LexLimit<'a> {
 }
 
 impl SortedRange<'_> {
-    /// The limits as places.
+    /// Parses the bounds as ranks.
     ///
     /// # Errors
-    /// If they are none.
+    /// If either is not an integer.
     pub fn ranks(&self) -> Result<(i64, i64), Refused> {
         Ok((integer(self.min)?, integer(self.max)?))
     }
 
-    /// The limits as scores.
+    /// Parses the bounds as scores.
     ///
     /// # Errors
-    /// If they are none.
+    /// If either is not a number.
     pub fn scores(&self) -> Result<(ScoreLimit, ScoreLimit), Refused> {
         let limit = |word: &[u8]| {
             let (excluded, number) = match word {
                 [b'(', number @ ..] => (true, number),
                 number => (false, number),
             };
-            // As C reads it: nothing is 0, and what is too high is infinite.
+            // As with `strtod`, an empty string is 0 and an overflow is infinite.
             let number = str::from_utf8(number).unwrap_or("x").trim_ascii_start();
             let score = if number.is_empty() { Ok(0.0) } else { number.parse::<f64>() };
             let score = score.ok().filter(|score| !score.is_nan());
@@ -139,10 +140,10 @@ impl SortedRange<'_> {
 }
 
 impl<'a> SortedRange<'a> {
-    /// Checks the limits.
+    /// Validates the bounds.
     ///
     /// # Errors
-    /// If they are not what the command takes.
+    /// If they are invalid for this kind of range.
     pub fn check(&self) -> Result<(), Refused> {
         match self.by {
             RangeBy::Rank => self.ranks().map(drop),
@@ -151,10 +152,10 @@ impl<'a> SortedRange<'a> {
         }
     }
 
-    /// The limits as members.
+    /// Parses the bounds as a lexicographic range.
     ///
     /// # Errors
-    /// If they are none.
+    /// If either is not `-` or `+` and does not start with `[` or `(`.
     pub fn members(&self) -> Result<(LexLimit<'a>, LexLimit<'a>), Refused> {
         let limit = |word: &'a [u8]| match word {
             b"-" => Ok(LexLimit::Lowest),
@@ -181,7 +182,7 @@ const RANGE_COSTS: &str = "O(log N + M) with M the members read";
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("zadd", -4, WRITE.and(DENYOOM).and(FAST), |args| add(args, AddRules::default()))
-        .about("1.2.0", "Adds members to a sorted set, or changes their scores")
+        .about("1.2.0", "Adds members to a sorted set, or updates their scores")
         .costs("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
@@ -197,61 +198,61 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("zincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         add(args, AddRules { adds: true, ..AddRules::default() })
     })
-    .about("1.2.0", "Adds a number to the score of a member")
+    .about("1.2.0", "Increments the score of a sorted set member")
     .costs("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("increment"), MEMBER]),
     Spec::new("zrem", -3, WRITE.and(FAST), |args| {
         of(args, SortedCommand::Remove { members: args.slice(2) })
     })
-    .about("1.2.0", "Removes members from a sorted set, and the key with the last of them")
+    .about("1.2.0", "Removes members from a sorted set, and the key if none remain")
     .costs("O(log N) for each member")
     .keys(DELETES)
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("zscore", 3, READONLY.and(FAST), |args| {
         of(args, SortedCommand::Score { member: args.get(2) })
     })
-    .about("1.2.0", "Reads the score of a member")
+    .about("1.2.0", "Returns the score of a sorted set member")
     .costs("O(log N)")
     .keys(READS)
     .args(&[KEY, MEMBER]),
     Spec::new("zmscore", -3, READONLY.and(FAST), |args| {
         of(args, SortedCommand::Scores { members: args.slice(2) })
     })
-    .about("6.2.0", "Reads the scores of many members")
+    .about("6.2.0", "Returns the scores of one or more sorted set members")
     .costs("O(log N) for each member")
     .keys(READS)
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("zcard", 2, READONLY.and(FAST), |args| of(args, SortedCommand::Len))
-        .about("1.2.0", "Counts the members of a sorted set")
+        .about("1.2.0", "Returns the cardinality of a sorted set")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("zrank", -3, READONLY.and(FAST), |args| rank(args, false))
-        .about("2.0.0", "Tells the place of a member, lowest score first")
+        .about("2.0.0", "Returns a member's rank, by ascending score")
         .costs("O(log N)")
         .keys(READS)
         .args(&[KEY, MEMBER, Arg::word("WITHSCORE").optional().since("7.2.0")]),
     Spec::new("zrevrank", -3, READONLY.and(FAST), |args| rank(args, true))
-        .about("2.0.0", "Tells the place of a member, highest score first")
+        .about("2.0.0", "Returns a member's rank, by descending score")
         .costs("O(log N)")
         .keys(READS)
         .args(&[KEY, MEMBER, Arg::word("WITHSCORE").optional().since("7.2.0")]),
     Spec::new("zcount", 4, READONLY.and(FAST), |args| {
         of(args, SortedCommand::Count(plain(args, RangeBy::Score)))
     })
-    .about("2.0.0", "Counts the members with scores in a range")
+    .about("2.0.0", "Counts the sorted set members in a score range")
     .costs("O(log N)")
     .keys(READS)
     .args(MIN_MAX),
     Spec::new("zlexcount", 4, READONLY.and(FAST), |args| {
         of(args, SortedCommand::Count(plain(args, RangeBy::Lex)))
     })
-    .about("2.8.9", "Counts the members of a range, all having the same score")
+    .about("2.8.9", "Counts the sorted set members in a lexicographic range")
     .costs("O(log N)")
     .keys(READS)
     .args(MIN_MAX),
     Spec::new("zrange", -4, READONLY, |args| of(args, SortedCommand::Range(range(args, 2, true)?)))
-        .about("1.2.0", "Reads the members of a range of places, scores or members")
+        .about("1.2.0", "Returns the sorted set members in a rank, score or lexicographic range")
         .costs(RANGE_COSTS)
         .keys(READS)
         .args(&[
@@ -267,7 +268,7 @@ pub(super) const ROWS: &[Spec] = &[
         let range = range(args, 3, false)?;
         Ok(Command::RangeStore { keys: Keys::plain(args.range(1..3)), range })
     })
-    .about("6.2.0", "Stores a range of a sorted set as another one")
+    .about("6.2.0", "Stores a range of a sorted set in another key")
     .costs("O(log N + M) with M the members stored")
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
@@ -280,31 +281,31 @@ pub(super) const ROWS: &[Spec] = &[
         LIMIT,
     ]),
     Spec::new("zrevrange", -4, READONLY, |args| old_range(args, RangeBy::Rank, true))
-        .about("1.2.0", "Reads the members of a range of places, highest score first")
+        .about("1.2.0", "Returns the sorted set members in a rank range, in descending order")
         .costs(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
         .keys(READS)
         .args(&[KEY, Arg::integer("start"), Arg::integer("stop"), WITH_SCORES]),
     Spec::new("zrangebyscore", -4, READONLY, |args| old_range(args, RangeBy::Score, false))
-        .about("1.0.5", "Reads the members with scores in a range")
+        .about("1.0.5", "Returns the sorted set members in a score range")
         .costs(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
         .keys(READS)
         .args(&[KEY, Arg::double("min"), Arg::double("max"), WITH_SCORES.since("2.0.0"), LIMIT]),
     Spec::new("zrevrangebyscore", -4, READONLY, |args| old_range(args, RangeBy::Score, true))
-        .about("2.2.0", "Reads the members with scores in a range, highest first")
+        .about("2.2.0", "Returns the sorted set members in a score range, in descending order")
         .costs(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
         .keys(READS)
         .args(&[KEY, Arg::double("max"), Arg::double("min"), WITH_SCORES, LIMIT]),
     Spec::new("zrangebylex", -4, READONLY, |args| old_range(args, RangeBy::Lex, false))
-        .about("2.8.9", "Reads the members of a range, all having the same score")
+        .about("2.8.9", "Returns the sorted set members in a lexicographic range")
         .costs(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
         .keys(READS)
         .args(&[KEY, Arg::string("min"), Arg::string("max"), LIMIT]),
     Spec::new("zrevrangebylex", -4, READONLY, |args| old_range(args, RangeBy::Lex, true))
-        .about("2.8.9", "Reads the members of a range, all having the same score, the last first")
+        .about("2.8.9", "Returns the members in a lexicographic range, in descending order")
         .costs(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
         .keys(READS)
@@ -312,40 +313,40 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("zremrangebyrank", 4, WRITE, |args| {
         of(args, SortedCommand::RemoveRange(plain(args, RangeBy::Rank)))
     })
-    .about("2.0.0", "Removes the members of a range of places")
+    .about("2.0.0", "Removes the sorted set members in a rank range")
     .costs("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("zremrangebyscore", 4, WRITE, |args| {
         of(args, SortedCommand::RemoveRange(plain(args, RangeBy::Score)))
     })
-    .about("1.2.0", "Removes the members with scores in a range")
+    .about("1.2.0", "Removes the sorted set members in a score range")
     .costs("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(MIN_MAX),
     Spec::new("zremrangebylex", 4, WRITE, |args| {
         of(args, SortedCommand::RemoveRange(plain(args, RangeBy::Lex)))
     })
-    .about("2.8.9", "Removes the members of a range, all having the same score")
+    .about("2.8.9", "Removes the sorted set members in a lexicographic range")
     .costs("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(MIN_MAX),
     Spec::new("zpopmin", -2, WRITE.and(FAST), |args| {
         of(args, SortedCommand::Pop { end: End::First, count: count_of(args)? })
     })
-    .about("5.0.0", "Removes the members with the lowest scores and answers with them")
+    .about("5.0.0", "Removes and returns the members with the lowest scores")
     .costs("O(log N) for each member")
     .keys(POPS)
     .args(&[KEY, Arg::integer("count").optional()]),
     Spec::new("zpopmax", -2, WRITE.and(FAST), |args| {
         of(args, SortedCommand::Pop { end: End::Last, count: count_of(args)? })
     })
-    .about("5.0.0", "Removes the members with the highest scores and answers with them")
+    .about("5.0.0", "Removes and returns the members with the highest scores")
     .costs("O(log N) for each member")
     .keys(POPS)
     .args(&[KEY, Arg::integer("count").optional()]),
     Spec::new("zmpop", -4, WRITE, |args| pop_first(args, 1, true))
-        .about("7.0.0", "Removes members from the first of these sorted sets that has any")
+        .about("7.0.0", "Pops members from the first non-empty sorted set")
         .costs("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
         .args(&[
@@ -357,7 +358,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("bzpopmin", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         pop_or_wait(args, End::First, true)
     })
-    .about("5.0.0", "Removes the lowest member of the first of these sorted sets that has any, or waits for one")
+    .about("5.0.0", "Pops the lowest-scored member of the first non-empty sorted set, or blocks")
     .costs("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(WAITS)
     .runs_here()
@@ -365,13 +366,16 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("bzpopmax", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         pop_or_wait(args, End::Last, true)
     })
-    .about("5.0.0", "Removes the highest member of the first of these sorted sets that has any, or waits for one")
+    .about("5.0.0", "Pops the highest-scored member of the first non-empty sorted set, or blocks")
     .costs("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(WAITS)
     .runs_here()
     .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("bzmpop", -5, WRITE.and(BLOCKING), |args| pop_first(args, 2, true))
-        .about("7.0.0", "Removes members from the first of these sorted sets that has any, or waits for some")
+        .about(
+            "7.0.0",
+            "Pops members from the first non-empty sorted set, blocking if all are empty",
+        )
         .costs("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .runs_here()
@@ -383,14 +387,14 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("zrandmember", -2, READONLY, random)
-        .about("6.2.0", "Answers with random members of a sorted set")
+        .about("6.2.0", "Returns random members of a sorted set")
         .costs("O(log N) for each member")
         .tips(&["nondeterministic_output"])
         .keys(READS)
         .args(&[KEY, Arg::block("options", &[Arg::integer("count"), WITH_SCORES]).optional()]),
     Spec::new("zscan", -3, READONLY, |args| of(args, SortedCommand::Scan(member_scan(args)?)))
-        .about("2.8.0", "Reads some members of a sorted set that match a pattern")
-        .costs("O(1) for each call, O(N) for all members")
+        .about("2.8.0", "Iterates over the members and scores of a sorted set with a cursor")
+        .costs("O(1) per call, O(N) for a full iteration")
         .tips(&["nondeterministic_output"])
         .keys(READS)
         .args(&[
@@ -447,13 +451,13 @@ fn rank(args: Args<'_>, reversed: bool) -> Decoded<'_> {
     of(args, SortedCommand::Rank { member: args.get(2), reversed, with_score })
 }
 
-/// `key min max` and nothing else.
+/// Parses `key min max`, without options.
 fn plain(args: Args<'_>, by: RangeBy) -> SortedRange<'_> {
     let (min, max) = (args.get(2), args.get(3));
     SortedRange { by, min, max, reversed: false, offset: 0, count: -1, with_scores: false }
 }
 
-/// The range of ZRANGE and ZRANGESTORE, whose limits stand at `at`.
+/// Parses the range of ZRANGE or ZRANGESTORE, with the bounds at index `at`.
 fn range(args: Args<'_>, at: usize, answers: bool) -> Result<SortedRange<'_>, Refused> {
     let (min, max) = (args.get(at), args.get(at + 1));
     let by = RangeBy::Rank;
@@ -476,7 +480,7 @@ fn range(args: Args<'_>, at: usize, answers: bool) -> Result<SortedRange<'_>, Re
     checked(range, limited)
 }
 
-/// The range of a command whose name says what it is.
+/// Decodes a legacy range command such as ZRANGEBYSCORE, whose name implies `by` and `reversed`.
 fn old_range(args: Args<'_>, by: RangeBy, reversed: bool) -> Decoded<'_> {
     let mut range = SortedRange { reversed, ..plain(args, by) };
     let (mut words, mut limited) = (Words::new(args, 4), false);
@@ -493,7 +497,8 @@ fn old_range(args: Args<'_>, by: RangeBy, reversed: bool) -> Decoded<'_> {
     of(args, SortedCommand::Range(checked(range, limited)?))
 }
 
-/// The range, with its lower limit first.
+/// Rejects conflicting options, and swaps the bounds of a reversed range so that `min` is the
+/// lower.
 fn checked(mut range: SortedRange<'_>, limited: bool) -> Result<SortedRange<'_>, Refused> {
     if limited && range.by == RangeBy::Rank {
         return Err(Refused::Text(

@@ -1,4 +1,4 @@
-//! Streams: XADD, XREADGROUP and their relatives.
+//! Streams: XADD, XREADGROUP and related commands.
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -6,20 +6,20 @@ use crate::command::words::{Words, integer, is};
 use crate::command::{Command, Decoded, Keys, Refused};
 use crate::resp::Args;
 
-/// The id of an entry.
+/// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     /// Usually a time in milliseconds.
     pub ms: u64,
-    /// Counts the entries of the same millisecond.
+    /// The sequence number within that millisecond.
     pub seq: u64,
 }
 
 impl StreamId {
-    /// The highest id.
+    /// The highest ID.
     pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
-    /// The next id; `None` after the highest.
+    /// The next ID, or `None` for the highest.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         match self.seq.checked_add(1) {
@@ -28,7 +28,7 @@ impl StreamId {
         }
     }
 
-    /// The id before; `None` before the lowest.
+    /// The previous ID, or `None` for the lowest.
     #[must_use]
     pub fn before(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
@@ -37,10 +37,10 @@ impl StreamId {
         }
     }
 
-    /// Reads `ms-seq`, or `ms` alone, which gets this number.
+    /// Parses `ms-seq`, or just `ms` with `seq` as the default sequence number.
     ///
     /// # Errors
-    /// If it is no id.
+    /// If the ID is malformed.
     pub fn parse(word: &[u8], seq: u64) -> Result<Self, Refused> {
         const REFUSED: Refused =
             Refused::Text("ERR Invalid stream ID specified as stream command argument");
@@ -63,39 +63,39 @@ impl std::fmt::Display for StreamId {
     }
 }
 
-/// The id of a new entry.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`: the time.
+    /// `*`: generate it from the current time.
     Time,
-    /// `ms-*`: the next one of this millisecond.
+    /// `ms-*`: generate only the sequence number.
     Within(u64),
-    /// This one.
+    /// An explicit ID.
     Given(StreamId),
 }
 
-/// What is removed from the start of a stream.
+/// The trimming options of XADD and XTRIM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// What stays.
+    /// The strategy and threshold.
     pub to: TrimTo,
-    /// Most entries to remove; 0 for all.
+    /// The maximum number of entries to remove. 0 means no limit.
     pub limit: u64,
 }
 
 /// What a trimmed stream keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimTo {
-    /// `MAXLEN`: so many entries.
+    /// `MAXLEN`: at most this many entries.
     Len(u64),
-    /// `MINID`: entries from this id on.
+    /// `MINID`: the entries from this ID on.
     Id(StreamId),
 }
 
-/// An id, or the last one of the stream, which is written as `$`.
+/// An ID, or `None` for `$`, the stream's last ID.
 pub type IdOrLast = Option<StreamId>;
 
-/// What a command does with a stream.
+/// A command on a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum StreamCommand<'a> {
@@ -113,7 +113,7 @@ pub enum StreamCommand<'a> {
     SetId { id: StreamId, entries_added: Option<u64>, max_deleted: Option<StreamId> },
     /// `XACK key group id…`
     Ack { group: &'a [u8], ids: Args<'a> },
-    /// `XPENDING key group`, with its other arguments
+    /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
     Pending { group: &'a [u8], range: Option<PendingRange<'a>> },
     /// `XCLAIM key group consumer min-idle-time id… …`
     Claim { group: &'a [u8], consumer: &'a [u8], ids: Args<'a>, claim: Claim },
@@ -129,7 +129,7 @@ pub enum StreamCommand<'a> {
     CreateConsumer { group: &'a [u8], consumer: &'a [u8] },
     /// `XGROUP DELCONSUMER key group consumer`
     DeleteConsumer { group: &'a [u8], consumer: &'a [u8] },
-    /// `XINFO STREAM key [FULL [COUNT count]]`; 0 stands for all entries.
+    /// `XINFO STREAM key [FULL [COUNT count]]`. A count of 0 means all entries.
     Info { full: Option<u64> },
     /// `XINFO GROUPS key`
     InfoGroups,
@@ -140,40 +140,40 @@ pub enum StreamCommand<'a> {
 /// Which pending entries `XPENDING` lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRange<'a> {
-    /// Only those delivered so long ago.
+    /// The minimum time since the last delivery.
     pub idle_ms: u64,
-    /// The first id.
+    /// The first ID.
     pub start: StreamId,
-    /// The last one.
+    /// The last ID.
     pub end: StreamId,
-    /// The most to list.
+    /// The maximum number of entries.
     pub count: u64,
-    /// Only those of this consumer.
+    /// Only the entries of this consumer.
     pub consumer: Option<&'a [u8]>,
 }
 
-/// How pending entries change hands.
+/// The options of XCLAIM and XAUTOCLAIM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Only those delivered so long ago.
+    /// The minimum time since the last delivery.
     pub min_idle_ms: u64,
-    /// When they count as delivered, if not now.
+    /// The delivery time to record. Defaults to now.
     pub delivered: Option<Delivered>,
-    /// `RETRYCOUNT`: how often they count as delivered; [`COUNTS_ON`](Self::COUNTS_ON) for once more.
+    /// `RETRYCOUNT`: the delivery count to set, or [`INCREMENT_COUNT`](Self::INCREMENT_COUNT).
     pub retry_count: u64,
-    /// `FORCE`: also those that are not pending.
+    /// `FORCE`: also claim entries that are not pending.
     pub force: bool,
-    /// `JUSTID`: only their ids are answered.
+    /// `JUSTID`: return only the IDs.
     pub just_id: bool,
-    /// `LASTID`: the group has had everything up to this id.
+    /// `LASTID`: advance the consumer group's last delivered ID to this one.
     pub last_id: StreamId,
 }
 
 impl Claim {
-    /// No count is given.
+    /// The `retry_count` without RETRYCOUNT: increment the delivery count.
     pub const COUNTS_ON: u64 = u64::MAX;
 
-    /// With nothing but the least time since the last delivery.
+    /// The default options with this minimum idle time.
     fn after(min_idle_ms: u64) -> Self {
         let retry_count = Self::COUNTS_ON;
         Self {
@@ -187,41 +187,41 @@ impl Claim {
     }
 }
 
-/// When an entry counts as delivered.
+/// The delivery time to record for a claimed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivered {
-    /// `IDLE`: so many milliseconds ago.
+    /// `IDLE`: this many milliseconds ago.
     Ago(u64),
-    /// `TIME`: so many milliseconds after 1970.
+    /// `TIME`: Unix time in milliseconds.
     At(u64),
 }
 
 /// `XREAD` and `XREADGROUP`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct StreamRead<'a> {
-    /// The streams, and then for each of them the id after which to read, `$` for the last one, or `>` for what the
-    /// group has not had.
+    /// The keys, followed by an ID for each to read after: `$` is the last entry, and `>` selects
+    /// the entries not yet delivered to the consumer group.
     pub streams: Args<'a>,
-    /// The most entries of each stream; 0 for all.
+    /// The maximum number of entries per stream. 0 means no limit.
     pub count: u64,
-    /// The group and the consumer.
+    /// The consumer group and the consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
-    /// The entries need not be acknowledged.
+    /// `NOACK`: do not add the entries to the pending entries list.
     pub no_ack: bool,
-    /// As for [`Command::wait_ms`].
+    /// See [`Command::block_ms`].
     pub wait_ms: Option<u64>,
-    /// If there is nothing new, the last ids are answered. This is ours.
+    /// `TELLLAST` (Velodrome extension): if there are no new entries, return each stream's last ID.
     pub tells_last: bool,
 }
 
 impl<'a> StreamRead<'a> {
-    /// The streams.
+    /// The stream keys.
     #[must_use]
     pub fn keys(&self) -> Keys<'a> {
         Keys::plain(self.streams.range(0..self.streams.len() / 2))
     }
 
-    /// An id for each of them.
+    /// The ID for each key.
     #[must_use]
     pub fn ids(&self) -> Args<'a> {
         self.streams.slice(self.streams.len() / 2)
@@ -246,7 +246,7 @@ const UPDATES: &[KeySpec] = &[KeySpec::one(1, &["RW", "update"])];
 
 pub(super) const ROWS: &[Spec] = &[
     Spec::new("xadd", -5, WRITE.and(DENYOOM).and(FAST), add)
-        .about("5.0.0", "Adds an entry to a stream")
+        .about("5.0.0", "Appends an entry to a stream, optionally trimming it")
         .costs("O(log N), and O(M) for M entries that are trimmed")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "update"])])
@@ -258,24 +258,24 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ]),
     Spec::new("xlen", 2, READONLY.and(FAST), |args| of(args, 1, StreamCommand::Len))
-        .about("5.0.0", "Counts the entries of a stream")
+        .about("5.0.0", "Returns the number of entries in a stream")
         .costs("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("xrange", -4, READONLY, |args| range(args, false))
-        .about("5.0.0", "Reads the entries between two ids")
+        .about("5.0.0", "Returns the stream entries in an ID range")
         .costs(LISTED)
         .keys(READS)
         .args(&[KEY, Arg::string("start"), Arg::string("end"), COUNT]),
     Spec::new("xrevrange", -4, READONLY, |args| range(args, true))
-        .about("5.0.0", "Reads the entries between two ids, the latest first")
+        .about("5.0.0", "Returns the stream entries in an ID range, newest first")
         .costs(LISTED)
         .keys(READS)
         .args(&[KEY, Arg::string("end"), Arg::string("start"), COUNT]),
     Spec::new("xdel", -3, WRITE.and(FAST), |args| {
         of(args, 1, StreamCommand::Delete { ids: args.slice(2) })
     })
-    .about("5.0.0", "Deletes entries of a stream")
+    .about("5.0.0", "Deletes stream entries by ID")
     .costs("O(log N) for each entry")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, ID.multiple()]),
@@ -288,13 +288,13 @@ pub(super) const ROWS: &[Spec] = &[
         }
         of(args, 1, StreamCommand::Trim(trim))
     })
-    .about("5.0.0", "Deletes the oldest entries of a stream")
+    .about("5.0.0", "Trims a stream to a maximum length or a minimum ID")
     .costs("O(log N + M) with M the entries deleted")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::block("trim", TRIM)]),
     Spec::new("xsetid", -3, WRITE.and(DENYOOM).and(FAST), set_id)
-        .about("5.0.0", "Sets the last id of a stream")
+        .about("5.0.0", "Sets the last generated ID of a stream")
         .keys(UPDATES)
         .args(&[
             KEY,
@@ -303,7 +303,7 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::string("max-deleted-id").after("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Spec::new("xread", -4, READONLY.and(BLOCKING), |args| read(args, 1, None))
-        .about("5.0.0", "Reads what streams have after certain ids, or waits for more")
+        .about("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
         .costs(LISTED)
         .keys(&[KeySpec::streams(1, &["RO", "access"])])
         .runs_here()
@@ -314,7 +314,7 @@ pub(super) const ROWS: &[Spec] = &[
         }
         read(args, 4, Some((args.get(2), args.get(3))))
     })
-    .about("5.0.0", "Reads what a group has not had yet, or waits for more")
+    .about("5.0.0", "Reads stream entries as a member of a consumer group, optionally blocking")
     .costs(LISTED)
     .keys(&[KeySpec::streams(4, &["RO", "access"])])
     .runs_here()
@@ -328,12 +328,12 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("xack", -4, WRITE.and(FAST), |args| {
         of(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
     })
-    .about("5.0.0", "Notes that a group is done with entries")
+    .about("5.0.0", "Acknowledges pending entries of a consumer group")
     .costs("O(log N) for each entry")
     .keys(UPDATES)
     .args(&[KEY, GROUP, ID.multiple()]),
     Spec::new("xpending", -3, READONLY, pending)
-        .about("5.0.0", "Tells which entries a group is not done with")
+        .about("5.0.0", "Returns the pending entries of a consumer group, or a summary")
         .costs("O(N) with N the entries listed")
         .tips(&["nondeterministic_output"])
         .keys(READS)
@@ -353,7 +353,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("xclaim", -6, WRITE.and(FAST), claim)
-        .about("5.0.0", "Gives entries that a group is not done with to another consumer")
+        .about("5.0.0", "Transfers pending entries to another consumer")
         .costs("O(log N) for each entry")
         .tips(&["nondeterministic_output"])
         .keys(UPDATES)
@@ -371,11 +371,8 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::string("lastid").after("LASTID").optional(),
         ]),
     Spec::new("xautoclaim", -6, WRITE.and(FAST), auto_claim)
-        .about(
-            "6.2.0",
-            "Gives the oldest entries that a group is not done with to another consumer",
-        )
-        .costs("O(N) with N the entries looked at")
+        .about("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
+        .costs("O(N) with N the entries scanned")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
         .args(&[
@@ -387,8 +384,8 @@ pub(super) const ROWS: &[Spec] = &[
             COUNT,
             Arg::word("JUSTID").optional(),
         ]),
-    Spec::container("xgroup", "5.0.0", "Deals with groups of consumers", XGROUP),
-    Spec::container("xinfo", "5.0.0", "Describes streams, groups and consumers", XINFO),
+    Spec::container("xgroup", "5.0.0", "Manages consumer groups", XGROUP),
+    Spec::container("xinfo", "5.0.0", "Inspects streams, consumer groups and consumers", XINFO),
 ];
 
 const ID_OR_LAST: Arg = Arg::one_of("id-selector", &[ID, Arg::word("$")]);
@@ -409,7 +406,7 @@ const XGROUP: &[Spec] = &[
         let (group, id) = (args.get(3), id_or_last(args.get(4))?);
         of(args, 2, StreamCommand::CreateGroup { group, id, creates, entries_read })
     })
-    .about("5.0.0", "Makes a group")
+    .about("5.0.0", "Creates a consumer group on a stream")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
     .args(&[KEY, GROUP, ID_OR_LAST, Arg::word("MKSTREAM").optional(), ENTRIES_READ]),
     Spec::new("xgroup|setid", -5, WRITE, |args| {
@@ -428,32 +425,32 @@ const XGROUP: &[Spec] = &[
         let group = args.get(3);
         of(args, 2, StreamCommand::SetGroupId { group, id, entries_read })
     })
-    .about("5.0.0", "Sets the last id that a group has had")
+    .about("5.0.0", "Sets a consumer group's last delivered ID")
     .keys(&[KeySpec::one(2, &["RW", "update"])])
     .args(&[KEY, GROUP, ID_OR_LAST, ENTRIES_READ]),
     Spec::new("xgroup|destroy", 4, WRITE, |args| {
         of(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
     })
-    .about("5.0.0", "Deletes a group")
-    .costs("O(N) with N the entries that it is not done with")
+    .about("5.0.0", "Deletes a consumer group")
+    .costs("O(N) with N the group's pending entries")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP]),
     Spec::new("xgroup|createconsumer", 5, WRITE.and(DENYOOM), |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         of(args, 2, StreamCommand::CreateConsumer { group, consumer })
     })
-    .about("6.2.0", "Makes a consumer of a group")
+    .about("6.2.0", "Adds a consumer to a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
     .args(&[KEY, GROUP, CONSUMER]),
     Spec::new("xgroup|delconsumer", 5, WRITE, |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         of(args, 2, StreamCommand::DeleteConsumer { group, consumer })
     })
-    .about("5.0.0", "Deletes a consumer of a group")
+    .about("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP, CONSUMER]),
     Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: true }))
-        .about("5.0.0", "Explains the sub-commands"),
+        .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const XINFO: &[Spec] = &[
@@ -472,22 +469,22 @@ const XINFO: &[Spec] = &[
         };
         of(args, 2, StreamCommand::Info { full })
     })
-    .about("5.0.0", "Describes a stream")
+    .about("5.0.0", "Returns the metadata of a stream")
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .args(&[KEY, Arg::block("full-block", &[Arg::word("FULL"), COUNT]).optional()]),
     Spec::new("xinfo|groups", 3, READONLY, |args| of(args, 2, StreamCommand::InfoGroups))
-        .about("5.0.0", "Describes the groups of a stream")
+        .about("5.0.0", "Lists the consumer groups of a stream")
         .keys(&[KeySpec::one(2, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("xinfo|consumers", 4, READONLY, |args| {
         of(args, 2, StreamCommand::InfoConsumers { group: args.get(3) })
     })
-    .about("5.0.0", "Describes the consumers of a group")
+    .about("5.0.0", "Lists the consumers in a consumer group")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .args(&[KEY, GROUP]),
     Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: false }))
-        .about("5.0.0", "Explains the sub-commands"),
+        .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn of<'a>(args: Args<'a>, key: usize, command: StreamCommand<'a>) -> Decoded<'a> {
@@ -504,7 +501,7 @@ fn unknown_group_command<'a>(name: &str) -> Decoded<'a> {
 fn read_count(words: &mut Words<'_>) -> Result<u64, Refused> {
     const REFUSED: Refused = Refused::Text("ERR value for ENTRIESREAD must be positive or -1");
     let count = words.integer()?;
-    // -1 stands for an unknown number.
+    // -1 means unknown.
     if count == -1 { Ok(u64::MAX) } else { u64::try_from(count).map_err(|_| REFUSED) }
 }
 
@@ -546,10 +543,11 @@ fn add(args: Args<'_>) -> Decoded<'_> {
     of(args, 1, StreamCommand::Add { if_exists, trim: found, id, fields })
 }
 
-/// Entries that a trim that need not be exact removes at most, unless it says otherwise.
+/// The default LIMIT of approximate (`~`) trimming.
 const TRIM_LIMIT: u64 = 10_000;
 
-/// `MAXLEN|MINID [=|~] threshold [LIMIT count]`, of which `word` is the first; `None` if it is another one.
+/// Parses `MAXLEN|MINID [=|~] threshold [LIMIT count]`, starting with `token`. `None` if `token` is
+/// neither keyword.
 fn trim(word: &[u8], words: &mut Words<'_>) -> Result<Option<Trim>, Refused> {
     let by_len = is(word, "MAXLEN");
     if !by_len && !is(word, "MINID") {
@@ -579,7 +577,7 @@ fn trim(word: &[u8], words: &mut Words<'_>) -> Result<Option<Trim>, Refused> {
     Ok(Some(Trim { to, limit }))
 }
 
-/// The ends of an interval; `(` leaves one out.
+/// Parses the bounds of an ID range into inclusive ones. The prefix `(` marks an exclusive bound.
 fn interval(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Refused> {
     let start = match start {
         b"-" => StreamId::default(),
@@ -652,7 +650,7 @@ fn pending(args: Args<'_>) -> Decoded<'_> {
     of(args, 1, StreamCommand::Pending { group, range })
 }
 
-/// The least time since the last delivery, which may be negative.
+/// Parses `min-idle-time`, clamping a negative value to 0.
 fn min_idle(word: &[u8], command: &str) -> Result<u64, Refused> {
     let refused = || format!("ERR Invalid min-idle-time argument for {command}").into();
     let idle_ms = integer(word).map_err(|_| Refused::Quoting(refused()))?;
@@ -670,7 +668,7 @@ fn claim(args: Args<'_>) -> Decoded<'_> {
         let number = |words: &mut Words<'_>, option: &str| {
             let refused = format!("ERR Invalid {option} option argument for XCLAIM");
             let number = integer(words.value()?).map_err(|_| Refused::Quoting(refused.into()))?;
-            // A negative time counts as none.
+            // A negative time is ignored.
             Ok::<_, Refused>(u64::try_from(number).ok())
         };
         match () {
@@ -701,7 +699,7 @@ fn unknown_option<'a>(word: &[u8]) -> Decoded<'a> {
     Err(Refused::quoting("ERR Unrecognized XCLAIM option '{}'", word))
 }
 
-/// Most entries that XAUTOCLAIM may be asked for.
+/// The maximum COUNT of XAUTOCLAIM.
 const CLAIMED_MAX: u64 = i64::MAX as u64 / 16;
 
 fn auto_claim(args: Args<'_>) -> Decoded<'_> {

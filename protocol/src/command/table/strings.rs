@@ -1,4 +1,4 @@
-//! Strings: GET, SET and their relatives.
+//! Strings: GET, SET and related commands.
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -6,14 +6,14 @@ use crate::command::words::{Words, choice, integer, is};
 use crate::command::{Command, Decoded, Expiry, Keys, Refused};
 use crate::resp::Args;
 
-/// `SET` and its relatives.
+/// `SET` and its variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Set<'a> {
     /// The key.
     pub key: &'a [u8],
     /// The value.
     pub value: &'a [u8],
-    /// The deadline.
+    /// The expiry option.
     pub expiry: Expiry,
     /// The condition.
     pub condition: SetCondition<'a>,
@@ -23,64 +23,64 @@ pub struct Set<'a> {
     pub client_flags: u32,
 }
 
-/// When a `SET` or `DELEX` takes place.
+/// The condition of `SET` or `DELEX`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetCondition<'a> {
-    /// In any case.
+    /// Unconditional.
     #[default]
     Always,
     /// If the key does not exist.
     Nx,
     /// If the key exists.
     Xx,
-    /// If the key holds this value.
+    /// If the key has this value.
     IfEq(&'a [u8]),
-    /// If the key does not exist or holds another value.
+    /// If the key does not exist or has a different value.
     IfNe(&'a [u8]),
-    /// If the key holds a value with this digest.
+    /// If the key's value has this digest.
     IfDigest(u64),
     /// If the key does not exist or its value has another digest.
     IfNotDigest(u64),
-    /// If the key has this version: ours.
+    /// If the key has this version: compare-and-set (Velodrome extension).
     IfVersion(u64),
 }
 
-/// What a `SET` answers.
+/// The reply of a `SET` variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetReply {
-    /// `OK`, or null when the condition did not hold: SET.
+    /// SET: `OK`, or null if the condition was not met.
     #[default]
     Status,
-    /// `OK`: SETEX, whose time is in seconds, and PSETEX; errors bear their names.
+    /// SETEX and PSETEX: `OK`. Their errors name the command.
     Timed,
-    /// The value before, or null: SET with GET, GETSET.
+    /// GETSET and SET with GET: the previous value, or null.
     OldValue,
-    /// 1 when set, 0 when not: SETNX.
+    /// SETNX: 1 if the key was set, otherwise 0.
     Count,
-    /// 1 and the new version; or 0 and the version that the key has, null if there is none: SET with
-    /// WITHVERSION, which is ours.
+    /// SET with WITHVERSION (Velodrome extension): 1 and the new version, or 0 and the current
+    /// version, which is null if the key does not exist.
     Version,
 }
 
-/// What `LCS` answers.
+/// The options of `LCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lcs {
-    /// The subsequence, its length or where it lies.
+    /// What to return.
     pub reply: LcsReply,
-    /// Shorter matches are left out of [`LcsReply::Matches`].
+    /// `MINMATCHLEN`: omit shorter matches from [`LcsReply::Matches`].
     pub match_len_min: u64,
-    /// Each match is told with its length.
+    /// `WITHMATCHLEN`: include the length of each match.
     pub with_match_len: bool,
 }
 
-/// The shape of `LCS`'s answer.
+/// The reply of `LCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LcsReply {
     /// The subsequence itself.
     Text,
     /// Its length: `LEN`.
     Len,
-    /// Where its parts lie in both values: `IDX`.
+    /// The positions of the matches in both values: `IDX`.
     Matches,
 }
 
@@ -88,20 +88,20 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("append", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Append { key: args.get(1), value: args.get(2) })
     })
-    .about("2.0.0", "Puts bytes behind the end of a string, creating it if need be")
+    .about("2.0.0", "Appends to a string, creating the key if it does not exist")
     .costs("O(N) with N the bytes appended")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("strlen", 2, READONLY.and(FAST), |args| Ok(Command::StrLen { key: args.get(1) }))
-        .about("2.2.0", "Tells how long a string is")
+        .about("2.2.0", "Returns the length of a string in bytes")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("get", 2, READONLY.and(FAST), |args| Ok(Command::Get { key: args.get(1) }))
-        .about("1.0.0", "Reads a string")
+        .about("1.0.0", "Returns the string stored at a key")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("set", -3, WRITE.and(DENYOOM), set)
-        .about("1.0.0", "Writes a string, under conditions and with a time to live if asked")
+        .about("1.0.0", "Sets a key to a string, with an optional condition and TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
         .args(&[
             KEY,
@@ -137,11 +137,11 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("setex", 4, WRITE.and(DENYOOM), |args| timed_set(args, Expiry::Ex, "setex"))
-        .about("2.0.0", "Writes a string that lives for some seconds")
+        .about("2.0.0", "Sets a key to a string with a TTL in seconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), Arg::string("value")]),
     Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| timed_set(args, Expiry::Px, "psetex"))
-        .about("2.6.0", "Writes a string that lives for some milliseconds")
+        .about("2.6.0", "Sets a key to a string with a TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), Arg::string("value")]),
     Spec::new("setnx", 3, WRITE.and(DENYOOM).and(FAST), |args| {
@@ -151,18 +151,18 @@ pub(super) const ROWS: &[Spec] = &[
             ..plain_set(args.get(1), args.get(2))
         }))
     })
-    .about("1.0.0", "Writes a string unless the key exists")
+    .about("1.0.0", "Sets a key to a string only if the key does not exist")
     .keys(&[KeySpec::one(1, &["OW", "insert"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("getset", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set { reply: SetReply::OldValue, ..plain_set(args.get(1), args.get(2)) }))
     })
-    .about("1.0.0", "Writes a string and answers with the one before")
+    .about("1.0.0", "Sets a key to a string and returns the old value")
     .deprecated("6.2.0", "`SET` with `GET`")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("getex", -2, WRITE.and(FAST), getex)
-        .about("6.2.0", "Reads a string and changes its time to live")
+        .about("6.2.0", "Returns a string and optionally changes its TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[
             KEY,
@@ -179,13 +179,13 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("getdel", 2, WRITE.and(FAST), |args| Ok(Command::GetDel { key: args.get(1) }))
-        .about("6.2.0", "Reads a string and deletes the key")
+        .about("6.2.0", "Returns a string and deletes its key")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY]),
     Spec::new("mget", -2, READONLY.and(FAST), |args| {
         Ok(Command::MGet { keys: Keys::plain(args.slice(1)) })
     })
-    .about("1.0.0", "Reads many strings at once")
+    .about("1.0.0", "Returns the strings stored at one or more keys")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard"])
     .keys(&[KeySpec::to_end(1, 1, &["RO", "access"])])
@@ -193,7 +193,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("mset", -3, WRITE.and(DENYOOM), |args| {
         Ok(Command::MSet { pairs: pairs(args, "mset")? })
     })
-    .about("1.0.1", "Writes many strings at once")
+    .about("1.0.1", "Sets one or more keys to strings")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "update"])])
@@ -202,13 +202,13 @@ pub(super) const ROWS: &[Spec] = &[
         let (expiry, condition) = (Expiry::None, SetCondition::Nx);
         Ok(Command::MSetEx { pairs: pairs(args, "msetnx")?, expiry, condition })
     })
-    .about("1.0.1", "Writes many strings at once, or none if any key exists")
+    .about("1.0.1", "Sets one or more keys only if none of them exists")
     .costs("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "insert"])])
     .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
     Spec::new("msetex", -4, WRITE.and(DENYOOM), msetex)
-        .about("8.4.0", "Writes many strings at once, under a condition and with a time to live")
+        .about("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
         .costs("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .keys(&[KeySpec::counted(1, 2, &["OW", "update"])])
@@ -231,49 +231,49 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("incr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: 1 })
     })
-    .about("1.0.0", "Adds one to a counter")
+    .about("1.0.0", "Increments an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY]),
     Spec::new("decr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: -1 })
     })
-    .about("1.0.0", "Takes one from a counter")
+    .about("1.0.0", "Decrements an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY]),
     Spec::new("incrby", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: integer(args.get(2))? })
     })
-    .about("1.0.0", "Adds a whole number to a counter")
+    .about("1.0.0", "Increments an integer value by the given amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("increment")]),
     Spec::new("decrby", 3, WRITE.and(DENYOOM).and(FAST), decrby)
-        .about("1.0.0", "Takes a whole number from a counter")
+        .about("1.0.0", "Decrements an integer value by the given amount")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::integer("decrement")]),
     Spec::new("incrbyfloat", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrByFloat { key: args.get(1), delta: args.get(2) })
     })
-    .about("2.6.0", "Adds a floating-point number to a counter")
+    .about("2.6.0", "Increments a numeric value by a floating-point amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::double("increment")]),
     Spec::new("setrange", 4, WRITE.and(DENYOOM), setrange)
-        .about("2.2.0", "Overwrites part of a string from an offset on")
+        .about("2.2.0", "Overwrites part of a string, starting at an offset")
         .costs("O(N) with N the bytes written")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("offset"), Arg::string("value")]),
     Spec::new("getrange", 4, READONLY, getrange)
-        .about("2.4.0", "Reads part of a string")
+        .about("2.4.0", "Returns a substring by byte offsets")
         .costs("O(N) with N the bytes read")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("substr", 4, READONLY, getrange)
-        .about("1.0.0", "Reads part of a string, under its old name")
+        .about("1.0.0", "Returns a substring by byte offsets; alias of GETRANGE")
         .costs("O(N) with N the bytes read")
         .deprecated("2.0.0", "`GETRANGE`")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("lcs", -3, READONLY, lcs)
-        .about("7.0.0", "Finds the longest text that both strings have in this order, with gaps")
+        .about("7.0.0", "Returns the longest common subsequence of two strings")
         .costs("O(N*M) with N and M the strings' lengths")
         .keys(&[KeySpec::two(1, &["RO", "access"])])
         .args(&[
@@ -287,20 +287,20 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("delifeq", 3, WRITE.and(FAST), |args| {
         Ok(Command::DelEx { key: args.get(1), condition: SetCondition::IfEq(args.get(2)) })
     })
-    .about("9.0.0", "Deletes a key if it holds a given value")
+    .about("9.0.0", "Deletes a key only if it has the given value")
     .keys(&[KeySpec::one(1, &["RM", "delete"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("delex", -2, WRITE.and(FAST), delex)
-        .about("8.4.0", "Deletes a key if it holds a given value or has a given version")
+        .about("8.4.0", "Deletes a key, optionally only if its value, digest or version matches")
         .keys(&[KeySpec::one(1, &["RW", "delete", "variable_flags"])])
         .args(&[KEY, Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE, VERSION]).optional()]),
     Spec::new("digest", 2, READONLY.and(FAST), |args| Ok(Command::Digest { key: args.get(1) }))
-        .about("8.4.0", "Answers the XXH3 hash of a string as 16 hexadecimal digits")
+        .about("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
         .costs("O(N) with N the string's length")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("getitem", 2, READONLY.and(FAST), |args| Ok(Command::GetItem { key: args.get(1) }))
-        .about("7.2.4", "Reads a value with its version, time to live and client flags")
+        .about("7.2.4", "Returns a value with its version, TTL and client flags")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
 ];
@@ -309,12 +309,12 @@ const IFEQ: Arg = Arg::string("ifeq-value").after("IFEQ");
 const IFNE: Arg = Arg::string("ifne-value").after("IFNE");
 const IFDEQ: Arg = Arg::string("ifdeq-digest").after("IFDEQ");
 const IFDNE: Arg = Arg::string("ifdne-digest").after("IFDNE");
-/// The condition that an item has not changed since its version was read.
+/// The compare-and-set condition on an item's version.
 const VERSION: Arg = Arg::integer("version").after("IFVERSION");
 
 fn set(args: Args<'_>) -> Decoded<'_> {
     if args.len() == 3 {
-        // Apart from the rest: it is built where the caller wants it, and never copied.
+        // Fast path: returning here builds the command directly in the return slot, without a copy.
         return Ok(Command::Set(plain_set(args.get(1), args.get(2))));
     }
     let mut set = plain_set(args.get(1), args.get(2));
@@ -364,7 +364,7 @@ fn set_options<'a>(set: &mut Set<'a>, mut words: Words<'a>) -> Result<(), Refuse
     Ok(())
 }
 
-/// The condition on the present value that begins with `word`, if there is one.
+/// Parses a condition on the current value or version, if `token` starts one.
 fn comparison<'a>(word: &[u8], words: &mut Words<'a>) -> Result<Option<SetCondition<'a>>, Refused> {
     Ok(Some(if is(word, "IFEQ") {
         SetCondition::IfEq(words.value()?)
@@ -381,7 +381,7 @@ fn comparison<'a>(word: &[u8], words: &mut Words<'a>) -> Result<Option<SetCondit
     }))
 }
 
-/// The digest that 16 hexadecimal digits spell.
+/// Parses a digest of 16 hexadecimal digits.
 fn digest(text: &[u8]) -> Result<u64, Refused> {
     let sound = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
     let text = std::str::from_utf8(text).ok().filter(|_| sound);
@@ -425,7 +425,7 @@ fn version(words: &mut Words<'_>) -> Result<u64, Refused> {
     u64::try_from(words.integer()?).map_err(|_| Refused::NotInteger)
 }
 
-/// Takes an option that may be repeated but not combined with another of its sort.
+/// Sets one of several mutually exclusive options. Repeating the same option is allowed.
 fn settle<T: Default + PartialEq>(option: &mut T, asked: T) -> Result<(), Refused> {
     let same = std::mem::discriminant(option) == std::mem::discriminant(&asked);
     if *option != T::default() && !same {
@@ -435,12 +435,12 @@ fn settle<T: Default + PartialEq>(option: &mut T, asked: T) -> Result<(), Refuse
     Ok(())
 }
 
-/// The number of an expiry. It is parsed after all options are known, because conflicting options
-/// are reported before an invalid number.
+/// An expiry's number and constructor. The number is parsed last, because conflicting options are
+/// reported before an invalid number.
 type Number<'a> = (&'a [u8], ExpiryOf);
 type ExpiryOf = fn(i64) -> Expiry;
 
-/// Takes `EX`, `PX`, `EXAT` or `PXAT` with its number.
+/// Consumes `EX`, `PX`, `EXAT` or `PXAT` and its number.
 fn timed<'a>(
     expiry: &mut Expiry,
     word: &[u8],
@@ -454,7 +454,7 @@ fn timed<'a>(
     Ok((text, kind))
 }
 
-/// A time to live that creates a key must lie in the future, as far as syntax can tell.
+/// Rejects an expiry that is not positive, or overflows when converted to milliseconds.
 fn positive(expiry: Expiry, command: &'static str) -> Result<(), Refused> {
     match expiry.raw() {
         Some((number, _)) if number <= 0 => Err(Refused::InvalidExpire { command }),

@@ -1,4 +1,4 @@
-//! How many different elements there are, about: PFADD, PFCOUNT and PFMERGE.
+//! HyperLogLog: PFADD, PFCOUNT and PFMERGE.
 
 use crate::command::flags::{DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -8,21 +8,21 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("pfadd", -2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::AddUnique { key: args.get(1), elements: args.slice(2) })
     })
-    .about("2.8.9", "Adds elements whose number is estimated")
+    .about("2.8.9", "Adds elements to a HyperLogLog")
     .costs("O(1) for each element")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, Arg::string("element").optional().multiple()]),
     Spec::new("pfcount", -2, READONLY.and(MAY_REPLICATE), |args| {
         Ok(Command::CountUnique { keys: Keys::plain(args.slice(1)), stores: false })
     })
-    .about("2.8.9", "Estimates how many different elements were added to these keys together")
+    .about("2.8.9", "Estimates the cardinality of the union of HyperLogLogs")
     .costs("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RW", "access"])])
     .args(&[KEY.multiple()]),
     Spec::new("pfmerge", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::CountUnique { keys: Keys::plain(args.slice(1)), stores: true })
     })
-    .about("2.8.9", "Adds all elements of other keys to the first")
+    .about("2.8.9", "Merges HyperLogLogs into a destination key")
     .costs("O(N) with N the number of keys")
     .keys(&[KeySpec::one(1, &["RW", "access", "insert"]), KeySpec::to_end(2, 1, &["RO", "access"])])
     .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()]),
