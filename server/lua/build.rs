@@ -6,15 +6,15 @@ use std::env;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    // Lua 5.1 expects signed integers to wrap, in `unpack` and in table lookups among others. Without this flag the
-    // compiler removes those range checks (CVE-2025-46817).
+    // Lua 5.1 relies on signed overflow wrapping, for example in `unpack` and table lookups.
+    // Without this flag the compiler removes those range checks (CVE-2025-46817).
     let flags = format!("{} -fwrapv", env::var("CFLAGS").unwrap_or_default());
     // SAFETY: no other thread exists yet.
     unsafe { env::set_var("CFLAGS", flags) };
     // Builds with debug assertions also check each use of the C API.
     let checks_api = env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some();
     let mut build = lua_src::Build::new();
-    // Optimised in all profiles: tests must see the code that an optimiser makes of it.
+    // Optimise in every profile, so that tests exercise the optimised code.
     if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
         build.opt_level("2");
     }

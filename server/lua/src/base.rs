@@ -9,12 +9,12 @@ pub(crate) fn install(lua: &mut Stack<'_>) {
     let coroutine = lua.top();
     lua.set_functions(coroutine, &[("running", running)]);
     guard(lua, coroutine, &["create", "wrap"], |lua| lua.context().spend(Context::COROUTINE_STEPS));
-    // It catches errors, and no guarded function returns to a cancelled script.
+    // `resume` catches errors, but its guard prevents returning to a cancelled script.
     guard(lua, coroutine, &["resume"], |lua| lua.context().spend(1));
     lua.pop(1);
 }
 
-/// Puts a guard before these functions of one of Lua's libraries.
+/// Wraps the named functions of a standard library with `guard`.
 pub(crate) fn guard(lua: &mut Stack<'_>, library: i32, names: &[&'static str], guard: Guard) {
     for name in names {
         lua.push_field(library, name);
@@ -23,7 +23,8 @@ pub(crate) fn guard(lua: &mut Stack<'_>, library: i32, names: &[&'static str], g
     }
 }
 
-/// Refuses a first argument that all scripts share, and through which one user could reach the scripts of another.
+/// Rejects a first argument that is a shared read-only table. Modifying one would let a user affect
+/// another user's scripts.
 pub(crate) fn ensure_writable(lua: &mut Stack<'_>) -> Result<()> {
     if lua.top() == 0 || !lua.has_metatable(1) {
         return Ok(());
@@ -36,7 +37,7 @@ pub(crate) fn ensure_writable(lua: &mut Stack<'_>) -> Result<()> {
     if is_shared { Err(Error::message("Attempt to modify a readonly table")) } else { Ok(()) }
 }
 
-/// As in Redis, the error of a command is returned as a string.
+/// As in Redis, `pcall` converts a command's error table to a string.
 fn pcall(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() == 0 {
         return Err(Error::argument(1, "value expected"));
@@ -51,8 +52,8 @@ fn pcall(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(lua.top())
 }
 
-/// The handler runs after the stack has unwound. Lua would run it inside the hook that cancels a script, where nothing can
-/// interrupt it.
+/// Runs the handler after the stack has unwound. Lua's own `xpcall` would run it inside the hook
+/// that cancels a script, where it could not be interrupted.
 fn xpcall(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() < 2 {
         return Err(Error::argument(2, "value expected"));
@@ -76,7 +77,8 @@ fn xpcall(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(2)
 }
 
-/// Calls the first value with all others, and leaves the status before its results or its error.
+/// Calls the first stack value with the rest as arguments. Leaves the status, followed by the
+/// results or the error.
 fn call_with_status(lua: &mut Stack<'_>) -> Result<bool> {
     lua.push_boolean(true);
     lua.insert(1);

@@ -2,7 +2,7 @@
 
 use crate::lua::{Result, Stack};
 
-/// Pushes the table.
+/// Pushes the library's table.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -52,7 +52,7 @@ fn to_hex(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// The lowest 32 bits of a number, as Lua's `bit` takes them.
+/// Converts an argument to its low 32 bits, as LuaBitOp does.
 fn bits_argument(lua: &Stack<'_>, position: i32) -> Result<u32> {
     let number = lua.number_argument(position)?;
     Ok(match number.is_finite() {

@@ -1,7 +1,8 @@
--- Libraries of functions.
+-- Function libraries.
 --
--- The text of a library runs once, when a core learns it, and names the functions. Later they see what scripts see.
-local redis, globals, readable, refuse, missing = unpack(...)
+-- A library's code runs once per shard, when it is loaded, and registers its functions. Those
+-- functions later run with the same globals as scripts.
+local redis, globals, readonly, reject_write, missing = unpack(...)
 
 local FLAGS = {
   ['no-writes'] = true, ['allow-oom'] = true, ['allow-stale'] = true, ['no-cluster'] = true,
@@ -9,25 +10,25 @@ local FLAGS = {
 }
 local OPTIONS = { function_name = 'string', callback = 'function', description = 'string', flags = 'table' }
 
--- What the library has named that is being loaded.
-local found
+-- The functions registered so far by the library being loaded.
+local registered
 
 local function fail(text) error({ err = 'ERR ' .. text }) end
 
--- Numbers are texts, too.
-local function is_of(value, wanted)
-  return type(value) == wanted or wanted == 'string' and type(value) == 'number'
+-- As in Lua's C API, a number is accepted as a string.
+local function has_type(value, expected)
+  return type(value) == expected or expected == 'string' and type(value) == 'number'
 end
 
 local function read_options(given)
   local options = {}
   for name, value in pairs(given) do
     name = type(name) == 'string' and name:lower() or name
-    local wanted = OPTIONS[name]
-    if not wanted then fail('unknown argument given to redis.register_function') end
-    if not is_of(value, wanted) then
-      fail(wanted == 'table' and 'flags argument to redis.register_function must be a table representing function flags'
-        or name .. ' argument given to redis.register_function must be a ' .. wanted)
+    local expected = OPTIONS[name]
+    if not expected then fail('unknown argument given to redis.register_function') end
+    if not has_type(value, expected) then
+      fail(expected == 'table' and 'flags argument to redis.register_function must be a table representing function flags'
+        or name .. ' argument given to redis.register_function must be a ' .. expected)
     end
     options[name] = value
   end
@@ -39,7 +40,7 @@ end
 local function register(...)
   local count, name, callback = select('#', ...), ...
   local options
-  if not found then fail('redis.register_function can only be called on FUNCTION LOAD command') end
+  if not registered then fail('redis.register_function can only be called on FUNCTION LOAD command') end
   if count == 1 then
     if type(name) ~= 'table' then
       fail('calling redis.register_function with a single argument is only applicable to Lua table '
@@ -47,7 +48,7 @@ local function register(...)
     end
     options = read_options(name)
   elseif count == 2 then
-    if not is_of(name, 'string') then fail('first argument to redis.register_function must be a string') end
+    if not has_type(name, 'string') then fail('first argument to redis.register_function must be a string') end
     if type(callback) ~= 'function' then
       fail('second argument to redis.register_function must be a function')
     end
@@ -64,35 +65,35 @@ local function register(...)
     if not FLAGS[flag] then fail('unknown flag given') end
     flags[#flags + 1] = flag
   end
-  for _, other in ipairs(found) do
+  for _, other in ipairs(registered) do
     if other.name:lower() == name:lower() then fail('Function already exists in the library') end
   end
-  found[#found + 1] = {
+  registered[#registered + 1] = {
     name = name, flags = flags, description = options.description and tostring(options.description),
     run = function(keys, arguments) return callback(keys, arguments) end,
   }
 end
 
--- All that a library sees while it is loaded.
+-- The only API available while a library is loading.
 local api = setmetatable({ register_function = register }, { __index = missing })
 for name, value in pairs(redis) do
   if name == 'log' or name:find('^LOG_') or name:find('_VERSION') then api[name] = value end
 end
-api = readable(api)
+api = readonly(api)
 local while_loading = setmetatable({ redis = api, server = api }, { __index = missing })
 
-local view = { __index = globals, __newindex = refuse, __metatable = false }
+local view = { __index = globals, __newindex = reject_write, __metatable = false }
 local scope = setmetatable({}, view)
 
 local function begin_library(run)
-  found, view.__index = {}, while_loading
+  registered, view.__index = {}, while_loading
   run()
 end
 
--- Follows in any case, and returns what the library has registered.
+-- Must run even if loading fails. Returns the registered functions.
 local function end_library()
-  local all = found
-  found, view.__index = nil, globals
+  local all = registered
+  registered, view.__index = nil, globals
   return all
 end
 

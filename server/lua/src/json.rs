@@ -1,22 +1,22 @@
-//! `cjson`: JSON, read and written as the library of this name does.
+//! `cjson`: a JSON encoder and decoder compatible with lua-cjson.
 
 use crate::budget::Budget;
 use crate::lua::{Buffer, Error, Result, Stack, Value};
 use crate::tables::list_extent;
 
-/// The deepest nesting that a script can allow. The native stack has space for it.
+/// The highest nesting limit that a script can set. The native stack is sized for it.
 const DEPTH_MAX: usize = 1000;
 
-/// What a script can set, for itself only.
+/// The `cjson` settings, which are private to each script run.
 #[derive(Clone, Copy)]
 pub(crate) struct Settings {
     encode_depth_max: usize,
     decode_depth_max: usize,
     /// Significant digits of numbers.
     digits: usize,
-    /// Infinite numbers and those that are none are written, though that is no JSON.
+    /// Encode infinities and NaN, although the result is not valid JSON.
     writes_invalid: bool,
-    /// Arrays with more holes become objects, or are refused.
+    /// Encode excessively sparse arrays as objects instead of failing.
     converts_sparse: bool,
     sparse_ratio: u64,
     sparse_safe: u64,
@@ -36,7 +36,7 @@ impl Default for Settings {
     }
 }
 
-/// Pushes the table.
+/// Pushes the library's table.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -167,7 +167,7 @@ impl Writer<'_, '_> {
         self.write(b"}")
     }
 
-    /// The highest key of a table that is written as an array.
+    /// The array length, if the table should be encoded as an array.
     fn array_len(&mut self, table: i32) -> Result<Option<i32>> {
         let Some((count, last @ 1..)) = list_extent(self.lua, table)? else { return Ok(None) };
         let Settings { sparse_ratio: ratio, sparse_safe: safe, converts_sparse, .. } =
@@ -220,14 +220,14 @@ fn write_string(lua: &Stack<'_>, text: &[u8], out: &mut Buffer<'_>) -> Result<()
     out.extend(lua, b"\"")
 }
 
-/// A number with so many significant digits, written as C's `%g` does.
+/// Formats a number with `digits` significant digits, like C's `%g`.
 fn significant(number: f64, digits: usize) -> String {
     let whole = number as i64;
     if whole != 0 && whole as f64 == number && whole.unsigned_abs() < 10_u64.pow(digits as u32) {
         return whole.to_string();
     }
     let scientific = format!("{:.*e}", digits - 1, number);
-    let (mantissa, exponent) = scientific.split_once('e').expect("an exponent was asked for");
+    let (mantissa, exponent) = scientific.split_once('e').expect("the `e` format has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     let trimmed = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
@@ -240,7 +240,7 @@ fn significant(number: f64, digits: usize) -> String {
     trimmed(&format!("{:.*}", (digits as i32 - 1 - exponent) as usize, number))
 }
 
-/// Pushes the values of a text.
+/// Parses JSON onto the Lua stack.
 struct Reader<'s, 'l> {
     lua: &'s mut Stack<'l>,
     text: &'l [u8],
@@ -257,7 +257,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// The next byte that is no blank.
+    /// Skips whitespace and peeks at the next byte.
     fn next(&mut self) -> Option<u8> {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
@@ -379,7 +379,7 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    /// The text between two quotes.
+    /// Parses a string literal and pushes its value.
     fn string(&mut self) -> Result<()> {
         let (start, mut unescaped) = (self.at, Buffer::new(self.lua));
         self.at += 1;
@@ -399,7 +399,7 @@ impl Reader<'_, '_> {
         self.failed("Expected value but found unexpected end of string", start)
     }
 
-    /// What stands behind a backslash.
+    /// Parses the escape sequence after a backslash.
     fn escaped(&mut self) -> Result<char> {
         let start = self.at - 1;
         let escaped = self.text.get(self.at).copied();
@@ -419,7 +419,7 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// The character that `\uXXXX` spells, perhaps with a second one of these.
+    /// Parses the digits of `\uXXXX`, and the second escape of a surrogate pair.
     fn code_point(&mut self) -> Option<char> {
         let high = self.unit()?;
         if !(0xd800..0xdc00).contains(&high) {

@@ -1,12 +1,12 @@
-//! `struct`: numbers and texts as bytes, laid out by a format such as `>I4s`.
+//! `struct`: packs and unpacks binary data according to a format string such as `>I4s`.
 
 use crate::lua::{Buffer, Error, Result, Stack};
 
-/// The longest alignment, and the longest integer.
+/// The maximum alignment and the maximum integer size, in bytes.
 const LEN_MAX: usize = 32;
 const INTEGER_LEN_MAX: usize = 8;
 
-/// One part of a layout.
+/// One field of a format string.
 #[derive(Clone, Copy)]
 enum Part {
     Integer {
@@ -16,14 +16,15 @@ enum Part {
     Float {
         len: usize,
     },
-    /// So many bytes. Without a number, as many as the last value says, or all of a text.
+    /// A fixed-length string. With length 0, `pack` writes the whole string and `unpack` takes the
+    /// length from the previous value.
     Chars(usize),
-    /// A text that ends with a zero.
+    /// A NUL-terminated string.
     Ended,
     Padding,
 }
 
-/// Reads a format part by part, and keeps what it says about those that follow.
+/// Parses a format string field by field, tracking the current endianness and alignment.
 struct Format<'a> {
     rest: &'a [u8],
     is_little: bool,
@@ -46,7 +47,7 @@ impl<'a> Format<'a> {
         number.map(|number| number as usize).ok_or_else(|| Error::message("integral size overflow"))
     }
 
-    /// The next part, and how many bytes come before it so that it is aligned behind `at` bytes.
+    /// Returns the next field, and the padding needed to align it at offset `at`.
     fn next(&mut self, at: usize) -> Result<Option<(Part, usize)>> {
         let integer = |len: usize, is_signed: bool| Part::Integer { len, is_signed };
         while let Some(option) = self.rest.split_off_first() {
@@ -105,7 +106,7 @@ impl<'a> Format<'a> {
     }
 }
 
-/// Pushes the table.
+/// Pushes the library's table.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(library, &[("pack", pack), ("unpack", unpack), ("size", size)]);

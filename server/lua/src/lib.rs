@@ -1,15 +1,17 @@
-//! Lua 5.1 for scripts, with what Redis offers them.
+//! Lua 5.1 scripting with the Redis scripting API.
 //!
-//! A [`Machine`] belongs to one shard and does no I/O. A script runs on a native stack of its own, and is suspended whenever it
-//! calls a command or has used up its time slice. So the caller may get the reply elsewhere, and meanwhile serve other clients:
+//! A [`LuaVm`] belongs to one shard and does no I/O. Each script runs on its own native stack, and
+//! is suspended whenever it calls a command or exhausts its time slice. The caller can therefore
+//! execute the command on another shard, and serve other clients in the meantime:
 //!
 //! ```text
-//! begin ─► go_on ─► Calls ─► go_on with the reply ─► Rests ─► go_on ─► Ends
+//! start ─► resume ─► Call ─► resume with the reply ─► Yield ─► resume ─► Finished
 //! ```
 //!
-//! `lua` wraps the interpreter and has all unsafe code. `prelude.lua` builds the sandbox from `redis`, `json`, `msgpack`,
-//! `layout` and `bits`, and from Lua's own libraries, in which `base`, `strings` and `tables` replace what is unbounded.
-//! `functions.lua` and `library` implement FUNCTION LOAD.
+//! `lua` wraps the interpreter and contains all unsafe code. `prelude.lua` builds the sandbox from
+//! `redis`, `json`, `msgpack`, `layout` and `bits`, and from Lua's standard libraries, whose
+//! unbounded functions are replaced by `base`, `strings` and `tables`. `functions.lua` and
+//! `library` implement FUNCTION LOAD.
 
 mod base;
 mod bits;

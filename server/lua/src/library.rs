@@ -1,4 +1,4 @@
-//! Libraries of functions, as FUNCTION LOAD takes them: `#!lua name=NAME`, then Lua.
+//! Function libraries for FUNCTION LOAD: a `#!lua name=NAME` line followed by Lua code.
 
 use std::rc::Rc;
 
@@ -15,22 +15,22 @@ const TIMEOUT: &str = "ERR FUNCTION LOAD timeout";
 pub struct Library {
     /// Its name.
     pub name: String,
-    /// What it offers, in its own order.
+    /// Its functions, in registration order.
     pub functions: Vec<Function>,
 }
 
 /// A function of a library.
 #[derive(Clone, Debug)]
 pub struct Function {
-    /// What runs it.
+    /// The handle for running it.
     pub script: Script,
-    /// What it does.
+    /// The description given at registration.
     pub description: Option<String>,
-    /// What it promises.
+    /// The declared flags, such as `no-writes`.
     pub flags: Vec<String>,
 }
 
-/// Loads a library, whose functions get the places below `last_place`.
+/// Loads a library, assigning its functions descending indices below `last_index`.
 pub(crate) fn load(
     runtime: &Rc<Runtime>,
     text: &[u8],
@@ -45,7 +45,7 @@ pub(crate) fn load(
     Ok(Library { name, functions })
 }
 
-/// Pops the function of a script into its place.
+/// Pops a compiled function and stores it in the function table at `function_index`.
 pub(crate) fn store_function(lua: &mut Stack<'_>, place: i32) -> lua::Result<()> {
     lua.push_stored(Slot::Functions);
     lua.insert(-2);
@@ -54,9 +54,9 @@ pub(crate) fn store_function(lua: &mut Stack<'_>, place: i32) -> lua::Result<()>
     Ok(())
 }
 
-/// Runs the code of a library. Returns a fiber that has the list of what it has registered on its stack.
+/// Runs a library's code. Returns a fiber with the list of registered functions on its stack.
 fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
-    // One byte more is enough to be refused.
+    // One byte over the limit is enough to trigger the error, so copy no more.
     let body = body[..body.len().min(SOURCE_LEN_MAX + 1)].to_vec();
     let compile =
         move |lua: &mut Stack<'_>| lua.compile(&body, b"@user_function", Slot::LibraryGlobals);
@@ -70,7 +70,8 @@ fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
         Progress::Suspended(_) => return Err(TIMEOUT.to_owned()),
     }
     drop(compiled);
-    // Made first, because it must run whatever happens: until then no function sees its globals.
+    // Allocate this fiber first, because it must run even if loading fails: it restores the globals
+    // that all functions use.
     let end = |lua: &mut Stack<'_>| {
         lua.push_nil();
         lua.store(Slot::Loading);
@@ -97,7 +98,7 @@ fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
     }
 }
 
-/// Reads the list that `functions.lua` has made, which is the only value on the stack.
+/// Reads the function list built by `functions.lua`, which must be the only value on the stack.
 fn read_functions(lua: &mut Stack<'_>, last_place: &mut i32) -> lua::Result<Vec<Function>> {
     const LIST: i32 = 1;
     const ENTRY: i32 = 2;
@@ -137,7 +138,8 @@ fn pop_text(lua: &mut Stack<'_>) -> Option<String> {
     text
 }
 
-/// Takes a library's name from its first line. The rest keeps the end of that line, so that lines count on.
+/// Parses the library name from the shebang line. The body keeps that line's newline, so that line
+/// numbers in errors are correct.
 fn name_and_body(text: &[u8]) -> Result<(String, &[u8]), String> {
     let line = text.strip_prefix(b"#!").ok_or("ERR Missing library metadata")?;
     let end = line.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid library metadata")?;

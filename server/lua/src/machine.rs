@@ -1,4 +1,4 @@
-//! The machine that runs scripts.
+//! The Lua VM of a shard: compiles, caches and runs scripts.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,59 +12,61 @@ use crate::redis::{self, Call, sha1_of};
 use crate::values::{self, MEMORY_LIMIT};
 use crate::{base, bits, json, layout, msgpack, strings, tables};
 
-/// Scripts that a machine remembers, and how long they may be together. More are compiled anew.
+/// The limits of the compiled script cache: number and total source length. Exceeding either
+/// flushes the cache.
 const SCRIPTS_MAX: usize = 1_000;
 const TEXTS_LEN_MAX: usize = 32 << 20;
-/// Time slices that compiling a script may take. Only the clock ends them, so these are two seconds.
+/// The time slices allowed for compiling a script. Only the clock ends these, so this is two
+/// seconds.
 const COMPILE_SLICES_MAX: usize = 400;
 
-/// Lua and the scripts that it knows.
+/// A Lua state and its cache of compiled scripts.
 #[derive(Debug)]
 pub struct Machine {
     runtime: Rc<Runtime>,
     by_text: HashMap<Box<[u8]>, Script>,
     texts_len: usize,
     by_sha1: HashMap<Rc<str>, Script>,
-    /// Functions of libraries have negative places, and scripts positive ones.
+    /// Library functions have negative indices, and scripts positive ones.
     last_function_place: i32,
 }
 
-/// A script that can be run.
+/// A handle to a compiled script or function.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// Its name: 40 hexadecimal digits, or that of a function.
+    /// The script's SHA-1 digest in hexadecimal, or the function's name.
     pub name: Rc<str>,
-    /// It has promised not to write anything.
+    /// It declares the `no-writes` flag.
     pub only_reads: bool,
-    /// It has declared its flags, and `no-writes` is not among them.
+    /// It declares flags, and `no-writes` is not among them.
     pub declares_writes: bool,
-    /// Where its function is.
+    /// Its index in the registry's function table.
     pub(crate) place: i32,
 }
 
 impl Script {
-    /// Whether this is a function of a library.
+    /// Whether this is a library function.
     #[must_use]
     pub fn is_function(&self) -> bool {
         self.place < 0
     }
 }
 
-/// A script that is running. Dropping it ends the script.
+/// A running script. Dropping it cancels the script.
 #[derive(Debug)]
 pub struct Run {
-    /// `None` once it has ended.
+    /// `None` once the script has finished.
     fiber: Option<Fiber>,
     script: Script,
-    /// The command for whose reply it waits.
+    /// The command whose reply the script is waiting for.
     call: Option<Call>,
 }
 
 impl Machine {
-    /// A machine that knows no script. `version` is that of the Redis whose commands it offers.
+    /// Creates a VM with an empty script cache. `version` becomes `redis.REDIS_VERSION`.
     ///
     /// # Errors
-    /// If there is no memory for it.
+    /// If memory is exhausted.
     pub fn new(version: &str) -> Result<Self, String> {
         let (runtime, version) = (Runtime::new(), version.to_owned());
         let mut fiber =
@@ -81,15 +83,16 @@ impl Machine {
         })
     }
 
-    /// Lets a monotonic clock end time slices. Without one only steps are counted, however long each takes.
+    /// Sets a monotonic clock to bound time slices. Without one, only steps are counted, however
+    /// long each takes.
     pub fn set_clock(&mut self, clock: fn() -> Duration) {
         self.runtime.set_clock(clock);
     }
 
-    /// The script with this text.
+    /// Compiles and caches a script, unless it is already cached.
     ///
     /// # Errors
-    /// The reply to the client, if this is no Lua.
+    /// The error reply, if the script does not compile.
     pub fn load(&mut self, text: &[u8]) -> Result<Script, String> {
         if let Some(script) = self.find_text(text) {
             return Ok(script);
@@ -111,13 +114,13 @@ impl Machine {
         Ok(script)
     }
 
-    /// The script with this text, if the machine has loaded it.
+    /// Looks up a cached script by its source.
     #[must_use]
     pub fn find_text(&self, text: &[u8]) -> Option<Script> {
         self.by_text.get(text).cloned()
     }
 
-    /// The script with this name, if the machine has loaded it.
+    /// Looks up a cached script by its SHA-1 digest, ignoring case.
     #[must_use]
     pub fn find(&self, sha1: &[u8]) -> Option<Script> {
         let sha1 = std::str::from_utf8(sha1).ok()?;
@@ -125,7 +128,7 @@ impl Machine {
         found.or_else(|| self.by_sha1.get(&sha1.to_ascii_lowercase()[..]).cloned())
     }
 
-    /// Forgets all scripts. Those that run go on.
+    /// Empties the script cache. Running scripts are not affected.
     pub fn forget(&mut self) {
         self.by_sha1.clear();
         self.texts_len = 0;
@@ -134,30 +137,32 @@ impl Machine {
         }
     }
 
-    /// Loads a library of functions.
+    /// Loads a function library.
     ///
     /// # Errors
-    /// The reply to the client.
+    /// The error reply, if the library is invalid or fails to load.
     pub fn load_library(&mut self, text: &[u8]) -> Result<Library, String> {
         library::load(&self.runtime, text, &mut self.last_function_place)
     }
 
-    /// Forgets the functions of a library. Those that run go on.
+    /// Removes a library's functions. Running calls are not affected.
     pub fn remove_library(&mut self, library: &Library) {
         for function in &library.functions {
             self.runtime.remove_item(Slot::Functions, function.script.place);
         }
     }
 
-    /// A fiber that has the script's function on top of its stack.
+    /// Compiles a script. Returns a fiber with the resulting function on top of its stack.
     fn compile(&self, body: &[u8]) -> Result<Fiber, String> {
-        // One byte more is enough to be refused.
+        // One byte over the limit is enough to trigger the error, so copy no more.
         let body = body[..body.len().min(SOURCE_LEN_MAX + 1)].to_vec();
         let compile = move |lua: &mut Stack<'_>| {
-            // By itself first, so that nothing in it can end the function around it.
+            // Compile the bare body first, so that it cannot break out of the wrapper function
+            // below.
             lua.compile(&body, b"@user_script", Slot::ScriptGlobals)?;
             lua.pop(1);
-            // KEYS and ARGV are arguments, since several runs of a script may be under way. `redis` is found sooner this way.
+            // KEYS and ARGV are parameters, because several runs of a script may be in progress.
+            // Passing `redis` too saves a global lookup.
             let source =
                 [b"return function(KEYS, ARGV, redis, ...) ", &body[..], b"\nend"].concat();
             lua.compile(&source, b"@user_script", Slot::ScriptGlobals)?;
@@ -167,14 +172,14 @@ impl Machine {
         match fiber.finish_within(COMPILE_SLICES_MAX) {
             Progress::Returned => Ok(fiber),
             Progress::Failed => Err(values::error_message(&fiber.stack())),
-            Progress::Suspended(_) => Err("it takes too long to compile: split it up".to_owned()),
+            Progress::Suspended(_) => Err("compilation timed out: split the script up".to_owned()),
         }
     }
 
-    /// Prepares a run.
+    /// Prepares a run, which executes on the first [`LuaVm::resume`].
     ///
     /// # Errors
-    /// The reply to the client, if there is no memory for it.
+    /// The error reply, if memory is exhausted.
     pub fn begin<'a>(
         &mut self,
         script: &Script,
@@ -191,11 +196,11 @@ impl Machine {
         Ok(Run { fiber: Some(fiber), script: script.clone(), call: None })
     }
 
-    /// Lets a script run until something happens. `reply` answers what it has called. When it ends, its own reply goes to
-    /// `out`.
+    /// Runs a script until its next [`Event`]. `reply` is the result of the command that it called.
+    /// When the script finishes, its own reply is written to `out`.
     ///
     /// # Panics
-    /// If the script waits for a reply and gets none.
+    /// If the script is waiting for a reply and `reply` is `None`.
     pub fn go_on(&mut self, run: &mut Run, reply: Option<&[u8]>, out: &mut Encoder<'_>) -> Event {
         let Some(fiber) = &mut run.fiber else { return Event::Ends };
         if let Some(mut call) = run.call.take() {
@@ -223,26 +228,27 @@ impl Machine {
 }
 
 impl Run {
-    /// The command that the script calls.
+    /// The arguments of the pending command.
     #[must_use]
     pub fn args(&self) -> Args<'_> {
         self.call.as_ref().map_or(Args::new(&[], &[]), Call::args)
     }
 
-    /// How the script wants the reply to that.
+    /// The RESP version in which the script expects the reply.
     #[must_use]
     pub fn proto(&self) -> Proto {
         self.fiber.as_ref().map_or(Proto::Resp2, |fiber| fiber.context().proto.get())
     }
 
-    /// What runs.
+    /// The script being run.
     #[must_use]
     pub fn script(&self) -> &Script {
         &self.script
     }
 }
 
-/// Installs the functions in Rust, and runs the Lua code that decides what scripts and libraries see.
+/// Installs the native functions, and runs the Lua code that builds the globals of scripts and
+/// libraries.
 fn build_sandbox(lua: &mut Stack<'_>, version: &str) -> lua::Result<()> {
     for slot in [Slot::Functions, Slot::ReadOnly] {
         lua.push_table(0, 0)?;
@@ -273,12 +279,12 @@ fn build_sandbox(lua: &mut Stack<'_>, version: &str) -> lua::Result<()> {
     Ok(())
 }
 
-/// The reply when work that runs none of a client's code has failed.
+/// The error reply for a failure outside user code, which can only be a lack of memory.
 pub(crate) fn no_memory(_: lua::Error) -> String {
     format!("ERR {MEMORY_LIMIT}")
 }
 
-/// The text behind `#!lua flags=…`, and whether the script promises not to write.
+/// Strips an optional `#!lua flags=…` line. Returns the body and whether it declares `no-writes`.
 fn without_shebang(text: &[u8]) -> Result<(&[u8], bool), String> {
     let Some(line) = text.strip_prefix(b"#!") else { return Ok((text, false)) };
     let end = line.iter().position(|byte| *byte == b'\n').unwrap_or(line.len());

@@ -1,14 +1,14 @@
-//! `cmsgpack`: MessagePack, read and written as the library of this name does.
+//! `cmsgpack`: a MessagePack encoder and decoder compatible with lua-cmsgpack.
 
 use crate::budget::Budget;
 use crate::lua::{Buffer, Error, Result, Stack, Value};
 use crate::tables::list_extent;
 
-/// What lies deeper is left out when it is written, and refused when it is read.
+/// Nesting limits. Deeper tables are encoded as nil, and deeper input fails to decode.
 const WRITE_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 200;
 
-/// Pushes the table.
+/// Pushes the library's table.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -88,7 +88,7 @@ impl Writer<'_, '_> {
             -0x8000_0000..0x1_0000_0000 => ([0xce, 0xd2], 4),
             _ => ([0xcf, 0xd3], 8),
         };
-        // The lowest bytes of a number are the same with and without a sign.
+        // In two's complement, the low bytes are the same for signed and unsigned types.
         self.head(first[usize::from(number < 0)], number as u64, len)
     }
 
@@ -136,7 +136,8 @@ impl Writer<'_, '_> {
     }
 }
 
-/// Reads all values, or up to `limit` from `offset` on; then the first result says where to go on, -1 at the end.
+/// Decodes all values, or up to `limit` values from `offset`. With a limit, the first result is the
+/// next offset, or -1 at the end.
 fn unpack(lua: &mut Stack<'_>, limit: Option<i64>, offset: i64) -> Result<i32> {
     let text = lua.bytes_argument(1)?;
     let rest = usize::try_from(offset).ok().and_then(|offset| text.get(offset..));
@@ -170,7 +171,7 @@ fn bad() -> Error {
     Error::message("Bad data format in input.")
 }
 
-/// The beginning of a value.
+/// The decoded header of a value.
 enum Head {
     Nil,
     Boolean(bool),
@@ -221,7 +222,8 @@ fn read(lua: &mut Stack<'_>, rest: &mut &[u8], depth_left: usize) -> Result<()> 
         Head::Array(_) | Head::Map(_) if depth_left == 0 => return Err(bad()),
         Head::Array(count) => {
             lua.ensure_slots(2)?;
-            // The count is not trusted with memory, and the input ends before it could exceed an `i32`.
+            // The count is untrusted, so do not preallocate. The input runs out before `key` can
+            // overflow an `i32`.
             let table = lua.push_table(0, 0)?;
             for key in 1..=count {
                 read(lua, rest, depth_left - 1)?;

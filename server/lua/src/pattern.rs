@@ -1,16 +1,16 @@
-//! Lua 5.1's patterns (section 5.4.1 of its manual).
+//! Lua 5.1 patterns (section 5.4.1 of the Lua manual).
 //!
-//! The matcher backtracks with an explicit stack of bounded depth, and spends the script's time slice as it works. Like Lua's, it
-//! reports a malformed part of a pattern only when it gets there.
+//! The matcher backtracks with an explicit, bounded stack, and charges its work to the script's
+//! time slice. Like Lua's, it reports a malformed part of a pattern only on reaching it.
 
 use std::ops::Range;
 
 use crate::lua::{Context, Error, Result};
 
-/// Quantifiers and capture brackets that one match may have passed.
+/// The maximum depth of the backtracking stack, which grows with quantifiers and captures.
 const DEPTH_MAX: usize = 10_000;
 const CAPTURES_MAX: usize = 32;
-/// Comparisons of a byte that count as one step of the script, and how many are counted at a time.
+/// The byte comparisons per script step, and how many are accumulated before charging them.
 const STEP_WORK: usize = 8;
 const BATCH_WORK: usize = 1024;
 
@@ -38,9 +38,9 @@ pub(crate) struct Matcher<'a> {
 /// Offsets in the subject and in the pattern.
 type State = (usize, usize);
 
-/// What to try or to undo when the rest of the pattern fails.
+/// An alternative to try, or a capture to undo, if the rest of the pattern fails.
 enum Choice {
-    /// `?`, `*` or `+` has matched up to `at`, and can give back bytes down to `least`.
+    /// `?`, `*` or `+` has matched up to `at`, and can backtrack down to `min_end`.
     Shorter {
         least: usize,
         at: usize,
@@ -56,7 +56,7 @@ enum Choice {
 }
 
 impl<'a> Matcher<'a> {
-    /// In Lua 5.1 a zero byte ends the pattern. A leading `^` is the caller's business.
+    /// As in Lua 5.1, a NUL byte ends the pattern. The caller must handle a leading `^`.
     pub(crate) fn new(subject: &'a [u8], pattern: &'a [u8], context: &'a Context) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
         let work = pattern.len() / 32;
@@ -187,7 +187,7 @@ impl<'a> Matcher<'a> {
         Err(Error::message("invalid pattern capture"))
     }
 
-    /// `%b`.
+    /// Matches `%b`, a balanced pair.
     fn balanced(&mut self, start: usize, open: u8, close: u8) -> Result<Option<usize>> {
         if self.subject.get(start) != Some(&open) {
             return Ok(None);
@@ -205,7 +205,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%f`. A zero byte is imagined at both ends of the subject.
+    /// Matches `%f`, a frontier. The subject is treated as having a NUL byte at both ends.
     fn frontier(&mut self, at: usize, set: usize) -> Result<Option<State>> {
         let end = self.class_end(set)?;
         self.charge(end - set)?;
@@ -215,7 +215,7 @@ impl<'a> Matcher<'a> {
         Ok((!is_in_class(before, set) && is_in_class(after, set)).then_some((at, end)))
     }
 
-    /// `%1` to `%9`.
+    /// Matches a back reference, `%1` to `%9`.
     fn back_reference(&mut self, at: usize, digit: u8) -> Result<Option<usize>> {
         let text = match self.captures.get(usize::from(digit.wrapping_sub(b'1'))) {
             Some(Capture::Text(text)) => &self.subject[text.clone()],
@@ -302,7 +302,7 @@ fn is_in_set(byte: u8, mut members: &[u8]) -> bool {
     }
 }
 
-/// `%a` and its like, in the C locale. Any other escaped character stands for itself.
+/// Matches a named class such as `%a`, in the C locale. Any other escaped character is a literal.
 #[inline]
 fn is_in_named_class(byte: u8, letter: u8) -> bool {
     let is_member = match letter.to_ascii_lowercase() {

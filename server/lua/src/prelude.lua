@@ -1,15 +1,15 @@
--- The sandbox: what scripts see.
+-- The sandbox: the globals available to scripts.
 --
--- It has no `newproxy`, whose `__gc` would run inside the garbage collector, no `getfenv` and `setfenv`, and no way to
--- change a table or metatable that the scripts of other users see.
+-- It omits `newproxy`, whose `__gc` would run inside the garbage collector, and `getfenv` and
+-- `setfenv`. A script cannot modify any table or metatable that other users' scripts can see.
 local version, shared, redis, bit, cjson, cmsgpack, struct = ...
 
--- Tables that scripts share can be read only.
-local function refuse() error('Attempt to modify a readonly table', 2) end
-local function readable(content)
-  local front = setmetatable({}, { __index = content, __newindex = refuse, __metatable = false })
-  shared[front] = true
-  return front
+-- Shared tables are exposed through read-only proxies.
+local function reject_write() error('Attempt to modify a readonly table', 2) end
+local function readonly(content)
+  local proxy = setmetatable({}, { __index = content, __newindex = reject_write, __metatable = false })
+  shared[proxy] = true
+  return proxy
 end
 
 function redis.error_reply(text)
@@ -21,7 +21,7 @@ function redis.status_reply(text)
   if type(text) ~= 'string' then return { err = 'ERR wrong number or type of arguments' } end
   return { ok = text }
 end
--- What a script has done is always told to others as its effects.
+-- Scripts are always replicated by their effects, so these are no-ops.
 function redis.replicate_commands() return true end
 function redis.set_repl() end
 function redis.breakpoint() return false end
@@ -31,20 +31,20 @@ redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = version, 0
 for part in version:gmatch('%d+') do redis.REDIS_VERSION_NUM = redis.REDIS_VERSION_NUM * 256 + part end
 redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3
 
-local readable_redis = readable(redis)
+local readonly_redis = readonly(redis)
 local globals = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, loadstring = loadstring, next = next,
   pairs = pairs, pcall = pcall, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
   setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
-  xpcall = xpcall, _VERSION = _VERSION, redis = readable_redis, server = readable_redis,
-  coroutine = readable(coroutine), math = readable(math), os = readable({ clock = os.clock }),
-  string = readable(string), table = readable(table),
-  bit = readable(bit), cjson = readable(cjson), cmsgpack = readable(cmsgpack), struct = readable(struct),
+  xpcall = xpcall, _VERSION = _VERSION, redis = readonly_redis, server = readonly_redis,
+  coroutine = readonly(coroutine), math = readonly(math), os = readonly({ clock = os.clock }),
+  string = readonly(string), table = readonly(table),
+  bit = readonly(bit), cjson = readonly(cjson), cmsgpack = readonly(cmsgpack), struct = readonly(struct),
 }
 function globals.gcinfo() return collectgarbage('count') end
 function globals.collectgarbage(what) return what == 'count' and collectgarbage('count') or 0 end
 
--- The pieces are joined first, so that no code of the script runs inside the parser.
+-- Concatenate the chunks first, so that no script code runs inside the parser.
 local function read_all(read)
   local pieces = {}
   for piece in read do
@@ -63,11 +63,11 @@ end
 string.dump = nil
 getmetatable('').__metatable = false
 
-local scope = readable(globals)
+local scope = readonly(globals)
 globals._G = scope
 local function missing(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 setmetatable(globals, { __index = missing })
 
-return { redis, globals, readable, refuse, missing }, scope, readable_redis
+return { redis, globals, readonly, reject_write, missing }, scope, readonly_redis

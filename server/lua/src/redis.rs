@@ -1,4 +1,4 @@
-//! The functions of the table `redis` that need Rust.
+//! The native functions of the `redis` table.
 
 use std::fmt::Write as _;
 
@@ -9,17 +9,17 @@ use crate::budget::LEN_MAX;
 use crate::lua::{Error, Event, Result, Stack, Value};
 use crate::values;
 
-/// The longest message of `redis.log`, as in Redis.
+/// The maximum length of a `redis.log` message, as in Redis.
 const LOG_LEN_MAX: usize = 1024;
 /// Larger buffers are not kept for the next script.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-/// Bytes that are hashed at a time.
+/// The number of bytes hashed between checks of the time slice.
 const HASHED_PIECE_LEN: usize = 4096;
 
 const NO_COMMAND: &str = "ERR Please specify at least one argument for this redis lib call";
 const NOT_A_STRING: &str = "ERR Lua redis lib command arguments must be strings or integers";
 const TOO_LONG: &str =
-    "ERR The arguments of a command from a script may have 256 MiB together: use several commands";
+    "ERR The arguments of a command called from a script exceed 256 MiB: use several commands";
 
 /// A command that a script calls, and the reply to it.
 #[derive(Debug, Default)]
@@ -39,13 +39,13 @@ impl Call {
         self.reply.extend_from_slice(reply);
     }
 
-    /// The buffers for another script.
+    /// Keeps the buffers for reuse, unless they have grown too large.
     pub(crate) fn recycled(self) -> Self {
         let bytes = self.bytes.capacity() + self.reply.capacity();
         if bytes > KEPT_BYTES_MAX { Self::default() } else { self }
     }
 
-    /// Takes the command from the arguments of a function, or returns the error reply.
+    /// Builds the command from the Lua arguments, or returns the error reply.
     fn read(&mut self, lua: &Stack<'_>) -> std::result::Result<(), &'static str> {
         self.bytes.clear();
         self.spans.clear();
@@ -63,7 +63,7 @@ impl Call {
     }
 }
 
-/// Pushes the table.
+/// Pushes the library's table.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -84,7 +84,8 @@ fn raising(lua: &mut Stack<'_>, event: Event) -> Result<i32> {
     if request(lua, event)? { Ok(1) } else { Err(Error::Raised) }
 }
 
-/// Suspends the script with the command in its arguments, and pushes the reply. Returns false if that is an error.
+/// Suspends the script to execute the command in its arguments, then pushes the reply. Returns
+/// false if the reply is an error.
 fn request(lua: &mut Stack<'_>, event: Event) -> Result<bool> {
     let context = lua.context();
     let mut call = context.call.take();
@@ -142,9 +143,9 @@ fn log(lua: &mut Stack<'_>) -> Result<i32> {
     let text: Vec<u8> = text.copied().collect();
     let text = String::from_utf8_lossy(&text);
     match level as i64 {
-        0 | 1 => tracing::debug!("a script says: {text}"),
-        2 => tracing::info!("a script says: {text}"),
-        3 => tracing::warn!("a script says: {text}"),
+        0 | 1 => tracing::debug!("script log: {text}"),
+        2 => tracing::info!("script log: {text}"),
+        3 => tracing::warn!("script log: {text}"),
         _ => return refuse(lua, "ERR Invalid debug level."),
     }
     Ok(0)
@@ -156,7 +157,7 @@ fn refuse(lua: &mut Stack<'_>, text: &str) -> Result<i32> {
     Err(Error::Raised)
 }
 
-/// The name of a script.
+/// The SHA-1 digest of a script in hexadecimal, as used by EVALSHA.
 #[must_use]
 pub fn sha1_of(text: &[u8]) -> String {
     hexadecimal(&Sha1::digest(text))
@@ -164,7 +165,7 @@ pub fn sha1_of(text: &[u8]) -> String {
 
 fn hexadecimal(digest: &[u8]) -> String {
     digest.iter().fold(String::with_capacity(40), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes everything");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }

@@ -1,11 +1,12 @@
-//! Replacements for the functions of Lua's string library whose time or depth the length of a string does not bound.
+//! Replacements for the string library functions whose time or recursion depth is not bounded by
+//! the length of their input.
 
 use std::ops::Range;
 
 use crate::lua::{Buffer, Error, GLOBALS, Result, Stack, Value, upvalue};
 use crate::pattern::{Capture, Matcher};
 
-/// `string.rep` copies pieces of about this length.
+/// `string.rep` copies chunks of about this length.
 const REPEATED_PIECE_LEN: usize = 4096;
 
 pub(crate) fn install(lua: &mut Stack<'_>) {
@@ -61,7 +62,8 @@ fn gmatch(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// The iterator of `gmatch`, which has the subject, the pattern and the offset at which to go on.
+/// The iterator returned by `gmatch`. Its upvalues are the subject, the pattern and the next
+/// offset.
 fn next_match(lua: &mut Stack<'_>) -> Result<i32> {
     let (subject, pattern) = (lua.bytes_argument(upvalue(1))?, lua.bytes_argument(upvalue(2))?);
     let start = lua.integer_argument(upvalue(3))? as usize;
@@ -104,7 +106,7 @@ fn gsub(lua: &mut Stack<'_>) -> Result<i32> {
 /// The subject, the matcher that has the captures, and the whole match.
 type Match<'a> = (&'a [u8], &'a Matcher<'a>, Range<usize>);
 
-/// Appends a replacement string, in which `%1` and its like stand for captures.
+/// Appends a replacement string, expanding `%0` to `%9`.
 fn expand(
     lua: &Stack<'_>,
     mut template: &[u8],
@@ -135,7 +137,7 @@ fn expand(
     result.extend(lua, template)
 }
 
-/// Appends the replacement that the third argument has or returns for a match.
+/// Appends the replacement for a match when the third argument is a table or function.
 fn look_up(
     lua: &mut Stack<'_>,
     (subject, matcher, found): Match<'_>,
@@ -198,7 +200,7 @@ fn push_bounds(lua: &mut Stack<'_>, found: Range<usize>) {
     lua.push_number(found.end as f64);
 }
 
-/// A capture by its number from 0 on. A pattern without any captures the whole match.
+/// The capture at a zero-based index. If the pattern has no captures, index 0 is the whole match.
 fn capture(matcher: &Matcher<'_>, number: usize, found: &Range<usize>) -> Result<Capture> {
     match matcher.captures().get(number) {
         Some(capture) => Ok(capture.clone()),
@@ -207,7 +209,7 @@ fn capture(matcher: &Matcher<'_>, number: usize, found: &Range<usize>) -> Result
     }
 }
 
-/// Pushes the captures or else the whole match, and returns how many values that is.
+/// Pushes the captures, or the whole match if there are none. Returns the number of values pushed.
 fn push_match(
     lua: &mut Stack<'_>,
     subject: &[u8],

@@ -5,7 +5,7 @@
 use crate::base::{ensure_writable, guard};
 use crate::lua::{Buffer, Error, GLOBALS, Result, Slot, Stack, Value, upvalue};
 
-/// A list of numbers or short strings up to this length is sorted without interruption.
+/// An array of numbers or short strings up to this length is sorted without interruption.
 const QUICK_SORT_ITEMS_MAX: i32 = 1_000;
 const QUICK_SORT_STRING_LEN_MAX: usize = 256;
 
@@ -92,7 +92,7 @@ fn remove(lua: &mut Stack<'_>) -> Result<i32> {
 }
 
 fn copy_item(lua: &mut Stack<'_>, from: i32, to: i32) -> Result<()> {
-    // Items move faster than instructions run.
+    // Moving an element is cheaper than an instruction, so charge one step per eight.
     if from % 8 == 0 {
         lua.context().spend(1)?;
     }
@@ -100,12 +100,12 @@ fn copy_item(lua: &mut Stack<'_>, from: i32, to: i32) -> Result<()> {
     lua.set_item(1, to)
 }
 
-/// Lua 5.1 takes the lowest 32 bits.
+/// Reads a table index, truncated to 32 bits as in Lua 5.1.
 fn key_argument(lua: &Stack<'_>, position: i32) -> Result<i32> {
     lua.integer_argument(position).map(|key| key as i32)
 }
 
-/// A callback in C executes no instructions, so its calls are counted instead.
+/// A C callback executes no Lua instructions, so wrap it to count its calls instead.
 fn meter_callback(lua: &mut Stack<'_>) -> Result<()> {
     if lua.is_c_function(2) {
         lua.push_copy(2);
@@ -123,7 +123,8 @@ fn call_metered(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// Lua's own quicksort stays, so that equal items end up in the same order as in Redis.
+/// Meters `table.sort`. It keeps Lua's quicksort, so that equal elements end up in the same order
+/// as in Redis.
 fn meter_comparisons(lua: &mut Stack<'_>) -> Result<()> {
     lua.table_argument(1)?;
     if lua.value(2) != Value::Nil {

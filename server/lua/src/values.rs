@@ -7,13 +7,14 @@ use velodrome_protocol::resp::{self, Encoded, Encoder, Proto, Reply};
 use crate::budget::Budget;
 use crate::lua::{Error, NO_MEMORY, Result, Stack, Value};
 
-/// How deep tables may lie in one another in a reply.
+/// The maximum nesting depth of tables in a reply.
 const DEPTH_MAX: usize = 200;
 const TOO_DEEP: &str = "reached lua stack limit";
 pub(crate) const MEMORY_LIMIT: &str =
     "not enough memory: the scripts of one shard may use 256 MiB, so work in smaller batches";
 
-/// Writes the value on top of the stack as a reply, or an error in its place.
+/// Encodes the value on top of the stack as a reply. On failure, replaces the partial output with
+/// an error.
 pub(crate) fn answer(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
     let start = out.written_len();
     let mut answer = Answer { lua, start, budget: Budget::new(), out: &mut *out };
@@ -24,7 +25,7 @@ pub(crate) fn answer(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
     }
 }
 
-/// A reply in the making.
+/// Encodes Lua values as one reply.
 struct Answer<'s, 'l, 'o> {
     lua: &'s mut Stack<'l>,
     start: usize,
@@ -43,7 +44,7 @@ impl Answer<'_, '_, '_> {
                 self.table(top, depth_left.ok_or_else(|| Error::message(TOO_DEEP))?)?;
             }
             Value::String(text) => out.bulk(text),
-            // As C does it: what is beyond the range becomes the lowest number.
+            // Like the C cast in Redis, an out-of-range number becomes `i64::MIN`.
             Value::Number(number) if number.abs() >= 9_223_372_036_854_775_808.0 => {
                 out.integer(i64::MIN);
             }
@@ -71,7 +72,7 @@ impl Answer<'_, '_, '_> {
             }
             self.lua.pop(1);
         }
-        // A list ends at its first hole.
+        // An array ends at its first nil.
         let mut count = 0;
         loop {
             self.lua.push_item(table, count + 1);
@@ -90,7 +91,8 @@ impl Answer<'_, '_, '_> {
         Ok(())
     }
 
-    /// Writes the reply for which a table with this field stands. Returns false if the field's value does not fit.
+    /// Encodes a table with a type field such as `err` or `map`. Returns false if the field's value
+    /// has the wrong type.
     fn typed(&mut self, name: &str, field: i32, depth_left: usize) -> Result<bool> {
         let (lua, out) = (&mut *self.lua, &mut *self.out);
         match (name, lua.value(field)) {
@@ -124,7 +126,8 @@ impl Answer<'_, '_, '_> {
     }
 
     fn pairs(&mut self, table: i32, is_map: bool, depth_left: usize) -> Result<()> {
-        // The keys and values are copied first: the garbage collector may clear those of a weak table meanwhile.
+        // Copy the entries first: the garbage collector could remove some from a weak table after
+        // the length has been written.
         let (copy, mut len) = (self.lua.push_table(0, 0)?, 0);
         let mut cursor = self.lua.traverse(table);
         while self.lua.next(&mut cursor)? {
@@ -197,7 +200,7 @@ pub(crate) fn push_reply(lua: &mut Stack<'_>, reply: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The parser has bounded the depth.
+/// Pushes a parsed reply. The reply parser has already bounded the recursion depth.
 fn push_value(lua: &mut Stack<'_>, value: &resp::Value<'_>) -> Result<()> {
     match value {
         resp::Value::Simple(text) => push_typed(lua, "ok", |lua| lua.push_bytes(text))?,
@@ -239,7 +242,7 @@ fn push_value(lua: &mut Stack<'_>, value: &resp::Value<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Pushes a table whose only field names a type of reply.
+/// Pushes a table with the single type field `name`, such as `ok` or `err`.
 fn push_typed(
     lua: &mut Stack<'_>,
     name: &'static str,
@@ -268,7 +271,7 @@ fn push_pairs<'v, 'b: 'v>(
 /// Writes a number as the argument of a command.
 pub(crate) fn write_number(number: f64, out: &mut Vec<u8>) {
     if number.fract() == 0.0 && number.abs() < 9e18 {
-        return write!(out, "{}", number as i64).expect("a vector takes everything");
+        return write!(out, "{}", number as i64).expect("writing to a Vec cannot fail");
     }
     let mut bytes = Vec::new();
     Encoder::new(&mut bytes, Proto::Resp2).write(Reply::Double(number));

@@ -1,4 +1,5 @@
-//! The kinds of fault in the security advisories of Lua, Redis and Valkey: each is an ordinary error or result here.
+//! Regression tests for the vulnerability classes in Lua, Redis and Valkey security advisories.
+//! Each must produce an ordinary error or result.
 
 mod harness;
 
@@ -6,7 +7,8 @@ use velodrome_protocol::resp::{Encoder, Proto};
 
 use harness::{machine, run_with};
 
-/// Each script's reply contains the text beside it, and the machine works afterwards.
+/// Checks that each script's reply contains the expected text, and that the VM still works
+/// afterwards.
 fn check(cases: &[(&str, &str)]) {
     let mut machine = machine();
     for (text, expected) in cases {
@@ -38,7 +40,7 @@ fn ranges_and_keys_do_not_overflow() {
 
 /// CVE-2025-49844, and bytecode (CVE-2015-4335).
 #[test]
-fn the_parser_gets_only_text_and_keeps_its_name() {
+fn the_parser_rejects_bytecode_and_pins_the_chunk_name() {
     check(&[
         (
             "for i = 1, 300 do
@@ -82,7 +84,7 @@ fn long_brackets_are_bounded() {
 
 /// CVE-2025-46818, CVE-2022-24735, CVE-2022-24736, CVE-2022-0543, and finalizers (CVE-2024-46981).
 #[test]
-fn scripts_cannot_reach_those_of_others() {
+fn scripts_are_isolated_from_each_other() {
     let absent = ["getfenv", "setfenv", "newproxy", "debug", "package", "require", "dofile", "io"];
     for name in absent {
         check(&[(&format!("return {name}"), "nonexistent global variable")]);
@@ -145,7 +147,7 @@ fn stacks_do_not_overflow() {
 
 /// CVE-2015-8080, CVE-2020-14147, CVE-2018-11219, CVE-2022-24834, CVE-2024-31449.
 #[test]
-fn sizes_of_the_libraries_do_not_overflow() {
+fn library_size_arguments_do_not_overflow() {
     check(&[
         ("return struct.pack('>I2147483648', 10)", "integral size overflow"),
         ("return struct.pack('I33', 10)", "larger than limit"),
@@ -172,15 +174,15 @@ fn replies_cannot_be_forged() {
         r"error('A\r\n+OK')",
         r"error({err = 'A\r\n+OK'})",
     ] {
-        let script = machine.load(text.as_bytes()).expect("it is Lua");
+        let script = machine.load(text.as_bytes()).expect("the script compiles");
         let (nothing, mut reply) = (std::iter::empty, Vec::new());
-        let mut run = machine.begin(&script, nothing(), nothing()).expect("there is memory");
+        let mut run = machine.begin(&script, nothing(), nothing()).expect("enough memory");
         machine.go_on(&mut run, None, &mut Encoder::new(&mut reply, Proto::Resp3));
         assert_eq!(reply.iter().filter(|byte| **byte == b'\n').count(), 1, "{text}");
     }
 }
 
-/// CVE-2026-23631: what a suspended script uses is not freed under it.
+/// CVE-2026-23631: flushing must not free anything that a suspended script uses.
 #[test]
 fn a_suspended_script_outlives_a_flush() {
     let text = "local kept = {'value'} redis.call('one') return kept[1]";
@@ -200,7 +202,7 @@ fn intermediate_results_count_against_the_memory_limit() {
         ("return ('x'):rep(5000):gsub('.', s)", "not enough memory"),
         ("return cmsgpack.pack(t)", "not enough memory"),
         ("return struct.pack(('s'):rep(5000), unpack(t))", "not enough memory"),
-        ("return redis.call(unpack(t))", "may have 256 MiB together"),
+        ("return redis.call(unpack(t))", "exceed 256 MiB"),
         ("return redis.log(redis.LOG_DEBUG, unpack(t)) or 1", ":1"),
         ("for i = 1, 100 do t[i] = s .. i end", "the scripts of one shard may use 256 MiB"),
     ] {

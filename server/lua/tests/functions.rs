@@ -1,4 +1,4 @@
-//! Libraries of functions, as a node loads and calls them.
+//! Tests loading and calling function libraries.
 
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_scripts::{Event, Machine, Script};
@@ -7,7 +7,7 @@ fn call(machine: &mut Machine, function: &Script) -> String {
     let mut reply = Vec::new();
     let mut out = Encoder::new(&mut reply, Proto::Resp2);
     let nothing = std::iter::empty;
-    let mut run = machine.begin(function, nothing(), nothing()).expect("there is memory");
+    let mut run = machine.begin(function, nothing(), nothing()).expect("enough memory");
     let mut answer = None;
     while machine.go_on(&mut run, answer, &mut out) == Event::Calls {
         answer = Some(&b":5\r\n"[..]);
@@ -16,8 +16,8 @@ fn call(machine: &mut Machine, function: &Script) -> String {
 }
 
 #[test]
-fn functions_see_what_scripts_see() {
-    let mut machine = Machine::new("7.4.0").expect("there is memory");
+fn functions_run_with_the_script_globals() {
+    let mut machine = Machine::new("7.4.0").expect("enough memory");
     let library = machine.load_library(
         b"#!lua name=lib\r\n
         local function sum(a, b) return a + b end
@@ -27,7 +27,7 @@ fn functions_see_what_scripts_see() {
         local register = redis.register_function
         register('later', function() register('f', function() end) end)",
     );
-    let library = library.expect("it is one");
+    let library = library.expect("the library loads");
     let names: Vec<_> =
         library.functions.iter().map(|it| (&*it.script.name, it.script.only_reads)).collect();
     assert_eq!(names, [("adds", false), ("fails", true), ("late", false), ("later", false)]);
@@ -41,15 +41,15 @@ fn functions_see_what_scripts_see() {
     assert_eq!(
         call(&mut machine, &library.functions[0].script),
         ":10",
-        "only scripts are forgotten"
+        "flushing scripts keeps functions"
     );
     machine.remove_library(&library);
     assert!(call(&mut machine, &library.functions[0].script).starts_with("-ERR"));
 }
 
 #[test]
-fn a_library_only_names_functions() {
-    let mut machine = Machine::new("7.4.0").expect("there is memory");
+fn a_loading_library_can_only_register_functions() {
+    let mut machine = Machine::new("7.4.0").expect("enough memory");
     for (body, reason) in [
         ("", "ERR No functions registered"),
         ("redis.call('get', 'a')", "global variable 'call'"),

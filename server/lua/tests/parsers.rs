@@ -1,4 +1,5 @@
-//! Mutated input for the parsers of the Lua libraries. The fuzz targets in `fuzz/` check the same properties.
+//! Mutation tests for the parsers of the Lua libraries. The fuzz targets in `fuzz/` check the same
+//! properties.
 
 mod harness;
 
@@ -56,7 +57,7 @@ fn patterns_survive_mutations() {
     );
 }
 
-/// Runs a script that asserts its properties on mutants of the samples, of which some must be accepted and some refused.
+/// Runs a property script on mutations of the samples. Some must be accepted and some rejected.
 fn check(properties: &str, samples: &[&[u8]]) {
     let seed = std::env::var("VELODROME_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     println!("VELODROME_SEED={seed}");

@@ -1,4 +1,4 @@
-//! Scripts as a node runs them, with a few commands that answer always the same.
+//! Tests script execution against a few stub commands with fixed replies.
 
 mod harness;
 
@@ -53,7 +53,7 @@ fn replies_become_values() {
 }
 
 #[test]
-fn what_fails_says_where() {
+fn errors_report_their_location() {
     let at = |text: &str, line: u32| {
         format!("script: {}, on @user_script:{line}.", sha1_of(text.as_bytes()))
     };
@@ -92,7 +92,7 @@ fn what_fails_says_where() {
 }
 
 #[test]
-fn scripts_may_stop_anywhere() {
+fn scripts_can_be_suspended_anywhere() {
     for (text, reply) in [
         ("return pcall(function() return redis.call('one') end) and 5", ":5"),
         (
@@ -108,15 +108,15 @@ fn scripts_may_stop_anywhere() {
             "local ok, n = pcall(function() local n = 0 for i = 1, 300000 do n = n + i end return n end) return n",
             ":45000150000",
         ),
-        ("while true do end", "it rests all the time"),
-        ("pcall(function() while true do end end)", "it rests all the time"),
+        ("while true do end", "time slices exhausted"),
+        ("pcall(function() while true do end end)", "time slices exhausted"),
     ] {
         assert_eq!(run(text), reply, "{text}");
     }
 }
 
 #[test]
-fn coroutines_call_commands_like_all_others() {
+fn coroutines_can_call_commands() {
     for (text, reply) in [
         (
             "local c = coroutine.wrap(function(a) for i = 1, 3 do a = a + coroutine.yield(a, redis.call('one')) end return 'end' end) \
@@ -134,7 +134,7 @@ fn coroutines_call_commands_like_all_others() {
         ),
         (
             "local c = coroutine.create(function() while true do end end) coroutine.resume(c)",
-            "it rests all the time",
+            "time slices exhausted",
         ),
         (
             "return select(2, pcall(coroutine.yield, 1))",
@@ -148,8 +148,8 @@ fn coroutines_call_commands_like_all_others() {
 }
 
 #[test]
-fn greedy_scripts_harm_no_others() {
-    let mut machine = Machine::new("7.4.0").expect("there is memory");
+fn exhausting_memory_does_not_affect_later_scripts() {
+    let mut machine = Machine::new("7.4.0").expect("enough memory");
     for text in ["local all = {} while true do all[#all + 1] = {} end", "return #('x'):rep(1e9)"] {
         let reply = run_with(&mut machine, text, &[]);
         assert!(reply.starts_with("-ERR not enough memory") || reply.contains("rests"), "{reply}");
@@ -159,7 +159,7 @@ fn greedy_scripts_harm_no_others() {
 }
 
 #[test]
-fn tables_of_any_length_are_written_whole_or_not_at_all() {
+fn large_tables_are_encoded_completely_or_fail() {
     let many = "local t = {} for i = 1, 100000 do t['k' .. i] = {i} end ";
     let shared = "local t = {1} for i = 1, 40 do t = {t, t} end ";
     for (text, reply) in [
@@ -186,13 +186,14 @@ fn tables_of_any_length_are_written_whole_or_not_at_all() {
         assert!(reply.len() < 200, "{text}");
     }
     let long = run("local s, t = ('x'):rep(1e7), {} for i = 1, 1000 do t[i] = s end return t");
-    assert!(long.starts_with("-ERR a table is too long"), "{}", &long[..100]);
+    assert!(long.starts_with("-ERR a table is too large"), "{}", &long[..100]);
 }
 
 #[test]
-fn several_runs_share_a_machine() {
-    let mut machine = Machine::new("7.4.0").expect("there is memory");
-    let script = machine.load(b"return redis.call('say', KEYS[1], ARGV[1])").expect("it is Lua");
+fn concurrent_runs_share_a_vm() {
+    let mut machine = Machine::new("7.4.0").expect("enough memory");
+    let script =
+        machine.load(b"return redis.call('say', KEYS[1], ARGV[1])").expect("the script compiles");
     let words: Vec<(Vec<u8>, Vec<Span>)> =
         ["a", "b", "c"].map(|word| (word.as_bytes().to_vec(), vec![Span::of_request(0, 1)])).into();
     let mut reply = Vec::new();
@@ -201,7 +202,7 @@ fn several_runs_share_a_machine() {
         .iter()
         .map(|(bytes, spans)| {
             let args = Args::new(bytes, spans);
-            machine.begin(&script, args.iter(), args.iter()).expect("there is memory")
+            machine.begin(&script, args.iter(), args.iter()).expect("enough memory")
         })
         .collect();
     for run in &mut runs {
@@ -215,7 +216,7 @@ fn several_runs_share_a_machine() {
 }
 
 #[test]
-fn libraries_are_those_of_redis() {
+fn libraries_behave_as_in_redis() {
     for (text, reply) in [
         (
             "return cjson.encode({1, 2.5, 'a/\\n', {b = cjson.null}, true})",

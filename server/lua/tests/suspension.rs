@@ -10,7 +10,8 @@ use velodrome_scripts::Event;
 
 use harness::{ENDLESS, machine, run_with, run_within};
 
-/// Every way in which Lua calls a function `f` of the script. Each returns what `f` has returned.
+/// Every way for Lua to call back into a script's function `f`. Each snippet returns the result of
+/// `f`.
 const CALLERS: [&str; 24] = [
     "return f()",
     "for n in f do return n end",
@@ -38,7 +39,7 @@ const CALLERS: [&str; 24] = [
     "return loadstring('return (...)()')(f)",
 ];
 
-/// Another client's script, which makes the garbage collector run.
+/// Another client's script, which triggers garbage collection.
 const OTHER: &str =
     "for i = 1, 100 do local garbage = ('x'):rep(10000) .. i end return redis.call('one')";
 
@@ -77,7 +78,7 @@ fn a_failing_command_is_an_error_of_the_callback() {
 }
 
 #[test]
-fn a_killed_script_cannot_go_on() {
+fn a_killed_script_cannot_continue() {
     let mut machine = machine();
     for caller in CALLERS {
         let text = format!(
@@ -100,7 +101,7 @@ fn a_killed_script_frees_its_memory() {
 }
 
 #[test]
-fn loops_of_the_libraries_use_time_slices() {
+fn library_loops_consume_time_slices() {
     let sparse = "local t = {1, 2, 3, 4, [5] = 1, [10] = 1, [20] = 1, [40] = 1, [80] = 1, [160] = 1, [320] = 1, [640] = 1, \
         [1280] = 1, [2560] = 1, [5120] = 1, [10240] = 1, [20480] = 1, [40960] = 1, [81920] = 1, [163840] = 1, [327680] = 1, \
         [655360] = 1, [1310720] = 1, [2621440] = 1, [5242880] = 1, [10485760] = 1} assert(#t > 1e7)";
@@ -143,17 +144,17 @@ fn the_clock_ends_a_slice_of_expensive_steps() {
     let text = "loadstring(('x = 1 '):rep(1e5))";
     assert_eq!(run_within(&mut machine, text, &[], 100, |_| {}), ENDLESS);
     let reply = run_with(&mut machine, &"do end ".repeat(200_000), &[]);
-    assert!(reply.contains("it takes too long to compile"), "{reply}");
+    assert!(reply.contains("compilation timed out"), "{reply}");
 }
 
 #[test]
-fn the_parser_survives_collections_between_its_pieces() {
+fn the_parser_survives_garbage_collection_between_chunks() {
     let mut machine = machine();
     let text = "local parts = {}
         for i = 1, 300 do parts[i] = ('function(a%d) local b = {c%d = \"d%d\"} return b end'):format(i, i, i) end
         local all = loadstring('return {' .. table.concat(parts, ',') .. '}', 'name' .. #parts)()
         return all[300]().c300";
-    machine.load(text.as_bytes()).expect("it is Lua");
+    machine.load(text.as_bytes()).expect("the script compiles");
     machine.set_clock(hurried_clock);
     let collect = "return #('x'):rep(1e6)";
     let mut suspensions = 0;
@@ -174,10 +175,10 @@ fn a_table_may_change_while_its_encoder_is_suspended() {
         redis.register_function('encode', function() fill('a') redis.call('one') return #cjson.encode(shared) end)
         redis.register_function('change', function() for key in pairs(shared) do shared[key] = nil end fill('b') fill('c') end)",
     );
-    let functions = library.expect("it is one").functions;
+    let functions = library.expect("the library loads").functions;
     let [mut encode, mut change] = [0, 1].map(|at| {
         let nothing = std::iter::empty;
-        machine.begin(&functions[at].script, nothing(), nothing()).expect("there is memory")
+        machine.begin(&functions[at].script, nothing(), nothing()).expect("enough memory")
     });
     let mut replies = Vec::new();
     let mut out = Encoder::new(&mut replies, Proto::Resp2);

@@ -1,6 +1,7 @@
-//! `cjson`: what is decoded survives a round trip.
+//! `cjson`: every decoded value survives a round trip.
 //!
-//! `cargo +nightly fuzz run --sanitizer none cjson`: AddressSanitizer does not know the stacks of scripts.
+//! Run with `cargo +nightly fuzz run --sanitizer none cjson`. AddressSanitizer does not support the
+//! fibers' stacks.
 
 #![no_main]
 

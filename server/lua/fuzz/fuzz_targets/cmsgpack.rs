@@ -1,6 +1,7 @@
-//! `cmsgpack`: what is unpacked survives a round trip.
+//! `cmsgpack`: every unpacked value survives a round trip.
 //!
-//! `cargo +nightly fuzz run --sanitizer none cmsgpack`: AddressSanitizer does not know the stacks of scripts.
+//! Run with `cargo +nightly fuzz run --sanitizer none cmsgpack`. AddressSanitizer does not support
+//! the fibers' stacks.
 
 #![no_main]
 

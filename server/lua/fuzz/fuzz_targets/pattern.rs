@@ -1,6 +1,7 @@
 //! Patterns: `match`, `find` and `gsub` agree on a pattern, which is the first line of the input.
 //!
-//! `cargo +nightly fuzz run --sanitizer none pattern`: AddressSanitizer does not know the stacks of scripts.
+//! Run with `cargo +nightly fuzz run --sanitizer none pattern`. AddressSanitizer does not support
+//! the fibers' stacks.
 
 #![no_main]
 

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use velodrome_scripts::Machine;
 
-/// A pattern may backtrack for ever, as long as it can be killed.
+/// A pattern may backtrack indefinitely, provided that the script can be killed.
 const SLICES_MAX: usize = 100;
 
 thread_local! {

@@ -1,6 +1,7 @@
 //! `struct`: `unpack`, `pack` and `size` agree on a format, which is the first line of the input.
 //!
-//! `cargo +nightly fuzz run --sanitizer none struct`: AddressSanitizer does not know the stacks of scripts.
+//! Run with `cargo +nightly fuzz run --sanitizer none struct`. AddressSanitizer does not support
+//! the fibers' stacks.
 
 #![no_main]
 

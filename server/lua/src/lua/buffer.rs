@@ -1,4 +1,4 @@
-//! Strings under construction.
+//! A string builder for native functions.
 
 use super::heap::Heap;
 use super::{Result, Stack};
@@ -6,7 +6,7 @@ use super::{Result, Stack};
 /// Memory is reserved in multiples of this.
 const STEP_BYTES: usize = 4096;
 
-/// Bytes that count against the memory limit and the time slice of scripts.
+/// A byte buffer that is charged to the scripts' memory limit and the current time slice.
 pub(crate) struct Buffer<'a> {
     bytes: Vec<u8>,
     reserved_bytes: usize,
@@ -18,9 +18,9 @@ impl<'a> Buffer<'a> {
         Self { bytes: Vec::new(), reserved_bytes: 0, heap: &lua.runtime.heap }
     }
 
-    /// A buffer whose final length is known, or an error before any memory is taken.
+    /// Allocates a buffer of a known final length. Fails before allocating if it would not fit.
     pub(crate) fn with_capacity(lua: &Stack<'a>, len: usize) -> Result<Self> {
-        // The string that is made of it needs as much again.
+        // `finish` copies the buffer into a Lua string, which doubles the memory needed.
         lua.ensure_memory(len.saturating_mul(2))?;
         let mut buffer = Self::new(lua);
         buffer.grow(lua, len)?;

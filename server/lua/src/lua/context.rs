@@ -1,7 +1,8 @@
-//! The state of one running script, and its time slice.
+//! The state of a running script, and its time slice.
 //!
-//! Work is counted in steps of about one Lua instruction. Every loop in Rust whose length a script controls spends steps, too.
-//! A single instruction can take long, such as the comparison of two huge strings. The clock catches those.
+//! Work is counted in steps, each about one Lua instruction. Every Rust loop whose length a script
+//! controls is charged steps too. A single instruction can still be slow, such as comparing two
+//! huge strings, so a clock also bounds the slice.
 
 use std::cell::Cell;
 use std::ptr;
@@ -17,43 +18,44 @@ use crate::redis::Call;
 
 /// Steps in a time slice, which take about a tenth of a millisecond.
 const SLICE_STEPS: usize = 10_000;
-/// A slice with expensive steps ends after this time.
+/// The time limit of a slice, for expensive steps.
 const SLICE_TIME: Duration = Duration::from_millis(5);
 /// Steps between two readings of the clock.
 pub(super) const CHECK_STEPS: usize = 250;
 /// Bytes that can be copied or searched in one step.
 const STEP_BYTES: usize = 256;
 
-/// Why a script has stopped.
+/// Why a script returned control to its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It calls the command [`crate::Run::args`], and goes on with the reply.
+    /// It called the command in [`crate::ScriptRun::args`]. Resume it with the reply.
     Calls,
-    /// It asks whether it may call the command [`crate::Run::args`], and goes on with a boolean or an error.
+    /// It called `redis.acl_check_cmd` on [`crate::ScriptRun::args`]. Resume it with a boolean or
+    /// an error.
     Asks,
-    /// It has used up its time slice, and goes on without a reply.
+    /// It exhausted its time slice. Resume it without a reply.
     Rests,
-    /// Its own reply has been written.
+    /// It has finished, and its reply has been written.
     Ends,
 }
 
-/// What functions in Rust know about the script that calls them.
+/// The per-run state available to native functions.
 pub(crate) struct Context {
-    /// The version of RESP in which the script wants replies.
+    /// The RESP version selected by `redis.setresp`.
     pub(crate) proto: Cell<Proto>,
     /// The buffers for commands and their replies.
     pub(crate) call: Cell<Call>,
-    /// The settings of `cjson`, which must not reach the scripts of other clients.
+    /// The `cjson` settings, kept here so that they cannot affect other clients' scripts.
     pub(crate) json: Cell<json::Settings>,
     /// The source and line of the error that is propagating.
     pub(crate) error_location: Cell<Option<String>>,
-    /// The Lua thread on which the script begins.
+    /// The Lua thread on which the script starts.
     pub(super) thread: *mut ffi::lua_State,
     /// Null unless the fiber is running.
     pub(super) yielder: Cell<*const Yielder<(), Event>>,
     /// How often the fiber has been suspended.
     pub(super) suspensions: Cell<u64>,
-    /// The clock is read after each instruction.
+    /// If set, the hook reads the clock after every instruction.
     pub(super) has_expensive_steps: Cell<bool>,
     is_cancelled: Cell<bool>,
     steps: Cell<usize>,
@@ -63,7 +65,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// What a new coroutine can execute before its first step is counted.
+    /// The number of instructions that a new coroutine can execute before the hook first fires.
     pub(crate) const COROUTINE_STEPS: usize = CHECK_STEPS;
 
     pub(super) fn new(thread: *mut ffi::lua_State) -> Self {
@@ -84,7 +86,7 @@ impl Context {
         }
     }
 
-    /// Prepares for the next script. Only the buffers stay.
+    /// Resets the context for the next script, keeping only the buffers.
     pub(super) fn reset(&mut self, clock: Option<fn() -> Duration>) {
         *self =
             Self { call: Cell::new(self.call.take().recycled()), clock, ..Self::new(self.thread) };
@@ -97,13 +99,13 @@ impl Context {
         if self.steps.get() < self.next_check.get() { Ok(()) } else { self.check(0) }
     }
 
-    /// Counts one pass over so many bytes.
+    /// Charges one pass over `len` bytes.
     #[inline]
     pub(crate) fn spend_on_bytes(&self, len: usize) -> Result<()> {
         self.spend(1 + len / STEP_BYTES)
     }
 
-    /// Like [`Context::spend`] for work of unknown cost: it always reads the clock.
+    /// Like [`Context::spend`], but always reads the clock. Use it for work of unknown cost.
     #[cold]
     pub(crate) fn check(&self, steps: usize) -> Result<()> {
         self.ensure_alive()?;
@@ -128,7 +130,8 @@ impl Context {
     pub(crate) fn suspend(&self, event: Event) -> Result<()> {
         self.ensure_alive()?;
         let yielder = self.yielder.replace(ptr::null());
-        // SAFETY: the pointer is set only while the fiber runs, and the yielder lies on that fiber's stack.
+        // SAFETY: the pointer is set only while the fiber runs, and the yielder lives on that
+        // fiber's stack.
         if let Some(yielder) = unsafe { yielder.as_ref() } {
             self.suspensions.set(self.suspensions.get() + 1);
             yielder.suspend(event);
@@ -137,7 +140,7 @@ impl Context {
         self.ensure_alive()
     }
 
-    /// Must follow wherever an error has been caught, so that a cancelled script cannot go on.
+    /// Must be called after catching any error, so that a cancelled script cannot continue.
     pub(crate) fn recover(&self) -> Result<()> {
         self.error_location.set(None);
         self.ensure_alive()

@@ -1,7 +1,8 @@
-//! Lua code on a native stack of its own.
+//! Runs Lua code on its own native stack.
 //!
-//! Lua 5.1 cannot yield across `pcall`, iterators, metamethods or callbacks of functions in C. A fiber does not yield: it
-//! switches the native stack, which Lua does not notice. So a script can be suspended anywhere.
+//! Lua 5.1 cannot yield across `pcall`, iterators, metamethods or callbacks from C functions. A
+//! fiber switches the native stack instead, which is invisible to Lua, so a script can be suspended
+//! anywhere.
 
 use std::ptr;
 use std::rc::Rc;
@@ -12,17 +13,17 @@ use corosensei::{Coroutine, CoroutineResult};
 use super::runtime::Worker;
 use super::{Context, Event, Result, Runtime, Stack, native};
 
-/// A piece of work with a Lua thread and a native stack. Dropping it cancels the work.
+/// A task with its own Lua thread and native stack. Dropping it cancels the task.
 pub(crate) struct Fiber {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     coroutine: Option<Coroutine<(), Event, bool, DefaultStack>>,
     context: Rc<Context>,
     runtime: Rc<Runtime>,
-    /// Whether Lua's own code was running when the fiber was suspended.
+    /// Whether the memory limit was being enforced, that is, Lua code was running, at suspension.
     enforces_limit: bool,
 }
 
-/// What became of a fiber.
+/// The result of resuming a fiber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     Suspended(Event),
@@ -33,7 +34,8 @@ pub(crate) enum Progress {
 }
 
 impl Fiber {
-    /// A fiber that will run `body`, which finds on the stack what has been pushed by then.
+    /// Creates a fiber that will run `body`. Values pushed before the first resume are on its
+    /// stack.
     pub(crate) fn new(
         runtime: &Rc<Runtime>,
         body: impl FnOnce(&mut Stack<'_>) -> Result<()> + 'static,
@@ -41,7 +43,7 @@ impl Fiber {
         let Worker { native_stack, context } = runtime.acquire()?;
         let borrowed = (Rc::as_ptr(runtime), Rc::as_ptr(&context));
         let coroutine = Coroutine::with_stack(native_stack, move |yielder, ()| {
-            // SAFETY: the fiber holds both until this coroutine has ended.
+            // SAFETY: the fiber keeps both alive until this coroutine has ended.
             let (runtime, context) = unsafe { (&*borrowed.0, &*borrowed.1) };
             let mut lua = Stack::new(context.thread, runtime, context);
             native::set_hook(&lua);
@@ -78,7 +80,7 @@ impl Fiber {
         }
     }
 
-    /// Runs work that calls no commands, for at most so many time slices.
+    /// Runs a task that calls no commands, for at most `slices` time slices.
     pub(crate) fn finish_within(&mut self, slices: usize) -> Progress {
         let mut progress = self.resume();
         for _ in 1..slices {
@@ -103,13 +105,17 @@ impl std::fmt::Debug for Fiber {
 
 impl Drop for Fiber {
     fn drop(&mut self) {
-        // Neither Lua's frames nor a release build can unwind, so the script leaves by an error that it cannot catch.
+        // Lua's C frames cannot be unwound, and neither can a release build, so make the script
+        // exit through an uncatchable error.
         if self.is_suspended() {
             self.context.cancel();
             let progress = self.resume();
-            assert!(!matches!(progress, Progress::Suspended(_)), "a cancelled fiber never waits");
+            assert!(
+                !matches!(progress, Progress::Suspended(_)),
+                "a cancelled fiber never suspends"
+            );
         }
-        let mut coroutine = self.coroutine.take().expect("it is dropped once");
+        let mut coroutine = self.coroutine.take().expect("a fiber is dropped only once");
         // Drops the body if it has never started.
         coroutine.force_unwind();
         let native_stack = coroutine.into_stack();

@@ -5,9 +5,9 @@ use std::cell::Cell;
 use std::ffi::c_void;
 use std::ptr;
 
-/// Memory that the scripts of one shard may use together.
+/// The memory limit shared by all scripts of a shard.
 pub(crate) const MEMORY_BYTES_MAX: usize = 256 << 20;
-/// Lua's own message for an allocation that has failed.
+/// Lua's own message for a failed allocation.
 pub(crate) const NO_MEMORY: &str = "not enough memory";
 
 /// Lua stores nothing wider than a pointer or a double.
@@ -17,7 +17,7 @@ const ALIGNMENT: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Heap {
     used_bytes: Cell<usize>,
-    /// Allocations beyond the limit fail, and Lua raises an error.
+    /// If set, allocations beyond the limit fail, and Lua raises an error.
     is_enforced: Cell<bool>,
 }
 
@@ -37,7 +37,7 @@ impl Heap {
         self.used_bytes.set(self.used_bytes() - old_bytes + new_bytes);
     }
 
-    /// Returns the previous setting.
+    /// Enables or disables the limit, and returns the previous setting.
     #[inline]
     pub(super) fn enforce(&self, is_enforced: bool) -> bool {
         self.is_enforced.replace(is_enforced)

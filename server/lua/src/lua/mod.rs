@@ -1,12 +1,15 @@
 //! The Lua interpreter: its memory, the fibers on which it runs, and its C API.
 //!
-//! Lua raises errors with `longjmp`, which must never skip a Rust frame that has something to drop. So **no call of the C API
-//! from Rust raises**:
+//! Lua raises errors with `longjmp`, which must never skip a Rust frame with a pending destructor.
+//! Therefore **no C API call made from Rust may raise an error**:
 //!
-//! - The allocator enforces the memory limit only while Lua's own code runs. [`Stack`] checks it before it allocates.
-//! - Whatever can run Lua code or fail otherwise is called through `lua_pcall`, and its error becomes an [`Error`].
-//! - A function in Rust returns its error, and `native` raises it once the function's frames are gone.
-//! - Scripts cannot create userdata, so the garbage collector runs no `__gc` metamethod.
+//! - The allocator enforces the memory limit only while Lua code runs. [`Stack`] checks the limit
+//!   itself before allocating.
+//! - Anything that can run Lua code or otherwise fail is called through `lua_pcall`, and its error
+//!   becomes an [`Error`].
+//! - A native function returns its error, and `native` raises it after the function's frames are
+//!   gone.
+//! - Scripts cannot create userdata, so the garbage collector never runs a `__gc` metamethod.
 
 #![expect(unsafe_code, reason = "Lua is a C library")]
 
@@ -32,9 +35,9 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 /// An error that the script can catch, unless it has been cancelled.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Error {
-    /// A message, which gets the caller's line as a prefix.
+    /// A message, which is prefixed with the caller's source location.
     Message(String),
-    /// What is wrong with the argument at this position.
+    /// A bad argument: its position and the reason.
     Argument(i32, String),
     /// The error value is on top of the stack.
     Raised,

@@ -1,6 +1,7 @@
-//! Calls from Lua into Rust: functions, guards around Lua's own functions, and the hook that counts instructions.
+//! Calls from Lua into Rust: native functions, guards around Lua's built-in functions, and the
+//! instruction count hook.
 //!
-//! Only this file raises Lua errors, from frames that have nothing to drop.
+//! Only this file raises Lua errors, and only from frames that have nothing to drop.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::mem;
@@ -10,20 +11,21 @@ use mlua_sys as ffi;
 use super::context::CHECK_STEPS;
 use super::{Error, Result, Runtime, Slot, Stack};
 
-/// A function for scripts. It finds its arguments on the stack, and returns how many results it has left on top.
+/// A native function. It takes its arguments from the stack and returns the number of results that
+/// it pushed.
 pub(crate) type Native = fn(&mut Stack<'_>) -> Result<i32>;
-/// Runs before one of Lua's own functions, and may check or replace the arguments.
+/// Runs before a built-in function, and may check or replace its arguments.
 pub(crate) type Guard = fn(&mut Stack<'_>) -> Result<()>;
 
-/// Levels of the call stack that are searched for the script's own code.
+/// The number of call stack levels to search for a frame of the user's script.
 const LOCATION_LEVELS_MAX: c_int = 20;
 
-/// The stack index of a value that [`Stack::push_closure`] has captured, from 1 on.
+/// The pseudo-index of an upvalue captured by [`Stack::push_closure`], numbered from 1.
 pub(crate) const fn upvalue(number: i32) -> i32 {
     ffi::lua_upvalueindex(number)
 }
 
-/// Pushes a function that has the top `upvalues` values, and behind them the address of the code in Rust.
+/// Pushes a closure that captures the top `upvalues` values, followed by the address of `native`.
 pub(super) fn push_closure(lua: &mut Stack<'_>, native: Native, upvalues: i32) {
     let entry = match upvalues {
         0 => enter::<1>,
@@ -31,24 +33,25 @@ pub(super) fn push_closure(lua: &mut Stack<'_>, native: Native, upvalues: i32) {
         3 => enter::<4>,
         _ => unreachable!("no function has {upvalues} upvalues"),
     };
-    // SAFETY: `enter` finds the address where it expects it.
+    // SAFETY: the address is stored in the upvalue that `enter` reads.
     unsafe {
         ffi::lua_pushlightuserdata(lua.state, native as *mut c_void);
         ffi::lua_pushcclosure(lua.state, entry, upvalues + 1);
     }
 }
 
-/// Replaces the function on top, which is one of Lua's own without upvalues.
+/// Replaces the function on top of the stack with a guarded one. It must be a C function without
+/// upvalues.
 pub(super) fn push_guarded(lua: &mut Stack<'_>, guard: Guard) {
-    assert!(lua.is_c_function(-1), "only functions in C have guards");
-    // SAFETY: `enter_guarded` finds both where it expects them.
+    assert!(lua.is_c_function(-1), "only C functions can be guarded");
+    // SAFETY: the function and the guard are stored in the upvalues that `enter_guarded` reads.
     unsafe {
         ffi::lua_pushlightuserdata(lua.state, guard as *mut c_void);
         ffi::lua_pushcclosure(lua.state, enter_guarded, 2);
     }
 }
 
-/// Lets a thread count its instructions. Coroutines inherit that.
+/// Installs the instruction count hook on a thread. Coroutines inherit it.
 pub(super) fn set_hook(lua: &Stack<'_>) {
     // SAFETY: a hook may be set at any time.
     unsafe { ffi::lua_sethook(lua.state, Some(hook), ffi::LUA_MASKCOUNT, hook_interval(lua)) };
@@ -72,7 +75,7 @@ pub(super) fn store_primitives(lua: &mut Stack<'_>) {
 /// The stack of a call from Lua.
 ///
 /// # Safety
-/// Lua has made that call with `state`, and it lasts longer than the result.
+/// `state` must be the thread of a call from Lua that outlives the result.
 #[inline]
 unsafe fn stack_of<'a>(state: *mut ffi::lua_State) -> Stack<'a> {
     // SAFETY: Lua code runs only through a fiber, which has made its context the current one.
@@ -83,7 +86,7 @@ unsafe fn stack_of<'a>(state: *mut ffi::lua_State) -> Stack<'a> {
 }
 
 unsafe extern "C-unwind" fn enter<const ADDRESS: i32>(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls this as `push_closure` has made it.
+    // SAFETY: Lua calls this only through a closure built by `push_closure`.
     unsafe {
         let native = ffi::lua_touserdata(state, upvalue(ADDRESS));
         run(&mut stack_of(state), mem::transmute::<*mut c_void, Native>(native))
@@ -91,11 +94,12 @@ unsafe extern "C-unwind" fn enter<const ADDRESS: i32>(state: *mut ffi::lua_State
 }
 
 unsafe extern "C-unwind" fn enter_guarded(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls this as `push_guarded` has made it. The original runs in this call's frame, so its messages name the
-    // right function and line. If it raises, nothing here needs to be dropped.
+    // SAFETY: Lua calls this only through a closure built by `push_guarded`. The original runs in
+    // this call's frame, so its errors name the right function and line. If it raises one, nothing
+    // here needs to be dropped.
     unsafe {
         let lua = &mut stack_of(state);
-        let original = ffi::lua_tocfunction(state, upvalue(1)).expect("it was checked");
+        let original = ffi::lua_tocfunction(state, upvalue(1)).expect("checked by `push_guarded`");
         run(lua, mem::transmute::<*mut c_void, Guard>(ffi::lua_touserdata(state, upvalue(2))));
         let results = original(state);
         run(lua, |lua| lua.context().recover());
@@ -118,10 +122,10 @@ fn hook_interval(lua: &Stack<'_>) -> c_int {
     if lua.context().has_expensive_steps.get() { 1 } else { CHECK_STEPS as c_int }
 }
 
-/// Runs code in Rust that Lua has called, and raises its error.
+/// Runs Rust code on behalf of Lua, and raises its error, if any.
 ///
 /// # Safety
-/// No frame between Lua's and this one has anything to drop.
+/// No frame between Lua's and this one may have anything to drop.
 #[inline]
 unsafe fn run<T>(lua: &mut Stack<'_>, code: impl FnOnce(&mut Stack<'_>) -> Result<T> + Copy) -> T {
     lua.runtime.heap.enforce(false);
@@ -146,7 +150,8 @@ unsafe fn run<T>(lua: &mut Stack<'_>, code: impl FnOnce(&mut Stack<'_>) -> Resul
     }
 }
 
-/// The message handler of calls from Rust. It notes the line where the error was first raised, and leaves the error as it is.
+/// The message handler for calls from Rust. Records where the error was first raised, and returns
+/// the error unchanged.
 fn locate_error(lua: &mut Stack<'_>) -> Result<i32> {
     let location = &lua.context().error_location;
     location.set(location.take().or_else(|| current_line(lua)));
@@ -155,7 +160,8 @@ fn locate_error(lua: &mut Stack<'_>) -> Result<i32> {
 
 fn current_line(lua: &Stack<'_>) -> Option<String> {
     for level in 1..=LOCATION_LEVELS_MAX {
-        // SAFETY: the record may be all zeros, and Lua fills it before it is read. The function keeps its source's name alive.
+        // SAFETY: all zeros is a valid `lua_Debug`, and Lua fills it before it is read. The running
+        // function keeps its source name alive.
         let (source, line) = unsafe {
             let mut record: ffi::lua_Debug = mem::zeroed();
             if ffi::lua_getstack(lua.state, level, &raw mut record) == 0 {

@@ -16,10 +16,12 @@ use super::{Context, Error, Result, Stack, native};
 /// on top of which `cjson` may recurse 1,000 levels, which takes over 4 MiB in a build without optimisation.
 const NATIVE_STACK_BYTES: usize = 16 << 20;
 const IDLE_WORKERS_MAX: usize = 4;
-/// Lua collects garbage only while it allocates. So when a script has let the heap grow by this much, its end does.
+/// Lua collects garbage only while allocating, so a full collection is forced when a script ends
+/// and the heap has grown by this much.
 const GARBAGE_BYTES_MAX: usize = 32 << 20;
 
-/// Lua creates these strings where no handler exists, and would end the process if that failed. Interned, they need no memory.
+/// Lua creates these strings outside any error handler, where a failed allocation would abort the
+/// process. Keeping them interned avoids the allocation.
 const PINNED_MESSAGES: [&str; 3] =
     ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
 
@@ -30,11 +32,11 @@ pub(crate) enum Slot {
     RawSet,
     Next,
     Index,
-    /// The comparison `<` as a function in C.
+    /// The `<` operator as a C function.
     LessThan,
-    /// The compiled scripts and functions, by number.
+    /// The compiled scripts and functions, by index.
     Functions,
-    /// The set of tables that all scripts share.
+    /// The set of read-only tables shared by all scripts.
     ReadOnly,
     /// The table `redis`.
     Redis,
@@ -50,15 +52,15 @@ pub(crate) enum Slot {
 pub(crate) struct Runtime {
     main: Cell<*mut ffi::lua_State>,
     pub(super) heap: Heap,
-    /// The context of the fiber that runs, or whose stack was last in use.
+    /// The context of the running fiber, or of the one whose stack was last used.
     pub(super) current: Cell<*const Context>,
     idle: RefCell<Vec<Worker>>,
-    /// The heap's least size since the last full collection.
+    /// The minimum heap size since the last full collection.
     live_bytes: Cell<usize>,
     clock: Cell<Option<fn() -> Duration>>,
 }
 
-/// What a fiber needs, and the next one can use again.
+/// The resources of a fiber, which are pooled for reuse.
 pub(super) struct Worker {
     pub(super) native_stack: DefaultStack,
     pub(super) context: Rc<Context>,
@@ -117,14 +119,14 @@ impl Runtime {
         }
     }
 
-    /// The runtime to which a Lua thread belongs.
+    /// The runtime that owns a Lua thread.
     ///
     /// # Safety
-    /// The thread is valid, and the reference does not outlive it.
+    /// The thread must be valid, and the reference must not outlive it.
     #[inline]
     pub(super) unsafe fn of<'a>(thread: *mut ffi::lua_State) -> &'a Self {
         let mut runtime = ptr::null_mut();
-        // SAFETY: `new` has given the runtime to Lua as the allocator's argument.
+        // SAFETY: `new` passed the runtime to Lua as the allocator's user data.
         unsafe {
             ffi::lua_getallocf(thread, &raw mut runtime);
             &*runtime.cast()
@@ -134,7 +136,8 @@ impl Runtime {
     pub(super) fn acquire(&self) -> Result<Worker> {
         let idle = self.idle.borrow_mut().pop();
         let mut worker = idle.map_or_else(|| self.new_worker(), Ok)?;
-        let context = Rc::get_mut(&mut worker.context).expect("its last fiber is gone");
+        let context =
+            Rc::get_mut(&mut worker.context).expect("the previous fiber has been dropped");
         context.reset(self.clock.get());
         Ok(worker)
     }
@@ -160,11 +163,11 @@ impl Runtime {
         }
     }
 
-    /// The memory limit must not be enforced meanwhile.
+    /// Runs a full collection. The memory limit must not be enforced during the call.
     #[cold]
     pub(super) fn collect_garbage(&self) {
-        // SAFETY: every thread that is in use is reachable from the registry, and stands at a point where Lua allows a
-        // collection: in a hook, a reader or a function in C.
+        // SAFETY: every thread in use is reachable from the registry, and is stopped at a point
+        // where Lua allows a collection: in a hook, a reader or a C function.
         unsafe { ffi::lua_gc(self.main.get(), ffi::LUA_GCCOLLECT, 0) };
     }
 
@@ -191,8 +194,8 @@ impl std::fmt::Debug for Runtime {
 
 impl Drop for Runtime {
     fn drop(&mut self) {
-        // SAFETY: every fiber holds the runtime, so none is left. The allocator's argument is renewed because this
-        // exclusive borrow supersedes the old pointer.
+        // SAFETY: every fiber owns a reference to the runtime, so none is left. The allocator's
+        // user data is set again because this exclusive borrow invalidates the old pointer.
         unsafe {
             let main = self.main.get();
             ffi::lua_setallocf(main, allocate, ptr::from_mut(self).cast());
@@ -207,6 +210,6 @@ unsafe extern "C" fn allocate(
     old_len: usize,
     new_len: usize,
 ) -> *mut c_void {
-    // SAFETY: Lua passes the runtime that it was given, and its own blocks with their lengths.
+    // SAFETY: Lua passes back the user data from `new`, and its own blocks with their lengths.
     unsafe { (*runtime.cast::<Runtime>()).heap.reallocate(block, old_len, new_len) }
 }

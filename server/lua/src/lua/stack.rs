@@ -1,4 +1,4 @@
-//! Lua's C API, without `longjmp`.
+//! A wrapper around Lua's C API that never calls `longjmp`.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{ptr, slice};
@@ -9,23 +9,26 @@ use super::{
     Context, Error, Guard, MEMORY_BYTES_MAX, NO_MEMORY, Native, Result, Runtime, Slot, native,
 };
 
-/// The stack index of the table that has Lua's own libraries.
+/// The pseudo-index of the real globals table, which contains the standard libraries.
 pub(crate) const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;
-/// The longest source text. The lexer counts the `=` of long brackets in an `int` (CVE-2025-46819), which this keeps in range.
+/// The maximum source length. It keeps the lexer's `int` count of `=` in long brackets from
+/// overflowing (CVE-2025-46819).
 pub(crate) const SOURCE_LEN_MAX: usize = 32 << 20;
-/// The parser gets its text in pieces, and can be suspended between them: some constructs take quadratic time.
+/// The parser reads the source in chunks and can be suspended between them, because some constructs
+/// take quadratic time.
 const SOURCE_PIECE_LEN: usize = 512;
 /// One instruction on a string of this length can take a large part of a time slice.
 const EXPENSIVE_STRING_LEN: usize = 1 << 20;
-/// Below this size of the heap, no growth of one table can exceed the memory limit.
+/// Below this heap size, growing a single table cannot exceed the memory limit.
 const SMALL_HEAP_BYTES: usize = MEMORY_BYTES_MAX / 6;
-/// The memory of one slot of a table, at most.
+/// An upper bound on the memory of one table slot.
 const TABLE_SLOT_BYTES: usize = 80;
 
-/// The stack of one call, with indices as in Lua's C API.
+/// The Lua stack of one call, indexed as in the C API.
 ///
-/// The rules of that API hold, and builds with debug assertions check them: an index is valid, a table is one, and a call that
-/// pushes more than 20 values asks [`Stack::ensure_slots`] first. An argument stays in place while its bytes are borrowed.
+/// The C API's rules apply, and builds with debug assertions check them: indices must be valid,
+/// table arguments must be tables, and a call that pushes more than 20 values must first call
+/// [`Stack::ensure_slots`]. An argument must stay on the stack while its bytes are borrowed.
 pub(crate) struct Stack<'a> {
     pub(super) state: *mut ffi::lua_State,
     pub(super) runtime: &'a Runtime,
@@ -35,7 +38,7 @@ pub(crate) struct Stack<'a> {
 /// A value on the stack.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Value<'a> {
-    /// Also an argument that is missing.
+    /// Also represents a missing argument.
     Nil,
     Boolean(bool),
     Number(f64),
@@ -47,15 +50,15 @@ pub(crate) enum Value<'a> {
     Coroutine,
 }
 
-/// A traversal of a table.
+/// The state of a table traversal.
 pub(crate) struct Cursor {
     table: i32,
     suspensions: u64,
 }
 
-// SAFETY of all blocks below: `state` is a live thread of `runtime`, callers keep the rules above, and no call raises, for the
-// reasons that the module gives.
-#[expect(clippy::undocumented_unsafe_blocks, reason = "one argument covers them all")]
+// SAFETY, for all blocks below: `state` is a live thread of `runtime`, callers follow the rules
+// above, and no call raises an error, as the module documentation explains.
+#[expect(clippy::undocumented_unsafe_blocks, reason = "one safety comment covers them all")]
 impl<'a> Stack<'a> {
     pub(super) fn new(
         state: *mut ffi::lua_State,
@@ -71,7 +74,7 @@ impl<'a> Stack<'a> {
 
     // Limits.
 
-    /// Fails unless so many more bytes fit in the memory limit.
+    /// Fails if allocating `bytes` would exceed the memory limit, even after a collection.
     #[inline]
     pub(crate) fn ensure_memory(&self, bytes: usize) -> Result<()> {
         if self.runtime.heap.fits(bytes) {
@@ -84,7 +87,7 @@ impl<'a> Stack<'a> {
         if self.runtime.heap.fits(bytes) { Ok(()) } else { Err(Error::Memory) }
     }
 
-    /// Fails unless so many more values fit on the stack, and those that an error or a protected call needs.
+    /// Reserves `count` stack slots, plus those needed for an error or a protected call.
     pub(crate) fn ensure_slots(&mut self, count: i32) -> Result<()> {
         match unsafe { ffi::lua_checkstack(self.state, count + 8) } {
             0 => Err(Error::message("stack overflow (too many values)")),
@@ -92,7 +95,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    // The stack itself.
+    // Stack manipulation.
 
     pub(crate) fn top(&self) -> i32 {
         unsafe { ffi::lua_gettop(self.state) }
@@ -111,7 +114,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_insert(self.state, index) }
     }
 
-    /// Overwrites the value at `index` with the top one, which it pops.
+    /// Pops the top value and stores it at `index`.
     pub(crate) fn replace(&mut self, index: i32) {
         unsafe { ffi::lua_replace(self.state, index) }
     }
@@ -147,13 +150,13 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_iscfunction(self.state, index) != 0 }
     }
 
-    /// A number, or a string that spells one.
+    /// The value of a number or a numeric string.
     pub(crate) fn to_number(&self, index: i32) -> Option<f64> {
         let number = unsafe { ffi::lua_tonumber(self.state, index) };
         (number != 0.0 || unsafe { ffi::lua_isnumber(self.state, index) != 0 }).then_some(number)
     }
 
-    /// A string, or a number, which becomes one in place.
+    /// The bytes of a string. A number is converted to a string in place.
     pub(crate) fn to_bytes(&self, index: i32) -> Option<&[u8]> {
         self.bytes(index)
     }
@@ -165,7 +168,7 @@ impl<'a> Stack<'a> {
         (!bytes.is_null()).then(|| unsafe { slice::from_raw_parts(bytes.cast(), len) })
     }
 
-    // Arguments and upvalues, converted and refused as Lua's own functions do.
+    // Arguments and upvalues, with the same conversions and errors as Lua's built-in functions.
 
     pub(crate) fn bytes_argument(&self, position: i32) -> Result<&'a [u8]> {
         self.bytes(position).ok_or_else(|| self.type_error(position, "string"))
@@ -234,7 +237,7 @@ impl<'a> Stack<'a> {
     }
 
     fn push_short(&mut self, bytes: &[u8]) {
-        // An empty slice may have an address that C must not see.
+        // An empty slice may have a dangling pointer, which must not be passed to C.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
         unsafe { ffi::lua_pushlstring_(self.state, start, bytes.len()) }
     }
@@ -243,7 +246,8 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_pushvalue(self.state, index) }
     }
 
-    /// Pushes an empty table with space for so many list items and other fields, and returns its index.
+    /// Pushes an empty table with capacity for `items` array elements and `fields` hash entries,
+    /// and returns its index.
     pub(crate) fn push_table(&mut self, items: usize, fields: usize) -> Result<i32> {
         self.context.spend(1)?;
         self.ensure_memory(items * size_of::<[f64; 2]>() + fields * TABLE_SLOT_BYTES)?;
@@ -260,12 +264,13 @@ impl<'a> Stack<'a> {
         native::push_closure(self, native, upvalues);
     }
 
-    /// Puts a guard before the function on top, which must be one of Lua's own without upvalues.
+    /// Wraps the function on top of the stack with `guard`. It must be a C function without
+    /// upvalues.
     pub(crate) fn guard(&mut self, guard: Guard) {
         native::push_guarded(self, guard);
     }
 
-    /// Pushes the coroutine that is running, or nil if the script has resumed none.
+    /// Pushes the running coroutine, or nil on the script's main thread.
     pub(crate) fn push_coroutine(&mut self) {
         if self.state == self.context.thread {
             return self.push_nil();
@@ -298,7 +303,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_rawseti_(self.state, ffi::LUA_REGISTRYINDEX, slot as i32) }
     }
 
-    // Tables, whose index must not be relative to the top. Only `index` knows metamethods.
+    // Tables. Their indices must be absolute. Only `index` invokes metamethods.
 
     pub(crate) fn len(&self, table: i32) -> i32 {
         unsafe { ffi::lua_objlen(self.state, table) as i32 }
@@ -334,7 +339,7 @@ impl<'a> Stack<'a> {
         self.call_primitive(Slot::Index, table, 1, 1)
     }
 
-    /// Pops a value into a list.
+    /// Pops a value and stores it at the integer `key`.
     #[inline]
     pub(crate) fn set_item(&mut self, table: i32, key: i32) -> Result<()> {
         if self.runtime.heap.used_bytes() < SMALL_HEAP_BYTES {
@@ -346,7 +351,8 @@ impl<'a> Stack<'a> {
         self.set(table)
     }
 
-    /// Pops a value into a small table that Rust has made.
+    /// Pops a value and stores it in a field. Skips the memory check, so use it only on small
+    /// tables created by Rust.
     pub(crate) fn set_field(&mut self, table: i32, name: &'static str) {
         self.push_short(name.as_bytes());
         self.insert(-2);
@@ -360,7 +366,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// Pops a key and the value above it into a table.
+    /// Pops a value and the key below it, and stores them in a table.
     pub(crate) fn set(&mut self, table: i32) -> Result<()> {
         match self.value(-2) {
             Value::Nil => Err(Error::message("table index is nil")),
@@ -373,7 +379,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// Begins a traversal, and pushes its first key.
+    /// Starts a traversal by pushing the initial nil key.
     pub(crate) fn traverse(&mut self, table: i32) -> Cursor {
         self.push_nil();
         Cursor { table, suspensions: self.context.suspensions.get() }
@@ -385,7 +391,8 @@ impl<'a> Stack<'a> {
         if cursor.suspensions == self.context.suspensions.get() {
             return Ok(unsafe { ffi::lua_next(self.state, cursor.table) != 0 });
         }
-        // Another call of the same library may have changed the table meanwhile, and Lua raises an error if the key is gone.
+        // While this script was suspended, another call into the same library may have changed the
+        // table. Lua raises an error if the key is gone, so use a protected call.
         cursor.suspensions = self.context.suspensions.get();
         self.call_primitive(Slot::Next, cursor.table, 1, 2)?;
         let has_ended = self.value(-2) == Value::Nil;
@@ -397,7 +404,8 @@ impl<'a> Stack<'a> {
 
     // Functions.
 
-    /// Calls the function below the top `arguments` values, and leaves so many results in their place.
+    /// Calls the function below the top `arguments` values, replacing them all with `results`
+    /// values.
     pub(crate) fn call(&mut self, arguments: i32, results: i32) -> Result<()> {
         let handler = self.top() - arguments;
         self.push_stored(Slot::ErrorHandler);
@@ -408,7 +416,8 @@ impl<'a> Stack<'a> {
         status
     }
 
-    /// Calls a function as `pcall` does. Returns whether it has left all its results, or else its error.
+    /// Calls a function like `pcall`. Leaves its results and returns true, or leaves its error and
+    /// returns false.
     pub(crate) fn try_call(&mut self, arguments: i32) -> Result<bool> {
         let status =
             self.protect(|state| unsafe { ffi::lua_pcall(state, arguments, ffi::LUA_MULTRET, 0) });
@@ -426,8 +435,8 @@ impl<'a> Stack<'a> {
         if source.first() == ffi::LUA_SIGNATURE.first() {
             return Err(Error::message("only text can be loaded"));
         }
-        // The parser does not protect its copy of the name from the garbage collector (CVE-2025-49844). Strings are
-        // interned, so the same one on the stack does.
+        // The parser does not protect the chunk name from the garbage collector (CVE-2025-49844).
+        // Strings are interned, so keeping an equal string on the stack protects it.
         self.push_bytes(&name[..memchr::memchr(0, name).unwrap_or(name.len())])?;
         let name = unsafe { ffi::lua_tostring(self.state, -1) };
         let mut reader = Reader { rest: source, context: self.context };
@@ -441,7 +450,7 @@ impl<'a> Stack<'a> {
         Ok(())
     }
 
-    /// Calls a function of the registry with a table and the top `arguments` values.
+    /// Calls a function from the registry with a table and the top `arguments` values.
     fn call_primitive(
         &mut self,
         function: Slot,
@@ -456,7 +465,8 @@ impl<'a> Stack<'a> {
         self.call(arguments + 1, results)
     }
 
-    /// Makes a call that catches Lua's errors, so the memory limit can be enforced meanwhile.
+    /// Runs a protected call with the memory limit enforced. This is safe because it catches Lua
+    /// errors.
     fn protect(&mut self, call: impl FnOnce(*mut ffi::lua_State) -> c_int) -> Result<()> {
         self.runtime.heap.enforce(true);
         let status = call(self.state);
@@ -476,7 +486,7 @@ unsafe extern "C-unwind" fn read(
     reader: *mut c_void,
     len: *mut usize,
 ) -> *const c_char {
-    // SAFETY: `compile` has passed its reader, and Lua a place for the length.
+    // SAFETY: `reader` comes from `compile`, and Lua passes a valid pointer for the length.
     let (reader, len) = unsafe { (&mut *reader.cast::<Reader<'_>>(), &mut *len) };
     if reader.context.check(0).is_err() {
         reader.rest = &[];

@@ -1,18 +1,18 @@
-//! Runs scripts as a node does, with a few commands that always get the same reply.
+//! Runs scripts as a node does, against a few stub commands with fixed replies.
 
-#![allow(dead_code, reason = "each test program uses a part")]
+#![allow(dead_code, reason = "each test binary uses a subset")]
 
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 use velodrome_scripts::{Event, Machine};
 
-pub(crate) const ENDLESS: &str = "it rests all the time";
+pub(crate) const ENDLESS: &str = "time slices exhausted";
 const SLICES_MAX: usize = 20_000;
 
 pub(crate) fn machine() -> Machine {
-    Machine::new("7.4.0").expect("there is memory")
+    Machine::new("7.4.0").expect("enough memory")
 }
 
-/// Runs a script on a new machine. Returns its reply with blanks for line ends.
+/// Runs a script on a new VM. Returns its reply with each CRLF replaced by a space.
 pub(crate) fn run(text: &str) -> String {
     run_with(&mut machine(), text, &[])
 }
@@ -21,7 +21,8 @@ pub(crate) fn run_with(machine: &mut Machine, text: &str, args: &[&[u8]]) -> Str
     run_within(machine, text, args, SLICES_MAX, |_| {})
 }
 
-/// Kills the script after so many time slices. `meanwhile` runs whenever it is suspended.
+/// Runs a script and kills it after `slices` time slices. `while_suspended` runs at every
+/// suspension.
 pub(crate) fn run_within(
     machine: &mut Machine,
     text: &str,

@@ -1,4 +1,4 @@
--- Whatever cjson decodes survives a round trip. Returns 1 if ARGV[1] is accepted, and 0 if not.
+-- Every value that cjson decodes survives a round trip. Returns 1 if ARGV[1] is accepted, else 0.
 local function same(one, other)
   if type(one) ~= 'table' or type(other) ~= 'table' then return one == other end
   for key, value in pairs(one) do

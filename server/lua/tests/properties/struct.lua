@@ -1,5 +1,5 @@
--- struct.unpack stays within its data, and agrees with size and pack. ARGV[1] is a format, a line end and the data.
--- Returns 1 if they are accepted, and 0 if not.
+-- struct.unpack stays within its data, and agrees with size and pack. ARGV[1] is a format, a
+-- newline and the data. Returns 1 if they are accepted, else 0.
 local format, data = ARGV[1]:match('^([^\n]*)\n?(.*)$')
 local is_fixed, size = pcall(struct.size, format)
 local results = { pcall(struct.unpack, format, data) }
