@@ -156,7 +156,7 @@ pub(super) const ROWS: &[Spec] = &[
     .args(&[KEY, FIELD]),
     Spec::new("hlen", 2, READONLY.and(FAST), |args| read(args, HashRead::Len))
         .about("2.0.0", "Returns the number of fields in a hash")
-        .costs("O(N) with N the fields of the hash")
+        .costs("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("hstrlen", 3, READONLY.and(FAST), |args| {
