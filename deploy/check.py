@@ -1,5 +1,7 @@
-"""Checks the files of this folder and compose.yaml as far as that works without Docker and Kubernetes: both understand them, nodes
-accept the settings, one runs in a container, and three survive an update.
+"""Checks compose.yaml and the container and Kubernetes files, without a Docker daemon or a Kubernetes cluster.
+
+The files must be valid, nodes must accept their settings, a node must run in a container, and a StatefulSet must
+survive a rolling update.
 
     python deploy/check.py VELODROME        as root; needs kubernetes-validate, docker-compose and crun
 """
@@ -16,14 +18,14 @@ import yaml
 HERE = pathlib.Path(__file__).parent
 MANIFEST = HERE / "kubernetes" / "velodrome.yaml"
 SANDBOX = HERE.parent / "tests" / "sandbox"
-# In place of passwords, which the files leave open.
+# Stands in for the secrets that the operator supplies.
 SECRET = "0123456789abcdef"
-# Where clients of other caches look for their nodes.
-OLD_PORTS = {3000, 3001, 3002, 3003, 8080, 8081, 8082}
+# The ports that clients of the caches Velodrome replaces connect to.
+DROP_IN_PORTS = {3000, 3001, 3002, 3003, 8080, 8081, 8082}
 
 
 def compose_settings(secrets):
-    """The settings of each service that is a node."""
+    """The environment of each Velodrome service."""
     command = ["docker-compose", "--profile", "monitoring", "config", "--format", "json"]
     clean = {name: value for name, value in os.environ.items() if not name.startswith("VELODROME")}
     done = subprocess.run(command, cwd=HERE.parent, env=clean | secrets, stdout=subprocess.PIPE, check=True)
@@ -34,14 +36,14 @@ def compose_settings(secrets):
     assert all(port["host_ip"] == "127.0.0.1" for service in services for port in service.get("ports", []))
     nodes = [service for service in services if "VELODROME_NODE_ID" in service.get("environment", {})]
     http = {int(port["published"]) for node in nodes for port in node["ports"] if port["target"] == 8080}
-    assert http == OLD_PORTS, http
+    assert http == DROP_IN_PORTS, http
     return [{name: value for name, value in node["environment"].items() if value} for node in nodes]
 
 
 def pod_settings():
     validator = pathlib.Path(sys.executable).parent / "kubernetes-validate"
     subprocess.run([validator, "--strict", "--quiet", MANIFEST], check=True)
-    (pods,) = [part for part in yaml.safe_load_all(MANIFEST.read_text()) if part["kind"] == "StatefulSet"]
+    (pods,) = [document for document in yaml.safe_load_all(MANIFEST.read_text()) if document["kind"] == "StatefulSet"]
     variables = pods["spec"]["template"]["spec"]["containers"][0]["env"]
     return {it["name"]: it.get("value", SECRET) for it in variables}
 
@@ -55,9 +57,9 @@ def check(velodrome):
         command = [velodrome, "--check-config"]
         done = subprocess.run(command, env=image | settings, stdout=subprocess.PIPE, text=True, check=True)
         assert done.stdout.count("VELODROME_") == len(image | settings), f"{settings}: {done.stdout}"
-    alone = image | {"VELODROME_REQUIREPASS": SECRET}
+    standalone = image | {"VELODROME_REQUIREPASS": SECRET}
     programs = {
-        "container/start.py": alone,
+        "container/start.py": standalone,
         "container/three.py": [image | settings for settings in nodes],
         "kubernetes/rollout.py": image | pod,
     }
@@ -67,4 +69,4 @@ def check(velodrome):
 
 if __name__ == "__main__":
     check(os.path.abspath(sys.argv[1]))
-    print("the files for containers are sound")
+    print("container checks passed")

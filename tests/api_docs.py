@@ -1,6 +1,6 @@
-"""The API's documentation: `/openapi.json` is valid, and the curl line of every route in `/docs` works.
+"""Checks that `/openapi.json` is valid and that the curl example of every route in `/docs` works.
 
-If the line of a new route fails, give its fields an `example` in their `utoipa` attributes.
+If the example of a new route fails, give its fields an `example` in their `utoipa` attributes.
 """
 
 import html
@@ -8,66 +8,61 @@ import json
 import re
 import subprocess
 import urllib.request
-from contextlib import closing
 
 from openapi_spec_validator import validate
 
 from harness import equal
-from node import Node, Shape, free_port
-from nodes import Nodes
-from wire import Wire
+from node import Cluster, Node, NodeConfig
+from raw_client import RawClient
 
 PASSWORD = "correct-horse-battery"
 
 
-def a_validator_accepts_the_description(velodrome):
-    port = free_port()
-    with closing(Node(Shape(velodrome=velodrome), [f"--http-port={port}"])):
-        validate(json.loads(read(port, "/openapi.json")))
+def the_openapi_document_is_valid(velodrome):
+    with Node(NodeConfig(velodrome=velodrome), http=True) as node:
+        validate(json.loads(get(node, "/openapi.json")))
 
 
-def the_documented_lines_work(velodrome):
-    port = free_port()
-    with closing(Node(Shape(velodrome=velodrome, password=PASSWORD), [f"--http-port={port}"])) as node:
-        lines = [line for line in curl_lines(port) if not needs_a_cluster(line)]
-        # Snapshots are saved before they are loaded.
+def curl_examples_work(velodrome):
+    with Node(NodeConfig(velodrome=velodrome, password=PASSWORD), http=True) as node:
+        lines = [line for line in curl_examples(node) if not needs_a_cluster(line)]
+        # Save a snapshot before loading one.
         for line in sorted(lines, key=lambda line: "/save" not in line):
-            with Wire(node) as wire:
-                wire.call("AUTH", PASSWORD)
-                wire.call("SET", "visits", 41)
-                client = int(wire.call("CLIENT", "ID")[1:])
-                paste(line.replace("PASSWORD", PASSWORD).replace("/ID", f"/{client}"))
+            with RawClient(node) as conn:
+                conn.call("AUTH", PASSWORD)
+                conn.call("SET", "visits", 41)
+                client = int(conn.call("CLIENT", "ID")[1:])
+                run_example(line.replace("PASSWORD", PASSWORD).replace("/ID", f"/{client}"))
 
 
-def the_documented_lines_work_in_a_cluster(velodrome):
-    ports = [free_port() for _ in range(3)]
-    with closing(Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}"])):
-        lines = filter(needs_a_cluster, curl_lines(ports[0]))
+def curl_examples_work_in_a_cluster(velodrome):
+    with Cluster(velodrome, http=True) as cluster:
+        lines = filter(needs_a_cluster, curl_examples(cluster[0]))
         for line in sorted(lines, key=lambda line: "DELETE" in line):
-            paste(line.replace("NAME", "node-3"))
+            run_example(line.replace("NAME", "node-3"))
 
 
 def needs_a_cluster(line):
     return "/admin/node" in line or "/cluster/nodes/" in line
 
 
-def curl_lines(port):
-    lines = re.findall("<pre>(.*?)</pre>", read(port, "/docs"))
-    paths = json.loads(read(port, "/openapi.json"))["paths"]
+def curl_examples(node):
+    lines = re.findall("<pre>(.*?)</pre>", get(node, "/docs"))
+    paths = json.loads(get(node, "/openapi.json"))["paths"]
     equal(len(lines), sum(map(len, paths.values())))
     return map(html.unescape, lines)
 
 
-def paste(line):
-    """Runs a line in a shell. Only the start of the answer is read, as a stream has no end."""
+def run_example(line):
+    """Runs an example in a shell. Reads only the start of the response, because event streams never end."""
     command = f"{line} --silent --show-error --include --max-time 60 | head --lines 12"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=90)
     assert done.stdout.startswith("HTTP/1.1 20"), f"{line}\n{done.stdout}{done.stderr}"
 
 
-def read(port, path):
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
-        return answer.read().decode()
+def get(node, path):
+    with urllib.request.urlopen(node.http_url + path, timeout=30) as response:
+        return response.read().decode()
 
 
-CHECKS = [the_documented_lines_work_in_a_cluster, the_documented_lines_work, a_validator_accepts_the_description]
+CHECKS = [curl_examples_work_in_a_cluster, curl_examples_work, the_openapi_document_is_valid]

@@ -1,7 +1,7 @@
-"""Runs the checks against every shape of server and prints the tally.
+"""Runs the checks in `checks/` against a standalone node, in several configurations of driver and shard count.
 
-The first shape gets all checks. Beside it, a second process tries the other shapes with those checks that
-could tell them apart. Checks share a server but not its keys: it is flushed before each.
+The first configuration runs every check. A second process concurrently runs the configuration-dependent checks on
+the others. Checks share a server, which is flushed before each.
 """
 
 import argparse
@@ -15,47 +15,47 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 import harness
-from node import Node, Shape
+from node import Node, NodeConfig
 
 PASSWORD = "correct horse"
-# Clients and tools that send what other checks send in every shape, too. One shape is enough for them.
-IN_FIRST_SHAPE = {"benchmark", "celery_results", "cli", "compression", "frameworks", "imports", "ioredis"}
-IN_FIRST_SHAPE |= {"memcached", "metadata", "ranking", "users"}
-OTHER_SHAPES_WAIT_MAX_S = 600
+# These modules add no configuration-dependent coverage.
+FIRST_CONFIG_ONLY = {"benchmark", "celery_results", "cli", "compression", "frameworks", "imports", "ioredis"}
+FIRST_CONFIG_ONLY |= {"acl", "key_statistics", "memcached", "metadata"}
+OTHER_CONFIGS_WAIT_MAX_S = 600
 
 
 def parse_args():
     parser = argparse.ArgumentParser(description=__doc__)
     server = parser.add_mutually_exclusive_group(required=True)
     server.add_argument("--velodrome", help="path of the velodrome binary")
-    server.add_argument("--against-redis", action="store_true", help="check the checks")
+    server.add_argument("--against-redis", action="store_true", help="validate the checks against redis-server")
     parser.add_argument("--only", default="", help="only checks whose name contains this")
-    part = parser.add_mutually_exclusive_group()
-    part.add_argument("--quick", action="store_true", help="only the first shape")
-    part.add_argument("--others", action="store_true", help="only the other shapes")
+    subset = parser.add_mutually_exclusive_group()
+    subset.add_argument("--quick", action="store_true", help="only the first configuration")
+    subset.add_argument("--others", action="store_true", help="only the other configurations")
     parser.add_argument("--seed", type=int, help="seed of the random checks")
     return parser.parse_args()
 
 
-def shapes(options):
+def configs(options):
     if options.against_redis:
-        return [Shape()]
+        return [NodeConfig()]
     pairs = [("io_uring", 1), ("epoll", 1), ("epoll", 2)] if options.others else [("io_uring", 2)]
-    return [Shape(velodrome=options.velodrome, driver=d, shards=n) for d, n in pairs]
+    return [NodeConfig(velodrome=options.velodrome, driver=d, shards=n) for d, n in pairs]
 
 
 class Servers:
-    """The servers of one shape, started when first needed and again when they died."""
+    """The servers of one configuration. Each starts on first use, and again after a crash."""
 
-    def __init__(self, shape):
-        self.shape = shape
+    def __init__(self, config):
+        self.config = config
         self.running = {}
 
     def get(self, needs):
-        # A node of Velodrome's serves plain and cluster clients alike.
-        needs = "plain" if self.shape.velodrome and needs == "cluster" else needs
+        # Velodrome serves standalone and cluster clients from the same node.
+        needs = "plain" if self.config.velodrome and needs == "cluster" else needs
         node = self.running.get(needs)
-        if node is None or not node.alive() or needs == "own":
+        if node is None or not node.process.is_running() or needs == "own":
             if node is not None:
                 node.close()
             node = self.running[needs] = self._start(needs)
@@ -68,7 +68,7 @@ class Servers:
             "cluster": {"cluster": True},
             "password": {"password": PASSWORD},
         }
-        return Node(Shape(**{**vars(self.shape), **changes[needs]}))
+        return Node(NodeConfig(**{**vars(self.config), **changes[needs]}))
 
     def close(self):
         for node in self.running.values():
@@ -76,17 +76,17 @@ class Servers:
 
 
 def flush(node):
-    """FLUSHALL without a client library, so that a bug there cannot hide."""
+    """Sends FLUSHALL on a bare socket, so that no client library can mask a failure."""
     with socket.create_connection((node.host, node.port), timeout=20) as stream:
-        auth = f'AUTH "{node.shape.password}"\r\n' if node.shape.password else ""
+        auth = f'AUTH "{node.config.password}"\r\n' if node.config.password else ""
         stream.sendall(f"{auth}FLUSHALL\r\n".encode())
-        want = b"+OK\r\n" * (2 if auth else 1)
+        expected = b"+OK\r\n" * (2 if auth else 1)
         found = b""
-        while len(found) < len(want):
-            piece = stream.recv(256)
-            assert piece, f"connection closed after {found}"
-            found += piece
-        assert found == want, found
+        while len(found) < len(expected):
+            chunk = stream.recv(256)
+            assert chunk, f"connection closed after {found}"
+            found += chunk
+        assert found == expected, found
 
 
 def run_one(servers, check, arguments):
@@ -94,9 +94,9 @@ def run_one(servers, check, arguments):
     try:
         flush(node)
     except (OSError, AssertionError) as error:
-        # One shard may have died while another still answers.
-        node.kill()
-        raise AssertionError(f"the server cannot be flushed:\n{node.tail()}") from error
+        # One shard may have crashed while another still responds.
+        node.process.kill()
+        raise AssertionError(f"the server cannot be flushed:\n{node.process.log_tail()}") from error
     try:
         check.function(node, *arguments)
     except harness.Skipped:
@@ -110,17 +110,17 @@ def run_one(servers, check, arguments):
 
 
 def assert_serves(node, cause):
-    """Ends a server that no longer answers, so that the next check gets a new one."""
-    if node.alive() and node.answers():
+    """Fails if the server is unresponsive, and kills it so that the next check gets a new one."""
+    if node.process.is_running() and node.responds():
         return
-    state = "hangs" if node.alive() else f"ended with {node.process.returncode}"
-    text = f"the server {state}:\n{node.tail()}"
-    node.kill()
+    state = "hangs" if node.process.is_running() else f"exited with {node.process.exit_code}"
+    text = f"the server {state}:\n{node.process.log_tail()}"
+    node.process.kill()
     raise AssertionError(text) from cause
 
 
 def run_others(process):
-    assert process.wait(OTHER_SHAPES_WAIT_MAX_S) == 0, "some checks failed there"
+    assert process.wait(OTHER_CONFIGS_WAIT_MAX_S) == 0, "some checks failed in another configuration"
 
 
 def main():
@@ -130,25 +130,25 @@ def main():
         others = subprocess.Popen([sys.executable, __file__, *sys.argv[1:], "--others"])
     if options.seed is not None:
         os.environ["INTEROP_SEED"] = str(options.seed)
-    folder = pathlib.Path(__file__).parent / "checks"
-    for path in sorted(folder.glob("*.py")):
+    directory = pathlib.Path(__file__).parent / "checks"
+    for path in sorted(directory.glob("*.py")):
         importlib.import_module(f"checks.{path.stem}")
     tally = harness.Tally()
-    for shape in shapes(options):
-        print(f"== {shape}", flush=True)
-        servers = Servers(shape)
+    for config in configs(options):
+        print(f"== {config}", flush=True)
+        servers = Servers(config)
         try:
             for check in harness.CHECKS:
-                if options.others and check.module in IN_FIRST_SHAPE:
+                if options.others and check.module in FIRST_CONFIG_ONLY:
                     continue
                 for name, arguments in check.variants():
                     if options.only in name:
-                        full_name = f"{name} ({shape})"
+                        full_name = f"{name} ({config})"
                         tally.run(full_name, run_one, servers, check, arguments)
         finally:
             servers.close()
     if others:
-        tally.run("the other shapes", run_others, others)
+        tally.run("the other configurations", run_others, others)
     tally.close()
 
 

@@ -1,46 +1,45 @@
-"""Random requests, right and wrong, from Redis's own description of its commands.
+"""Generates valid and invalid requests from Redis's COMMAND DOCS.
 
-Owns the way from COMMAND DOCS to a request: what both servers offer is tried without being named
-here. Invariant: a seed decides every request, and none blocks, takes long or closes the connection.
-Cost: microseconds a request.
+A command that both servers support is covered without being listed here. Requests depend only on the seed, and
+none blocks, runs long or closes the connection.
 """
 
-from wire import Wire, parsed
+from raw_client import RawClient, parsed
 
 GROUPS = {"string", "hash", "list", "set", "sorted-set", "stream", "geo"}
 GROUPS |= {"generic", "bitmap", "transactions"}
 # Commands of these groups whose replies cannot be compared one by one, with the reason.
 SKIPPED = {
-    "dbsize": "counts, in Redis, keys that have expired until it finds them",
-    "dump": "its format is the server's own",
-    "hrandfield": "draws by chance",
-    "hscan": "reads a large hash in steps; whole scans are compared instead",
-    "spop": "draws by chance",
-    "srandmember": "draws by chance",
-    "sscan": "reads a large set in steps",
-    "zrandmember": "draws by chance",
-    "zscan": "reads a large sorted set in steps",
+    "dbsize": "Redis counts expired keys until it reclaims them",
+    "dump": "server-specific format",
+    "hrandfield": "random",
+    "hscan": "pages differ; whole scans are compared instead",
+    "spop": "random",
+    "srandmember": "random",
+    "sscan": "pages differ",
+    "zrandmember": "random",
+    "zscan": "pages differ",
     "migrate": "needs another server",
-    "object|freq": "counts uses by chance",
-    "object|idletime": "Redis shares small numbers among keys, and their age",
-    "object|refcount": "Redis shares small numbers among keys",
-    "randomkey": "draws by chance",
-    "restore": "its format is the server's own",
-    "scan": "orders keys as it likes; whole scans are compared instead",
-    "wait": "waits",
-    "xgroup|createconsumer": "since Redis 7.2 every attempt to read makes a consumer",
-    "xinfo|consumers": "tells times",
-    "xinfo|stream": "describes how Redis keeps it",
+    "object|freq": "probabilistic counter",
+    "object|idletime": "Redis shares small integers among keys, including their idle time",
+    "object|refcount": "Redis shares small integers among keys",
+    "randomkey": "random",
+    "restore": "server-specific format",
+    "scan": "unspecified order; whole scans are compared instead",
+    "wait": "blocks",
+    "xgroup|createconsumer": "since Redis 7.2 every read attempt creates a consumer",
+    "xinfo|consumers": "reports times",
+    "xinfo|stream": "exposes Redis's internal layout",
 }
 SKIPPED |= dict.fromkeys(
-    ["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"], "waits"
+    ["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"], "blocks"
 )
 # Commands of other groups that are compared too.
-OTHERS = {"auth", "echo", "flushall", "flushdb", "ping", "reset", "role", "select"}
-OTHERS |= {"client|getname", "client|setname", "client|no-evict", "client|unpause"}
-OTHERS |= {"command|getkeys", "command|getkeysandflags", "latency|history", "latency|latest"}
-OTHERS |= {"latency|reset", "script|exists", "script|flush"}
-# How often a command comes, where that is not once.
+EXTRA_COMMANDS = {"auth", "echo", "flushall", "flushdb", "ping", "reset", "role", "select"}
+EXTRA_COMMANDS |= {"client|getname", "client|setname", "client|no-evict", "client|unpause"}
+EXTRA_COMMANDS |= {"command|getkeys", "command|getkeysandflags", "latency|history", "latency|latest"}
+EXTRA_COMMANDS |= {"latency|reset", "script|exists", "script|flush"}
+# Relative frequencies. The default is 1.
 WEIGHTS = {"set": 6, "get": 3, "multi": 3, "exec": 5, "watch": 3, "flushall": 0.3, "flushdb": 0.3}
 WEIGHTS |= {"hset": 4, "hmset": 2, "hdel": 2, "hgetall": 2}
 WEIGHTS |= {"rpush": 4, "lpush": 3, "sadd": 5, "zadd": 6, "zrange": 3, "lrange": 3}
@@ -52,14 +51,14 @@ FIELDS = ["a", "b", "c", "", "x" * 64, "y" * 65, "7", "\r\n\0"]
 WORDS = ["", "text", "x" * 44, "x" * 45, "y" * 300, "\0\r\n\xff", "-", "*", "0", "7", "-12", "007"]
 WORDS += ["9223372036854775807", "-9223372036854775808", "9223372036854775808", "1.5", "-0.25"]
 WORDS += [" 5", "+3", "3.0e3", "0x1F", "0x.8p1", "inf", "-inf", "nan", "1e400", "0.1"]
-# None lies between a few thousand and what is always refused: values would get that long.
+# None between a few thousand and the always-rejected range, as offsets that large would create huge values.
 INTEGERS = [0, 1, -1, 2, 3, 7, -7, 8, 40, 100, -300, 4000, 2**42, -(2**42), 2**63 - 1, -(2**63)]
 INTEGERS += [2**63, "x", "", "1.5", " 1", "01", "+1", "1 ", "-0"]
 DOUBLES = [0, 1, -1, 0.5, "1e2", "1e-3", ".25", "5.", "0x10", "1e", "x", "", "inf", "nan", "-0"]
 DOUBLES += ["1e5000", 123456789012345678, -99999999999999, " 1", "0.1", "1e17"]
-# Of ranges of sorted sets.
+# Range bounds for sorted sets.
 LIMITS = [0, 1, 2, -1, -2, 5, "(1", "(0", "-inf", "+inf", "-", "+", "[a", "(b", "[", "(", "x", "[b"]
-# Of streams. An id that is the time would never be alike, so new entries are of one millisecond.
+# Stream ids. Time-based ids would differ between servers, so all new entries share one millisecond.
 IDS = ["5-0", "5-1", "5-2", "5-3", "5-6", "5", "0", "4-1", "6-0"]
 ENDS = [*IDS, "-", "+", "-", "+", "(5-1"]
 WRONG_IDS = ["x", "", "1-", "-1", "$", ">", "-", "18446744073709551615-18446744073709551615"]
@@ -68,36 +67,36 @@ NAMED |= {b"auto_id": ["5-*"], b"min-idle-time": [0, 0, 0, 10**9], b"entry": IDS
 NAMED |= {b"longitude": [0, 1.5, 13.36, 14, -75.5, 181], b"latitude": [0, 0.9, 38.1, -60, 86]}
 NAMED |= dict.fromkeys([b"radius", b"width", b"height"], [0, 1, 200, 5000, 1e5, 3e6, "3e7"])
 NAMED |= dict.fromkeys([b"member1", b"member2"], FIELDS)
-# Options of searches that Redis answers as it likes.
-LEFT_OUT = {b"ANY"}
+# Search options with unspecified results.
+EXCLUDED_OPTIONS = {b"ANY"}
 ENTRIES = {b"id", b"threshold", b"last-id", b"max_deleted_entry_id"}
 PATTERNS = ["*", "a", "?", "[a-c]", "[^a]", "{t}*", "k*", "\\*", "[", "*1", "", "[c-a]", "a\\"]
-# Times to live are long, over or impossible: no two servers see the same moment.
+# TTLs are long, elapsed or invalid, because the two servers never see the same instant.
 TIMES = [0, -1, -(10**6), 2**63 - 1, -(2**63), "x", "1.5"]
 LONG_TIMES = range(10**6, 10**9)
 FAR_S = 33_177_117_420
-SLIPS = "NX XX GT LT EX PX KEEPTTL GET COUNT MATCH ASYNC FOO".split() + [0, -1, "x"]
+STRAY_ARGUMENTS = "NX XX GT LT EX PX KEEPTTL GET COUNT MATCH ASYNC FOO".split() + [0, -1, "x"]
 
 
 def pairs(elements):
-    """A map that came as its keys and values in turn."""
+    """Converts a flat list of alternating keys and values to a dict."""
     return dict(zip(elements[::2], elements[1::2]))
 
 
-def described(docs):
-    """Name, group and arguments of every command, of sub-commands by themselves."""
+def command_specs(docs):
+    """The name, group and arguments of every command and subcommand."""
     for name, elements in pairs(docs).items():
         doc = pairs(elements)
         if b"subcommands" in doc:
-            yield from described(doc[b"subcommands"])
+            yield from command_specs(doc[b"subcommands"])
         else:
             yield name.decode(), doc[b"group"].decode(), arguments_of(doc)
 
 
-def of_streams(arguments):
-    """Gives the arguments of commands on streams names that say what they are."""
+def rename_stream_arguments(arguments):
+    """Renames the arguments of stream commands to the keys of `NAMED`."""
     for argument in arguments:
-        of_streams(argument[b"arguments"])
+        rename_stream_arguments(argument[b"arguments"])
         name = argument[b"name"].removesuffix(b"name")
         name = b"entry" if name in ENTRIES else b"range" if name in (b"start", b"end") else name
         if name in NAMED:
@@ -122,38 +121,38 @@ def arguments_of(owner):
 
 
 class Grammar:
-    """What both servers offer and how it is said."""
+    """The syntax of the commands that both servers support."""
 
     def __init__(self, redis, other, names=None):
-        """Asks `redis` for the syntax and `other` for what it offers. `names` limits the commands."""
-        with Wire(redis) as theirs, Wire(other) as ours:
+        """Takes the syntax from `redis` and the supported commands from `other`. `names` restricts the commands."""
+        with RawClient(redis) as theirs, RawClient(other) as ours:
             docs = parsed(theirs.call("COMMAND", "DOCS"))
-            offered = {name.decode() for name in parsed(ours.call("COMMAND", "LIST"))}
+            supported = {name.decode() for name in parsed(ours.call("COMMAND", "LIST"))}
         self.keys, self.long_times = KEYS, LONG_TIMES
         self.arguments, self.groups = {}, {}
-        for name, group, arguments in described(docs):
-            wanted = group in GROUPS and name not in SKIPPED or name in OTHERS
-            wanted = wanted and (names is None or name in names)
-            if wanted and name in offered and not name.endswith("|help"):
-                self.arguments[name] = of_streams(arguments) if group == "stream" else arguments
+        for name, group, arguments in command_specs(docs):
+            is_included = group in GROUPS and name not in SKIPPED or name in EXTRA_COMMANDS
+            is_included = is_included and (names is None or name in names)
+            if is_included and name in supported and not name.endswith("|help"):
+                self.arguments[name] = rename_stream_arguments(arguments) if group == "stream" else arguments
                 self.groups[name] = group
         # Redis lists its commands in another order after each start.
         self.names = sorted(self.arguments)
         self.weights = [WEIGHTS.get(name, 1) for name in self.names]
 
     def request(self, rng, name=None):
-        """A request, nearly always a sound one, of this command or of any."""
+        """A request, usually valid, for the command `name` or a random one."""
         name = name or rng.choices(self.names, self.weights)[0]
         words = [word.upper() if rng.random() < 0.9 else word for word in name.split("|")]
         if name.startswith("command|getkeys"):
             return words + self.request(rng)
         for argument in self.arguments[name]:
             words += self._argument(rng, argument)
-        return self._spoilt(rng, words) if rng.random() < 0.05 else words
+        return self._mutated(rng, words) if rng.random() < 0.05 else words
 
     def _argument(self, rng, argument):
         flags = argument[b"flags"]
-        if argument.get(b"token") in LEFT_OUT:
+        if argument.get(b"token") in EXCLUDED_OPTIONS:
             return []
         if b"optional" in flags and rng.random() < 0.65:
             return []
@@ -174,7 +173,7 @@ class Grammar:
             keys = rng.choices(self.keys, k=rng.choice([1, 1, 2]))
             return keys + [rng.choice([">", ">", *IDS]) for _ in keys]
         if parts and parts[0][b"name"] == b"numfields":
-            # Each once: Redis 8.6 ends if HSETEX names a field twice.
+            # No duplicates: Redis 8.6 crashes if HSETEX names a field twice.
             fields = rng.sample(FIELDS, rng.choice([1, 1, 2, 3]))
             count = len(fields) if rng.random() < 0.95 else rng.choice(INTEGERS)
             if parts[1][b"arguments"]:
@@ -198,8 +197,8 @@ class Grammar:
         pools = {b"key": self.keys, b"integer": INTEGERS, b"double": DOUBLES, b"pattern": PATTERNS}
         return [rng.choice(pools.get(kind, WORDS))]
 
-    def _spoilt(self, rng, words):
-        """The same request with a word left out, changed or too many."""
+    def _mutated(self, rng, words):
+        """The request with one argument removed, replaced or inserted."""
         at = rng.randrange(1, len(words) + 1)
         left = words[at:] if rng.random() < 0.5 else words[at + 1 :]
-        return words[:at] + rng.choice([[], [rng.choice(SLIPS)], [rng.choice(self.keys)]]) + left
+        return words[:at] + rng.choice([[], [rng.choice(STRAY_ARGUMENTS)], [rng.choice(self.keys)]]) + left

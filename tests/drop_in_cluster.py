@@ -1,62 +1,62 @@
-"""Several nodes on one machine, started as the caches that Velodrome replaces were: they must become one cache.
+"""Nodes started with the variables and flags of the caches that Velodrome replaces must form one cluster.
 
-`python3 old_nodes.py VELODROME`. The nodes use default ports, in a network of their own.
+    python3 tests/drop_in_cluster.py VELODROME
+
+The nodes use default ports, so the test runs in its own network namespace.
 """
 
 import ctypes
 import fcntl
 import json
 import os
+import pathlib
+import signal
 import socket
 import struct
-import subprocess
 import sys
 import tempfile
 import time
 import urllib.error
 import urllib.request
 
+from harness import eventually
+from node import ServerProcess
+
 READY_WAIT_MAX_S = 60
+STOP_WAIT_MAX_S = 30
 CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 
-def own_network():
+def enter_network_namespace():
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(CLONE_NEWNET | (CLONE_NEWUSER if os.geteuid() else 0)):
-        sys.exit(f"no network of its own: {os.strerror(ctypes.get_errno())}")
+        sys.exit(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH14x", b"lo", IFF_UP))
 
 
-def ask(port, path, body=None):
-    """The JSON that a node answers; None while it does not, or answers an error."""
+def request_json(port, path, body=None):
+    """The JSON response, or None if the node is unreachable or returns an error."""
     data = json.dumps(body).encode() if body else None
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, {"Content-Type": "application/json"})
     try:
-        with urllib.request.urlopen(request, timeout=5) as answer:
-            return json.loads(answer.read())
+        with urllib.request.urlopen(request, timeout=5) as response:
+            return json.loads(response.read())
     except (OSError, urllib.error.HTTPError, ValueError):
         return None
 
 
-def wait_until(is_so, what):
-    end = time.monotonic() + READY_WAIT_MAX_S
-    while not is_so():
-        assert time.monotonic() < end, f"not in time: {what}"
-        time.sleep(0.05)
-
-
-class Started:
-    """Nodes that end with this block; their logs are shown if it fails."""
+class Deployment:
+    """A context manager that stops its nodes on exit, and prints their logs after a failure."""
 
     def __init__(self, velodrome):
-        self.velodrome, self.folder, self.nodes = velodrome, tempfile.TemporaryDirectory(), []
+        self.velodrome, self.directory, self.nodes = velodrome, tempfile.TemporaryDirectory(), []
 
     def start(self, *flags, **env):
-        log = open(f"{self.folder.name}/{len(self.nodes)}", "wb")
-        command = [self.velodrome, *flags]
-        self.nodes.append(subprocess.Popen(command, env=env, stdout=log, stderr=log, cwd=self.folder.name))
+        directory = pathlib.Path(self.directory.name)
+        log_path = directory / f"{len(self.nodes)}.log"
+        self.nodes.append(ServerProcess([self.velodrome, *flags], log_path, env=env, cwd=directory))
         return self.nodes[-1]
 
     def __enter__(self):
@@ -64,51 +64,51 @@ class Started:
 
     def __exit__(self, failure, *_):
         for node in self.nodes:
-            node.terminate()
-        for at, node in enumerate(self.nodes):
-            node.wait(30)
+            node.send_signal(signal.SIGTERM)
+        for node in self.nodes:
+            node.wait_for_exit(STOP_WAIT_MAX_S)
             if failure:
-                print(f"== {node.args}", open(f"{self.folder.name}/{at}", errors="replace").read(), sep="\n")
-        self.folder.cleanup()
+                print(f"== {node.command}", node.log(), sep="\n")
+        self.directory.cleanup()
 
 
-def check_is_one_cache(ports):
-    def is_complete(port):
-        status = ask(port, "/cluster/status")
-        return status and len(status["nodes"]) == len(ports) and ask(port, "/ready")
+def assert_one_cluster(ports):
+    def has_joined(port):
+        status = request_json(port, "/cluster/status")
+        return status and len(status["nodes"]) == len(ports) and request_json(port, "/ready")
 
-    wait_until(lambda: all(map(is_complete, ports)), f"{ports} are one cluster")
-    assert ask(ports[0], "/cache/greeting", {"value": "hello"}), "a value can be written"
-    assert [ask(port, "/cache/greeting")["value"] for port in ports] == ["hello"] * len(ports)
+    eventually(lambda: all(map(has_joined, ports)), READY_WAIT_MAX_S, f"{ports} form one cluster")
+    assert request_json(ports[0], "/cache/greeting", {"value": "hello"}), "a value can be written"
+    assert [request_json(port, "/cache/greeting")["value"] for port in ports] == ["hello"] * len(ports)
 
 
-def a_coordinator_and_its_nodes(velodrome):
-    with Started(velodrome) as started:
+def coordinator_with_cache_nodes(velodrome):
+    with Deployment(velodrome) as deployment:
         ports = [3001, 3002, 3003]
-        nodes = [started.start(PORT=str(port), NODE_ID=f"node-{port - 3000}") for port in ports]
-        wait_until(lambda: all(ask(port, "/ready") for port in ports), "the nodes serve alone")
-        started.start(CACHE_NODES=",".join(f"http://localhost:{port}" for port in ports))
-        check_is_one_cache([*ports, 8080])
-        # A node that starts again has forgotten its cluster.
+        nodes = [deployment.start(PORT=str(port), NODE_ID=f"node-{port - 3000}") for port in ports]
+        for node, port in zip(nodes, ports):
+            node.wait_until_ready(lambda: request_json(port, "/ready"), READY_WAIT_MAX_S)
+        deployment.start(CACHE_NODES=",".join(f"http://localhost:{port}" for port in ports))
+        assert_one_cluster([*ports, 8080])
+        # A restarted node has no record of its cluster, so the coordinator must add it again.
         nodes[0].kill()
-        nodes[0].wait()
-        started.start(PORT="3001", NODE_ID="node-1")
-        check_is_one_cache([*ports, 8080])
+        deployment.start(PORT="3001", NODE_ID="node-1")
+        assert_one_cluster([*ports, 8080])
 
 
-def nodes_that_know_each_other(velodrome):
-    with Started(velodrome) as started:
+def static_peer_list(velodrome):
+    with Deployment(velodrome) as deployment:
         ports = [8080, 8081, 8082]
-        for at, port in enumerate(ports):
+        for index, port in enumerate(ports):
             others = ",".join(f"http://localhost:{other}" for other in ports if other != port)
-            started.start(f"--port=:{port}", f"--node-id=node{at + 1}", f"--peers={others}")
-        check_is_one_cache(ports)
+            deployment.start(f"--port=:{port}", f"--node-id=node{index + 1}", f"--peers={others}")
+        assert_one_cluster(ports)
 
 
 if __name__ == "__main__":
     binary = os.path.abspath(sys.argv[1])
-    own_network()
-    for check in (a_coordinator_and_its_nodes, nodes_that_know_each_other):
-        began = time.monotonic()
+    enter_network_namespace()
+    for check in (coordinator_with_cache_nodes, static_peer_list):
+        started_s = time.monotonic()
         check(binary)
-        print(f"{check.__name__}: {time.monotonic() - began:.1f} s", flush=True)
+        print(f"{check.__name__}: {time.monotonic() - started_s:.1f} s", flush=True)

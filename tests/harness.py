@@ -1,8 +1,6 @@
-"""Checks: their registration, running and counting.
+"""Registers, runs and counts checks.
 
-Owns the list of checks and the tally. Invariant: a check that raises has failed, one that raises
-`Skipped` is named with its reason, and one failure never keeps the others from running. Cost: none
-beyond the checks'.
+A check fails by raising, and is skipped by raising `Skipped`. A failure never stops the remaining checks.
 """
 
 import os
@@ -12,16 +10,16 @@ import traceback
 import zlib
 
 CHECKS = []
-# How many random histories a check plays. More of them with another seed find what nobody has looked for yet.
+# Random histories for each differential check. Raise it, and set INTEROP_SEED, to search beyond the default cases.
 HISTORIES = int(os.environ.get("INTEROP_HISTORIES", 300))
 
 
 class Skipped(Exception):
-    """A check that this machine cannot do, with the reason."""
+    """The check cannot run on this machine. The message gives the reason."""
 
 
 class Check:
-    """One function with the server it wants."""
+    """A test function and the kind of server that it needs."""
 
     def __init__(self, function, needs, protocols):
         self.function = function
@@ -31,7 +29,7 @@ class Check:
         self.name = f"{self.module}.{function.__name__}"
 
     def variants(self):
-        """Name and arguments of each way to run it."""
+        """The name and arguments of each parametrisation."""
         if not self.protocols:
             return [(self.name, ())]
         return [(f"{self.name} RESP{protocol}", (protocol,)) for protocol in (2, 3)]
@@ -40,8 +38,8 @@ class Check:
 def check(function=None, *, needs="plain", protocols=False):
     """Registers a check.
 
-    `needs` is "plain", "cluster", "password" or "own" (a server that it may stop). With
-    `protocols` it runs twice and is handed 2, then 3.
+    `needs` is "plain", "cluster", "password" or "own" (a dedicated server that the check may stop). With
+    `protocols`, the check runs once for RESP2 and once for RESP3, and receives the version as an argument.
     """
     if function is None:
         return lambda function: check(function, needs=needs, protocols=protocols)
@@ -50,7 +48,7 @@ def check(function=None, *, needs="plain", protocols=False):
 
 
 class Tally:
-    """What has passed and failed so far. Several threads may use it."""
+    """The results so far. Thread-safe."""
 
     def __init__(self):
         self.passes = []
@@ -75,7 +73,7 @@ class Tally:
                 print(f"  {name} took {took_s:.1f} s", flush=True)
 
     def close(self):
-        # Once more, for those who see only the end of a long log.
+        # Repeated here so that they appear at the end of a long CI log.
         for failure in self.failures:
             print(failure)
         print(f"{len(self.passes)} passed, {len(self.failures)} failed", flush=True)
@@ -83,7 +81,7 @@ class Tally:
 
 
 def seed(*of):
-    """INTEROP_SEED, or a number that is the same in every run: a change is judged by what it does, not by luck."""
+    """INTEROP_SEED if set, otherwise a hash of the arguments, so that CI is deterministic."""
     return int(os.environ.get("INTEROP_SEED") or zlib.crc32(" ".join(map(str, of)).encode()))
 
 
@@ -92,7 +90,7 @@ def indent(text):
 
 
 def equal(found, expected, what=""):
-    """Asserts equality, showing both sides cut to a readable length."""
+    """Asserts equality. Long values are truncated in the message."""
     if found != expected:
         raise AssertionError(f"{what}: found {show(found)}, expected {show(expected)}")
 
@@ -103,24 +101,24 @@ def show(value):
 
 
 def raises(kind, pattern, function, *args, **options):
-    """Asserts that a call is refused with a text that contains `pattern`."""
+    """Asserts that the call raises `kind` with a message that contains `pattern`."""
     try:
         found = function(*args, **options)
     except kind as error:
-        assert pattern in str(error), f"refused with {error!s}, expected {pattern!r}"
+        assert pattern in str(error), f"raised {error!s}, expected {pattern!r}"
         return error
-    raise AssertionError(f"found {show(found)}, expected a refusal with {pattern!r}")
+    raise AssertionError(f"found {show(found)}, expected an error with {pattern!r}")
 
 
 def eventually(condition, wait_max_s, what):
-    """Polls until `condition` holds and returns its value; fails after `wait_max_s`."""
+    """Polls `condition` until it is truthy and returns its value. Fails after `wait_max_s`."""
     deadline = time.monotonic() + wait_max_s
-    pause_s = 0.0005
+    delay_s = 0.0005
     while True:
         found = condition()
         if found:
             return found
         if time.monotonic() > deadline:
-            raise AssertionError(f"not within {wait_max_s} s: {what}")
-        time.sleep(pause_s)
-        pause_s = min(pause_s * 2, 0.02)
+            raise AssertionError(f"timed out after {wait_max_s} s waiting for: {what}")
+        time.sleep(delay_s)
+        delay_s = min(delay_s * 2, 0.02)

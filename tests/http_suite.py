@@ -1,9 +1,7 @@
-"""HTTP clients against a node, and against three: curl, @upstash/redis, the API's own description, and a
-browser.
+"""HTTP clients against a standalone node and a cluster: curl, @upstash/redis, schemathesis and a browser.
 
-Each check has a node of its own, or a cluster. Two run at a time: one uses the dashboard for a minute or two,
-and beside it there is time for all others. If VELODROME_SCREENSHOTS names a folder, pictures of all pages are
-kept there.
+Each check starts its own servers. Two checks run at a time, so the short ones finish during the long dashboard
+test. Set VELODROME_SCREENSHOTS to a directory to keep screenshots of all pages.
 """
 
 import argparse
@@ -20,35 +18,22 @@ from concurrent.futures import ThreadPoolExecutor
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 import api_docs
-import shop
+import sample_data
 from harness import Skipped, Tally, eventually
-from node import Node, Shape, free_port
-from nodes import Nodes
-from wire import Wire
+from node import Cluster, Node, NodeConfig
+from raw_client import RawClient
 
 HERE = pathlib.Path(__file__).parent
 DASHBOARD = HERE.parent / "dashboard"
 TOKEN = "correct-horse-battery"
 
 
-class Web:
-    """A node with HTTP."""
-
-    def __init__(self, velodrome, password=None):
-        port = free_port()
-        self.url = f"http://127.0.0.1:{port}"
-        shape = Shape(velodrome=velodrome, shards=2, password=password)
-        self.node = Node(shape, [f"--http-port={port}"])
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.node.close()
+def http_node(velodrome, password=None):
+    return Node(NodeConfig(velodrome=velodrome, shards=2, password=password), http=True)
 
 
-# In the form of curl.txt: a node alone with a data directory, and nodes of a cluster.
-SAVED = """
+# Snapshot requests, in the format of http_requests.txt. Their responses differ between standalone and cluster mode.
+STANDALONE_REQUESTS = """
 200 | OK | -X POST URL/save
 200 | OK | URL/save?file=cache.snapshot
 200 | cache.snapshot | URL/snapshots
@@ -56,145 +41,133 @@ SAVED = """
 200 | keys loaded | -X POST URL/load
 200 | Snapshot started | -X POST URL/snapshot
 """
-NOT_SAVED = """
+CLUSTER_REQUESTS = """
 501 | keeps no data | -X POST URL/snapshot
 """
 
 
-def type_curl_lines(urls, more):
-    """Sends each line to the next of the nodes."""
-    lines = ((HERE / "curl.txt").read_text() + more).splitlines()
-    for at, line in enumerate(line for line in lines if line and not line.startswith("#")):
-        status, part, words = line.split(" | ", 2)
-        words = shlex.split(words.replace("URL", urls[at % len(urls)]))
+def send_requests(urls, extra_requests):
+    """Sends the requests of http_requests.txt, then the extra ones, round-robin to `urls`."""
+    lines = ((HERE / "http_requests.txt").read_text() + extra_requests).splitlines()
+    for index, line in enumerate(line for line in lines if line and not line.startswith("#")):
+        status, fragment, words = line.split(" | ", 2)
+        words = shlex.split(words.replace("URL", urls[index % len(urls)]))
         command = ["curl", "-sS", "--max-time", "20", "-w", "\n%{http_code}", *words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=30)
-        answer, _, found = done.stdout.rpartition("\n")
-        assert found == status and part in answer, f"{line}\n{found}: {answer}{done.stderr}"
+        body, _, found = done.stdout.rpartition("\n")
+        assert found == status and fragment in body, f"{line}\n{found}: {body}{done.stderr}"
 
 
-def old_lines_of_curl_work(velodrome):
-    with Web(velodrome) as web:
-        type_curl_lines([web.url], SAVED)
+def curl_requests_standalone(velodrome):
+    with http_node(velodrome) as node:
+        send_requests([node.http_url], STANDALONE_REQUESTS)
 
 
-def they_work_on_three_nodes(velodrome):
-    ports = [free_port() for _ in range(3)]
-    nodes = Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}"])
-    try:
-        type_curl_lines([f"http://127.0.0.1:{port}" for port in ports], NOT_SAVED)
-    finally:
-        nodes.close()
+def curl_requests_in_a_cluster(velodrome):
+    with Cluster(velodrome, http=True) as cluster:
+        send_requests([node.http_url for node in cluster.nodes], CLUSTER_REQUESTS)
 
 
 def upstash_client(velodrome):
     package = pathlib.Path(os.environ.get("NODE_MODULES", ""), "@upstash", "redis")
     if shutil.which("node") is None or not package.is_dir():
-        raise Skipped("node.js or @upstash/redis cannot be had")
-    with Web(velodrome, TOKEN) as web:
-        command = ["node", str(HERE / "upstash.mjs"), str(package), f"{web.url}/redis", TOKEN]
+        raise Skipped("node.js or @upstash/redis is not installed")
+    with http_node(velodrome, TOKEN) as node:
+        command = ["node", str(HERE / "upstash.mjs"), str(package), f"{node.http_url}/redis", TOKEN]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60)
         assert done.stdout.rstrip().endswith("done"), done.stdout + done.stderr
 
 
-def the_description_is_true(velodrome):
-    """schemathesis makes requests from the description and compares the answers with it."""
+def responses_match_the_openapi_schema(velodrome):
+    """schemathesis generates requests from the OpenAPI document and validates the responses against it."""
     schemathesis = pathlib.Path(sys.executable).parent / "schemathesis"
-    with Web(velodrome) as web:
+    with http_node(velodrome) as node:
         command = [
-            str(schemathesis), "run", f"{web.url}/openapi.json", "--url", web.url,
+            str(schemathesis), "run", f"{node.http_url}/openapi.json", "--url", node.http_url,
             "--max-examples", "20", "--request-timeout", "20", "--seed", "1",
-            # Following a node never ends, a session needs a key, and what this version cannot do answers
-            # 501. A schema cannot say all that makes a request sound, so refusals are no failures.
+            # /live streams for ever, /session needs an API key, and unsupported operations return 501. The schema
+            # cannot express every constraint, so a schema-valid request may still be rejected.
             "--exclude-path-regex", "^/(live|session|save|load|snapshots?|admin/node)$",
             "--exclude-checks", "positive_data_acceptance",
         ]
-        # It leaves its own files where it runs.
+        # schemathesis writes files to its working directory.
         done = subprocess.run(
-            command, cwd=web.node.folder, capture_output=True, text=True, timeout=900
+            command, cwd=node.directory, capture_output=True, text=True, timeout=900
         )
         assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
-        assert web.node.alive(), web.node.tail()
+        assert node.process.is_running(), node.process.log_tail()
 
 
 def the_dashboard_works_in_a_browser(velodrome):
-    need_a_browser()
-    with Web(velodrome) as web:
-        use_the_dashboard("check", web.url)
+    require_browser()
+    with http_node(velodrome) as node:
+        run_browser_test("check", node.http_url)
 
 
 def the_dashboard_shows_a_cluster(velodrome):
-    need_a_browser()
-    ports = [free_port() for _ in range(3)]
-    nodes = Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}"])
-    try:
-        use_the_dashboard("cluster", f"http://127.0.0.1:{ports[0]}")
-        use_the_dashboard("cluster", f"http://127.0.0.1:{ports[0]}", "node-3", str(nodes[2].process.pid))
-    finally:
-        nodes.close()
+    require_browser()
+    with Cluster(velodrome, http=True) as cluster:
+        run_browser_test("cluster", cluster[0].http_url)
+        run_browser_test("cluster", cluster[0].http_url, "node-3", str(cluster[2].process.pid))
 
 
-def the_dashboard_guides_through_the_first_day(velodrome):
-    need_a_browser()
-    with Web(velodrome, TOKEN) as web:
-        use_the_dashboard("first-day", web.url, VELODROME_API_KEY=TOKEN)
+def the_dashboard_onboards_a_new_user(velodrome):
+    require_browser()
+    with http_node(velodrome, TOKEN) as node:
+        run_browser_test("first-day", node.http_url, VELODROME_API_KEY=TOKEN)
 
 
-def every_page_looks_right_with_many_keys_and_a_dead_node(velodrome):
-    need_a_browser()
-    ports = [free_port() for _ in range(3)]
-    url = f"http://127.0.0.1:{ports[0]}"
+def every_page_renders_with_many_keys_and_a_failed_node(velodrome):
+    require_browser()
 
     def counts_all_keys_on(count):
-        reporting = [node for node in read(f"{url}/cluster/overview")["nodes"] if node["latest"]]
-        totals = read(f"{url}/history?cluster=true")["samples"][-1]
-        return len(reporting) == count and totals["items"] == shop.KEYS
+        reporting = [node for node in get_json(f"{url}/cluster/overview")["nodes"] if node["latest"]]
+        totals = get_json(f"{url}/history?cluster=true")["samples"][-1]
+        return len(reporting) == count and totals["items"] == sample_data.KEYS
 
     def has_failed_over():
-        topology = read(f"{url}/cluster/topology")
+        topology = get_json(f"{url}/cluster/topology")
         return counts_all_keys_on(2) and not any(topology[name] for name in ("unserved", "moving", "copying"))
 
-    nodes = Nodes(velodrome, flags=lambda index: [f"--http-port={ports[index]}", "--max-memory=256mb"])
-    try:
-        shop.fill(nodes[0])
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=256mb"], http=True) as cluster:
+        url = cluster[0].http_url
+        sample_data.fill(cluster[0])
         eventually(lambda: counts_all_keys_on(3), 60, "the totals count each key once")
-        nodes[2].kill()
+        cluster[2].process.kill()
         eventually(has_failed_over, 60, "two nodes serve all keys")
-        # The slow log gets a long line, and does not grow while it is looked at.
-        with Wire(nodes[0]) as wire:
-            wire.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
-            wire.call("ECHO", "long" * 100)
-            wire.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
-        with shop.visitors(nodes[0]):
-            use_the_dashboard("tour", url)
-    finally:
-        nodes.close()
+        # Add one long slow log entry, then disable the slow log so that the page stays stable.
+        with RawClient(cluster[0]) as conn:
+            conn.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            conn.call("ECHO", "long" * 100)
+            conn.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
+        with sample_data.read_traffic(cluster[0]):
+            run_browser_test("tour", url)
 
 
-def read(url):
-    with urllib.request.urlopen(url, timeout=30) as answer:
-        return json.load(answer)
+def get_json(url):
+    with urllib.request.urlopen(url, timeout=30) as response:
+        return json.load(response)
 
 
-def need_a_browser():
+def require_browser():
     if shutil.which("chromium") is None or not (DASHBOARD / "node_modules").is_dir():
-        raise Skipped("chromium or the dashboard's packages cannot be had")
+        raise Skipped("chromium or the dashboard's packages are not installed")
 
 
-def use_the_dashboard(program, *words, **variables):
+def run_browser_test(program, *words, **variables):
     command = ["node", DASHBOARD / "tests" / f"{program}.mjs", *words]
     done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
 
 
-# The longest first.
+# Longest first.
 CHECKS = [
     the_dashboard_works_in_a_browser,
-    the_description_is_true,
+    responses_match_the_openapi_schema,
     the_dashboard_shows_a_cluster,
-    the_dashboard_guides_through_the_first_day,
-    they_work_on_three_nodes,
-    old_lines_of_curl_work,
+    the_dashboard_onboards_a_new_user,
+    curl_requests_in_a_cluster,
+    curl_requests_standalone,
     upstash_client,
     *api_docs.CHECKS,
 ]
@@ -210,8 +183,8 @@ def main():
         for check in CHECKS:
             if options.only in check.__name__:
                 pool.submit(tally.run, check.__name__, check, options.velodrome)
-    # With three nodes and four browsers, it needs the machine for itself.
-    tour = every_page_looks_right_with_many_keys_and_a_dead_node
+    # Three nodes and four browsers need the whole machine.
+    tour = every_page_renders_with_many_keys_and_a_failed_node
     if options.only in tour.__name__:
         tally.run(tour.__name__, tour, options.velodrome)
     tally.close()

@@ -1,14 +1,14 @@
-# The machine of somebody who reads the documentation, and what they type. Started by pages.py.
+# Sets up the machine that the documentation assumes, then runs one page's commands. Started by pages.py.
 #
-#   reader.sh VELODROME COMMANDS
+#   page_session.sh VELODROME COMMANDS
 set -euo pipefail
 
 export nodes=/run/nodes binary=/opt/velodrome
 mkdir "$nodes"
 cp "$1" "$binary"
 
-# In place of the binary. A node goes on in the background, as if it had a terminal of its own, and takes the place
-# of an earlier one with the same address.
+# A wrapper for the binary. It runs a node in the background, as if in a separate terminal, and first stops any
+# earlier node with the same address.
 cat >/usr/local/bin/velodrome <<'END'
 #!/usr/bin/env bash
 set -euo pipefail
@@ -21,7 +21,7 @@ stop() {
 }
 
 case " $* " in
-# They exit with 1 if this machine could be better.
+# These exit with 1 when they recommend a change to the machine.
 " tune check "* | " doctor "*) "$binary" "$@" || (($? == 1)); exit ;;
 " local "*)
     address=local
@@ -43,8 +43,8 @@ done
 END
 chmod +x /usr/local/bin/velodrome
 
-# Waits until all nodes have joined their cluster, as a reader who looks at their logs would.
-settled() {
+# Waits until every node has joined its cluster and is ready.
+wait_for_nodes() {
     local node address tries
     for node in "$nodes"/*.pid; do
         address=$(basename "$node" .pid)
@@ -64,12 +64,12 @@ redis-server --bind 10.0.0.5 --protected-mode no --save '' --daemonize yes >/dev
 memcached -u nobody -l 10.0.0.6 -d
 redis-cli -h 10.0.0.5 SET session:1 Ann EX 1000 >/dev/null
 printf 'set greeting 0 0 5\r\nhello\r\nquit\r\n' | ncat 10.0.0.6 11211 >/dev/null
-# An error ends the page, not only a failed connection.
+# Make error replies fail the page, as connection failures do.
 redis-cli() { command redis-cli -e "$@"; }
 curl() { command curl --silent --show-error --fail-with-body "$@"; }
 mkdir /backup /root/reader
 cd /root/reader
 velodrome
-# Otherwise it prints for programs.
+# Makes redis-cli format replies as it does on a terminal.
 export FAKETTY=1
 eval "$2"

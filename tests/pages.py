@@ -1,16 +1,15 @@
-"""Runs every command of the documentation as a reader would, compares what it prints, and follows the links. Then it
-types what people paste from the documentation of other caches (`old_lines.txt`).
+"""Runs the shell commands in the documentation, compares their output and checks the links. Then it runs
+`drop_in_commands.txt`.
 
-A page is one session in a shell, on a throwaway copy of this machine (`sandbox`) that also has the addresses
-10.0.0.1 to 10.0.0.9. A node runs there already, a Redis at 10.0.0.5 and a memcached at 10.0.0.6.
+Each page is one shell session (`page_session.sh`) in a throwaway copy of this machine (`sandbox`) that also has the
+addresses 10.0.0.1 to 10.0.0.9. A node is already running, as are Redis on 10.0.0.5 and memcached on 10.0.0.6.
 
-    ```sh                   is run; if a command fails, the page does
-    ```text                 right after it: what it prints, where … stands for anything
+    ```sh                   is run; a failing command fails the page
+    ```text                 directly after it: the expected output, where … matches anything
     ```sh no-test: REASON   is not run
 """
 
 import argparse
-import os
 import pathlib
 import re
 import subprocess
@@ -19,27 +18,27 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 from harness import Tally
+from node import clean_environment
 
 HERE = pathlib.Path(__file__).parent
 ROOT = HERE.parent
 PAGE_WAIT_MAX_S = 180
 BLOCK = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.MULTILINE | re.DOTALL)
-# What ends one block and begins the next.
-NEXT = "\x1e"
+BLOCK_SEPARATOR = "\x1e"
 
 
 def blocks(page):
-    """Commands with what they print, or None if the page does not say."""
+    """Each block's commands and expected output, which is None if the page shows none."""
     text = page.read_text()
     marked = re.findall(r"^ *```sh(.*)$", text, re.MULTILINE)
     unmarked = [mark for mark in marked if not re.fullmatch(r" no-test: \S.*", mark)]
     found = [(commands, printed or None) for commands, printed in BLOCK.findall(text)]
-    assert len(found) == len(unmarked), f"{page.name}: a block is neither run nor says why: {unmarked}"
+    assert len(found) == len(unmarked), f"{page.name}: an sh block is malformed or lacks a no-test reason: {unmarked}"
     return found
 
 
 def check_links(page):
-    """Every link to a file of this project leads to it, and to the heading that it names."""
+    """Asserts that every relative link points to an existing file and heading."""
     for target, _, heading in re.findall(r"\]\((?!\w+:)([^)#]*)(#([^)]+))?\)", page.read_text()):
         path = (page.parent / target) if target else page
         assert path.exists(), f"{page.name}: there is no {target}"
@@ -49,11 +48,11 @@ def check_links(page):
             assert heading in anchors, f"{page.name}: {target} has no heading #{heading}"
 
 
-def is_as_shown(printed, shown):
-    """Whether the shown text is a part of what was printed. Spaces at the end of lines do not count."""
-    plain = lambda text: "\n".join(line.rstrip() for line in text.strip().splitlines())
-    pattern = ".*".join(re.escape(part) for part in plain(shown).split("…"))
-    return re.search(pattern, plain(printed), re.DOTALL) is not None
+def output_matches(printed, expected):
+    """Whether the output contains the expected text. Trailing whitespace is ignored."""
+    normalise = lambda text: "\n".join(line.rstrip() for line in text.strip().splitlines())
+    pattern = ".*".join(re.escape(part) for part in normalise(expected).split("…"))
+    return re.search(pattern, normalise(printed), re.DOTALL) is not None
 
 
 def run_page(velodrome, page):
@@ -61,24 +60,24 @@ def run_page(velodrome, page):
     steps = blocks(page)
     if not steps:
         return
-    script = "".join(f"{commands}\n(($? == 0)); settled; printf '{NEXT}'\n" for commands, _ in steps)
+    script = "".join(f"{commands}\n(($? == 0)); wait_for_nodes; printf '{BLOCK_SEPARATOR}'\n" for commands, _ in steps)
     done = subprocess.run(
-        [str(HERE / "sandbox"), "bash", str(HERE / "reader.sh"), velodrome, script],
+        [str(HERE / "sandbox"), "bash", str(HERE / "page_session.sh"), velodrome, script],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         timeout=PAGE_WAIT_MAX_S,
-        env={name: value for name, value in os.environ.items() if not name.startswith("VELODROME")},
+        env=clean_environment(),
     )
-    printed = done.stdout.split(NEXT)
-    for (commands, shown), output in zip(steps, printed):
-        if shown is not None and not is_as_shown(output, shown):
-            raise AssertionError(f"{commands}\nprints\n\n{output}\nand not\n\n{shown}")
+    printed = done.stdout.split(BLOCK_SEPARATOR)
+    for (commands, expected), output in zip(steps, printed):
+        if expected is not None and not output_matches(output, expected):
+            raise AssertionError(f"{commands}\nprinted\n\n{output}\ninstead of\n\n{expected}")
     if done.returncode:
         at = min(len(printed), len(steps)) - 1
         raise AssertionError(f"exit code {done.returncode}\n\n{steps[at][0]}\n{printed[-1]}")
 
 
-def type_old_lines(velodrome):
-    command = [HERE / "sandbox", sys.executable, HERE / "old_lines.py", velodrome]
+def run_drop_in_commands(velodrome):
+    command = [HERE / "sandbox", sys.executable, HERE / "drop_in_commands.py", velodrome]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PAGE_WAIT_MAX_S)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -86,7 +85,7 @@ def type_old_lines(velodrome):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
-    parser.add_argument("--only", default="", help="only pages whose name contains this, or old_lines")
+    parser.add_argument("--only", default="", help="only pages whose name contains this, or drop_in_commands")
     options = parser.parse_args()
     tally = Tally()
     for page in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("*/README.md")]):
@@ -94,9 +93,9 @@ def main():
         if options.only in name:
             print(name, flush=True)
             tally.run(name, run_page, options.velodrome, page)
-    if options.only in "old_lines.txt":
-        print("old_lines.txt", flush=True)
-        tally.run("old_lines.txt", type_old_lines, options.velodrome)
+    if options.only in "drop_in_commands.txt":
+        print("drop_in_commands.txt", flush=True)
+        tally.run("drop_in_commands.txt", run_drop_in_commands, options.velodrome)
     tally.close()
 
 

@@ -1,8 +1,4 @@
-"""RESP as bytes over a socket.
-
-Owns a client without opinions: what it sends and receives is exact. Invariant: one call to `reply`
-takes exactly one reply. Cost: for checks only, not fast.
-"""
+"""A minimal RESP client that exposes the exact bytes of requests and replies. Not optimised for speed."""
 
 import socket
 
@@ -10,7 +6,7 @@ WAIT_MAX_S = 20
 
 
 def encode(*args):
-    """A request as an array of bulk strings."""
+    """Encodes a request as an array of bulk strings."""
     out = b"*%d\r\n" % len(args)
     for arg in args:
         arg = arg if isinstance(arg, bytes) else str(arg).encode()
@@ -19,28 +15,28 @@ def encode(*args):
 
 
 def parsed(reply):
-    """A reply's meaning: lists, bytes, whole numbers, None; errors and statuses with their mark."""
+    """Decodes a reply into lists, bytes, integers and None. Errors and simple strings keep their type prefix."""
     return _parsed(reply, 0)[0]
 
 
-def _parsed(reply, at):
-    end = reply.index(b"\r\n", at)
-    kind, rest = reply[at : at + 1], reply[at + 1 : end]
-    at = end + 2
+def _parsed(reply, offset):
+    end = reply.index(b"\r\n", offset)
+    kind, rest = reply[offset : offset + 1], reply[offset + 1 : end]
+    offset = end + 2
     if kind in (b"$", b"="):
         length = int(rest)
-        return (None, at) if length < 0 else (reply[at : at + length], at + length + 2)
+        return (None, offset) if length < 0 else (reply[offset : offset + length], offset + length + 2)
     if kind in (b"*", b"~", b">", b"%"):
         elements = []
         for _ in range(int(rest) * (2 if kind == b"%" else 1)):
-            element, at = _parsed(reply, at)
+            element, offset = _parsed(reply, offset)
             elements.append(element)
-        return (None if rest == b"-1" else elements), at
-    return {b":": lambda: int(rest), b"_": lambda: None}.get(kind, lambda: kind + rest)(), at
+        return (None if rest == b"-1" else elements), offset
+    return {b":": lambda: int(rest), b"_": lambda: None}.get(kind, lambda: kind + rest)(), offset
 
 
-class Wire:
-    """One connection."""
+class RawClient:
+    """One connection, to `node.host` and `node.port` or to the Unix socket at `path`."""
 
     def __init__(self, node, protocol=2, path=None):
         if path is None:
@@ -72,12 +68,12 @@ class Wire:
         return self.reply()
 
     def reply(self):
-        """One reply's exact bytes; pushes count as replies."""
+        """Reads exactly one reply or push message, as raw bytes."""
         line = self.line()
         kind, rest = line[:1], line[1:-2]
         if kind in (b"$", b"=", b"!"):
             length = int(rest)
-            return line if length < 0 else line + self._exactly(length + 2)
+            return line if length < 0 else line + self._read_exactly(length + 2)
         if kind in (b"*", b"~", b">", b"%", b"|"):
             count = int(rest) * (2 if kind in (b"%", b"|") else 1)
             parts = [self.reply() for _ in range(max(count, 0))]
@@ -94,38 +90,38 @@ class Wire:
         return [self.reply() for _ in range(int(line[1:-2]))]
 
     def is_closed(self):
-        """Waits for the peer to close; what it still sends is kept in `buffer`."""
+        """Waits for the server to close the connection. Bytes that arrive first are kept in `buffer`."""
         try:
             while True:
-                piece = self.stream.recv(65536)
-                if not piece:
+                chunk = self.stream.recv(65536)
+                if not chunk:
                     return True
-                self.buffer += piece
+                self.buffer += chunk
         except ConnectionError:
             return True
         except TimeoutError:
             return False
 
     def line(self):
-        """Bytes up to and with the next line end: a reply without its elements."""
+        """Reads through the next CRLF. For an aggregate reply, that is only its header."""
         while (end := self.buffer.find(b"\r\n")) < 0:
             self._receive()
         line, self.buffer = self.buffer[: end + 2], self.buffer[end + 2 :]
         return line
 
-    def _exactly(self, length):
-        pieces = [self.buffer]
-        have = len(self.buffer)
-        while have < length:
-            piece = self.stream.recv(1 << 20)
-            assert piece, "connection closed inside a reply"
-            pieces.append(piece)
-            have += len(piece)
-        data = b"".join(pieces)
+    def _read_exactly(self, length):
+        chunks = [self.buffer]
+        received = len(self.buffer)
+        while received < length:
+            chunk = self.stream.recv(1 << 20)
+            assert chunk, "connection closed inside a reply"
+            chunks.append(chunk)
+            received += len(chunk)
+        data = b"".join(chunks)
         self.buffer = data[length:]
         return data[:length]
 
     def _receive(self):
-        piece = self.stream.recv(65536)
-        assert piece, f"connection closed; unread: {self.buffer[:200]!r}"
-        self.buffer += piece
+        chunk = self.stream.recv(65536)
+        assert chunk, f"connection closed; unread: {self.buffer[:200]!r}"
+        self.buffer += chunk

@@ -1,49 +1,46 @@
-"""Histories: requests of two connections, played to this server and to Redis.
+"""Differential testing against Redis with random histories: interleaved requests of two connections.
 
-Owns the comparison of their replies and the search for a short history that shows a difference.
-Invariant: a history begins with empty databases and connections as new, so it can be played again.
-Cost: some tens of microseconds a request.
+Compares the two servers' replies, and shrinks a failing history. Every history starts with empty databases and
+reset connections, so it is reproducible.
 """
 
 import pathlib
 import shlex
 from decimal import Decimal, InvalidOperation
 
-from grammar import KEYS
+from command_grammar import KEYS
 from harness import eventually, show
-from wire import Wire, encode, parsed
+from raw_client import RawClient, encode, parsed
 
-# No request, but the life of a key: it is set, the other connection watches it, and it expires.
-BRIEF = "(brief)"
-# How long that takes, and again when one of the servers was slower than that.
-BRIEF_MS = (10, 200, 2_000)
+# A pseudo-request: set a key with a short TTL, WATCH it from the other connection, and let it expire.
+EXPIRING_KEY = "(brief)"
+# The TTLs for it. The next is tried if the key expired before WATCH on either server.
+EXPIRING_TTLS_MS = (10, 200, 2_000)
 EXPIRY_WAIT_MAX_S = 5
-# The two servers are asked for a time to live within this.
-NEAR_S = 3
-DEADLINES = {"ttl", "pttl", "expiretime", "pexpiretime"}
-DEADLINES |= {f"h{name}" for name in DEADLINES}
-# Whose elements come in any order.
+# How far the two servers' TTLs may differ.
+TTL_TOLERANCE_S = 3
+TTL_COMMANDS = {"ttl", "pttl", "expiretime", "pexpiretime"}
+TTL_COMMANDS |= {f"h{name}" for name in TTL_COMMANDS}
+# Commands whose reply order is unspecified.
 UNORDERED = {"geosearch", "georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro"}
 UNORDERED |= {"keys", "hgetall", "hkeys", "hvals", "smembers", "sinter", "sunion", "sdiff"}
-# Commands on fields of hashes that expire.
-OF_FIELDS = ("hexpire", "hpexpire", "httl", "hpttl", "hpersist", "hgetex", "hsetex", "hgetdel")
-FRACTIONS = {"incrbyfloat", "hincrbyfloat"}
-# Later deadlines are all the same to us.
-LATEST_S = 2**48 // 1000 - 2**32
+FIELD_EXPIRY_COMMANDS = ("hexpire", "hpexpire", "httl", "hpttl", "hpersist", "hgetex", "hsetex", "hgetdel")
+FLOAT_COMMANDS = {"incrbyfloat", "hincrbyfloat"}
+# Velodrome clamps later expiry times.
+EXPIRY_MAX_S = 2**48 // 1000 - 2**32
 CONTAINERS = {"client", "command", "latency", "object", "script", "xgroup", "xinfo"}
-# Whether those that begin or read the counts are counted depends on when a server counts.
-COUNTING = {"cmdstat_info", "cmdstat_config|resetstat"}
+# Whether these commands count themselves depends on when a server updates its statistics.
+IGNORED_STATS = {"cmdstat_info", "cmdstat_config|resetstat"}
 # A script that calls its arguments as a command.
-THROUGH_LUA = "return redis.pcall(unpack(ARGV))"
-# SORT of Redis 7.0 fails while errno is ERANGE, as any number out of range leaves it. This changes nothing but errno.
+CALL_SCRIPT = "return redis.pcall(unpack(ARGV))"
+# SORT of Redis 7.0 fails while errno is ERANGE, as after parsing any out-of-range number. This only clears errno.
 CLEAR_ERRNO = ("ZADD", "none", "XX", 1, "none")
-# Shorter histories that are tried to find the shortest.
-SHORTER_MAX = 400
+SHRINK_ATTEMPTS_MAX = 400
 
 
 def name_of(words):
-    """A request's command, its sub-command included; that which COMMAND GETKEYS is asked about."""
-    if words[1:2] == (THROUGH_LUA,):
+    """A request's command and subcommand. For COMMAND GETKEYS and `CALL_SCRIPT`, those of the wrapped command."""
+    if words[1:2] == (CALL_SCRIPT,):
         return name_of(words[3:])
     if str(words[0]).lower() == "command" and len(words) > 2:
         return name_of(words[2:])
@@ -56,23 +53,23 @@ def name_of(words):
     return "|".join(words) if words[0] in CONTAINERS else words[0]
 
 
-def without_chance(words):
-    """A request, with others around it if Redis would leave something to chance."""
+def made_deterministic(words):
+    """The request, plus any requests needed to make its effect in Redis deterministic."""
     if str(words[0]).lower() not in ("sort", "sort_ro"):
         return [words]
-    # With BY, equal members are stored in any order. The list is removed before anybody reads it.
+    # With BY, members of equal weight are stored in any order, so delete the list before it is read.
     stored = [key for word, key in zip(words, words[1:]) if word == "STORE" and "BY" in words]
     return [CLEAR_ERRNO, words, *(("DEL", key) for key in stored)]
 
 
 def random_history(rng, grammar):
-    """Up to a hundred requests, each with its connection, and then a look at what they left."""
+    """Up to 100 random (connection, request) pairs, followed by reads of the final state."""
     history, at = [], 0
     for _ in range(rng.randrange(5, 100)):
         at = at if rng.random() < 0.8 else 1 - at
         if rng.random() < 0.005:
-            history.append((at, (BRIEF, rng.choice(KEYS))))
-        history += [(at, words) for words in without_chance(tuple(grammar.request(rng)))]
+            history.append((at, (EXPIRING_KEY, rng.choice(KEYS))))
+        history += [(at, words) for words in made_deterministic(tuple(grammar.request(rng)))]
     for key in KEYS:
         history += [(1, (name, key)) for name in ("GET", "HGETALL", "SMEMBERS", "PTTL")]
         history += [(1, (*words, key, 0, -1)) for words in (("LRANGE",), ("ZRANGE",))]
@@ -83,7 +80,7 @@ def random_history(rng, grammar):
 
 
 class Differences:
-    """The list of those that are meant."""
+    """The intentional differences in differences.txt."""
 
     def __init__(self):
         text = (pathlib.Path(__file__).parent / "differences.txt").read_text()
@@ -92,14 +89,14 @@ class Differences:
         self.commands = {name for row in self.rows for name in row[0].split(", ")}
 
     def examples(self, shards):
-        """Requests whose last reply differs on a node of so many shards."""
+        """Request sequences whose last reply differs on a node with this many shards."""
         for _, example, _ in self.rows:
             if shards > 1 or not example.startswith("2+ "):
                 yield [shlex.split(request) for request in example.removeprefix("2+ ").split("; ")]
 
 
 def same_scores(found, expected):
-    """Whether replies agree but for how numbers are written: Redis 7.0 has 0.10000000000000001."""
+    """Whether the replies are equal apart from float formatting: Redis 7.0 prints 0.1 as 0.10000000000000001."""
     if isinstance(found, list) and isinstance(expected, list):
         pairs = zip(found, expected)
         return len(found) == len(expected) and all(same_scores(*pair) for pair in pairs)
@@ -109,19 +106,19 @@ def same_scores(found, expected):
         return False
 
 
-# What is left out where streams are compared, by its place: the time since an entry was delivered, and the number
-# of consumers, whom since Redis 7.2 every attempt to read makes.
-LEFT_OUT = {"xpending": {2}, "xinfo|groups": {3}}
-# A group's entries-read and lag are those of Redis 8, and are compared with it alone.
-LEFT_OUT_FOR_REDIS_7 = LEFT_OUT | {"xinfo|groups": {3, 9, 11}}
+# Columns of stream replies that are not compared: an entry's idle time, and the number of consumers, because since
+# Redis 7.2 every read attempt creates one.
+IGNORED_COLUMNS = {"xpending": {2}, "xinfo|groups": {3}}
+# A group's entries-read and lag follow Redis 8, and are compared only with it.
+IGNORED_COLUMNS_REDIS_7 = IGNORED_COLUMNS | {"xinfo|groups": {3, 9, 11}}
 
 
-def without(places, rows):
-    return [[it for at, it in enumerate(row) if at not in places] if isinstance(row, list) else row for row in rows]
+def without_columns(columns, rows):
+    return [[it for at, it in enumerate(row) if at not in columns] if isinstance(row, list) else row for row in rows]
 
 
 def numbers(*replies):
-    """The numbers that replies are, if all of them are numbers."""
+    """The replies as decimals, or None if any is not a number."""
     texts = [reply.decode("latin-1") if isinstance(reply, bytes) else reply for reply in replies]
     try:
         return [Decimal(text) for text in texts]
@@ -129,80 +126,82 @@ def numbers(*replies):
         return None
 
 
-class Duel:
+class Comparison:
     """Two connections to each of two servers, the one under test and Redis."""
 
-    def __init__(self, node, redis, protocol, counts=True):
-        self.counts = counts
-        self.sides = [[Wire(server), Wire(server)] for server in (node, redis)]
-        self.wires = [wire for side in self.sides for wire in side]
+    def __init__(self, node, redis, protocol, compare_stats=True):
+        self.compare_stats = compare_stats
+        self.sides = [[RawClient(server), RawClient(server)] for server in (node, redis)]
+        self.conns = [conn for side in self.sides for conn in side]
         self.protocol = protocol
-        self.meant = Differences().commands
+        self.known_differences = Differences().commands
         is_redis_7 = b"redis_version:7." in self.sides[1][0].call("INFO", "server")
-        self.left_out = LEFT_OUT_FOR_REDIS_7 if is_redis_7 else LEFT_OUT
+        self.ignored_columns = IGNORED_COLUMNS_REDIS_7 if is_redis_7 else IGNORED_COLUMNS
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
-        for wire in self.wires:
-            wire.close()
+        for conn in self.conns:
+            conn.close()
 
     def difference(self, history):
-        """Plays a history. Returns the number of the first step whose replies differ, and both
-        replies, or None; what differs on purpose ends it."""
-        for wire in self.wires:
-            wire.call("RESET")
-            wire.call("HELLO", self.protocol)
+        """Runs a history. Returns the index of the first step whose replies differ and both replies, or None.
+
+        An intentional difference ends the history early, with None.
+        """
+        for conn in self.conns:
+            conn.call("RESET")
+            conn.call("HELLO", self.protocol)
         for first, _ in self.sides:
             first.call("FLUSHALL")
             first.call("CONFIG", "RESETSTAT")
         queued, done = ([], []), 0
         while done < len(history):
             at, words = history[done]
-            if words[0] == BRIEF:
-                self._live_briefly(at, words[1])
+            if words[0] == EXPIRING_KEY:
+                self._expire_watched_key(at, words[1])
                 queued[at].clear()
                 done += 1
                 continue
-            for words, found, expected in self._play(at, history[done:]):
-                alike = self._compare(words, found, expected, queued[at])
-                if alike is not True:
-                    return None if alike is None else (done, found, expected)
+            for words, found, expected in self._pipeline(at, history[done:]):
+                verdict = self._compare(words, found, expected, queued[at])
+                if verdict is not True:
+                    return None if verdict is None else (done, found, expected)
                 done += 1
-        return self._difference_left(history)
+        return self._final_difference(history)
 
-    def _play(self, at, rest):
-        """Says what one connection says next, all at once, to both servers, and hears them."""
+    def _pipeline(self, at, rest):
+        """Pipelines one connection's consecutive requests to both servers. Returns each with its two replies."""
         run = []
-        for by, words in rest:
-            if by != at or words[0] == BRIEF:
+        for client_index, words in rest:
+            if client_index != at or words[0] == EXPIRING_KEY:
                 break
             run.append(words)
         data = b"".join(encode(*words) for words in run)
-        wires = [side[at] for side in self.sides]
-        for wire in wires:
-            wire.send(data)
-        heard = [[wire.reply() for _ in run] for wire in wires]
-        return zip(run, *heard)
+        conns = [side[at] for side in self.sides]
+        for conn in conns:
+            conn.send(data)
+        replies = [[conn.reply() for _ in run] for conn in conns]
+        return zip(run, *replies)
 
-    def _live_briefly(self, at, key):
+    def _expire_watched_key(self, at, key):
         """Lets a key expire while the other connection watches it."""
-        for life_ms in BRIEF_MS:
+        for ttl_ms in EXPIRING_TTLS_MS:
             seen = []
             for side in self.sides:
                 side[at].call("DISCARD")
-                side[at].call("SET", key, "brief", "PX", life_ms)
+                side[at].call("SET", key, "brief", "PX", ttl_ms)
                 side[1 - at].call("WATCH", key)
                 seen.append(side[at].call("EXISTS", key) == b":1\r\n")
             gone = lambda: all(side[at].call("EXISTS", key) == b":0\r\n" for side in self.sides)
             eventually(gone, EXPIRY_WAIT_MAX_S, "a key expires")
-            # Else it may have gone before it was watched, on one of the two.
+            # Otherwise the key may have expired before WATCH on one server, so retry with a longer TTL.
             if all(seen):
                 return
 
     def _compare(self, words, found, expected, queued):
-        """True if both replies are alike, False if not, None if that is meant."""
+        """True if the replies are equivalent, None if they differ intentionally, otherwise False."""
         name, sent = name_of(words), str(words[0]).lower()
         if expected == b"+QUEUED\r\n":
             queued.append(words)
@@ -213,72 +212,73 @@ class Duel:
             verdicts = []
         elif sent == "exec" and found.startswith(array) and expected.startswith(array):
             within = zip(queued, parsed(found), parsed(expected))
-            verdicts = [self._alike(name_of(words), *replies) for words, *replies in within]
+            verdicts = [self._equivalent(name_of(words), *replies) for words, *replies in within]
         else:
-            verdicts = [self._alike(name, parsed(found), parsed(expected))]
+            verdicts = [self._equivalent(name, parsed(found), parsed(expected))]
         if sent == "exec":
             queued.clear()
         return next((verdict for verdict in verdicts if verdict is not True), True)
 
-    def _alike(self, name, found, expected):
+    def _equivalent(self, name, found, expected):
         if found == expected or name.startswith("z") and same_scores(found, expected):
             return True
-        if name in self.left_out and isinstance(found, list) and isinstance(expected, list):
-            return without(self.left_out[name], found) == without(self.left_out[name], expected)
+        if name in self.ignored_columns and isinstance(found, list) and isinstance(expected, list):
+            columns = self.ignored_columns[name]
+            return without_columns(columns, found) == without_columns(columns, expected)
         if name in UNORDERED and isinstance(found, list) and isinstance(expected, list):
             if sorted(found) == sorted(expected):
                 return True
-        if name in DEADLINES and isinstance(found, list) and isinstance(expected, list):
+        if name in TTL_COMMANDS and isinstance(found, list) and isinstance(expected, list):
             if len(found) == len(expected):
-                return all(self._alike(name, *pair) is True for pair in zip(found, expected))
+                return all(self._equivalent(name, *pair) is True for pair in zip(found, expected))
         pair = numbers(found, expected)
-        apart = abs(pair[0] - pair[1]) if pair else None
-        if pair and min(pair) > 0 and name in DEADLINES:
+        distance = abs(pair[0] - pair[1]) if pair else None
+        if pair and min(pair) > 0 and name in TTL_COMMANDS:
             unit = 1000 if name.removeprefix("h").startswith("p") else 1
-            return apart < NEAR_S * unit or min(pair) > LATEST_S * unit
-        if pair and name in FRACTIONS and apart > abs(pair[1]) / 10**15:
+            return distance < TTL_TOLERANCE_S * unit or min(pair) > EXPIRY_MAX_S * unit
+        if pair and name in FLOAT_COMMANDS and distance > abs(pair[1]) / 10**15:
             return False
-        refused = [isinstance(it, bytes) and it.startswith(b"-") for it in (found, expected)]
-        if name.startswith(("x", "geo", *OF_FIELDS)) and refused[0] and (refused[1] or not expected):
-            name = "two mistakes"
-        return None if name in self.meant else False
+        is_error = [isinstance(it, bytes) and it.startswith(b"-") for it in (found, expected)]
+        if name.startswith(("x", "geo", *FIELD_EXPIRY_COMMANDS)) and is_error[0] and (is_error[1] or not expected):
+            name = "error precedence"
+        return None if name in self.known_differences else False
 
-    def _difference_left(self, history):
-        """Compares what both servers have counted, and which keys a scan finds."""
-        for wire in self.wires:
-            wire.call("DISCARD")
-        looks = [self._scanned]
-        # How often a brief key was looked for is chance.
-        if self.counts and not any(words[0] == BRIEF for _, words in history):
-            looks.insert(0, self._counts)
-        for look in looks:
-            found, expected = [look(side[1]) for side in self.sides]
+    def _final_difference(self, history):
+        """Compares the servers' command statistics and the keys that SCAN returns."""
+        for conn in self.conns:
+            conn.call("DISCARD")
+        probes = [self._scan_keys]
+        # Polling for expiry sends a varying number of commands.
+        if self.compare_stats and not any(words[0] == EXPIRING_KEY for _, words in history):
+            probes.insert(0, self._stats)
+        for probe in probes:
+            found, expected = [probe(side[1]) for side in self.sides]
             if found != expected:
                 return len(history), found - expected, expected - found
         return None
 
-    def _counts(self, wire):
-        """The lines of INFO about commands and errors, without times."""
-        text = wire.call("INFO", "commandstats", "errorstats").decode()
+    def _stats(self, conn):
+        """The command and error statistics of INFO, without timings."""
+        text = conn.call("INFO", "commandstats", "errorstats").decode()
         lines = [line.replace(":", ",").split(",") for line in text.split("\r\n")]
         lines = [[part for part in line if not part.startswith("usec")] for line in lines]
-        return {" ".join(it) for it in lines if "stat_" in it[0] and it[0] not in COUNTING}
+        return {" ".join(it) for it in lines if "stat_" in it[0] and it[0] not in IGNORED_STATS}
 
-    def _scanned(self, wire):
+    def _scan_keys(self, conn):
         keys, cursor = set(), b"0"
         while True:
-            cursor, page = parsed(wire.call("SCAN", cursor, "COUNT", 3))
+            cursor, page = parsed(conn.call("SCAN", cursor, "COUNT", 3))
             keys.update(page)
             if cursor == b"0":
                 return keys
 
-    def shortest(self, history, difference):
-        """Leaves out steps as long as there is a difference, the same or another one."""
+    def shrink(self, history, difference):
+        """Removes steps for as long as some difference remains."""
         history = history[: difference[0] + 1]
         length, tried = len(history) // 2, 0
         while length > 0:
             start = 0
-            while start < len(history) and tried < SHORTER_MAX:
+            while start < len(history) and tried < SHRINK_ATTEMPTS_MAX:
                 shorter = history[:start] + history[start + length :]
                 found, tried = self.difference(shorter), tried + 1
                 if found:
@@ -289,8 +289,8 @@ class Duel:
         return history, difference
 
 
-def shown(history, difference):
-    """A history and the difference that it ends with, for people."""
+def format_history(history, difference):
+    """Formats a history and its final difference for a failure message."""
     word = lambda text: shlex.quote(text) if text.isprintable() else repr(text)
     lines = [f"{'ab'[at]}: {' '.join(word(str(it)) for it in words)}" for at, words in history]
     lines = [line[:300] for line in lines]

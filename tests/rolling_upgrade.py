@@ -1,14 +1,12 @@
-"""A cluster of the release before becomes one of this release, node by node, while clients use it.
+"""Upgrades a cluster from the previous release node by node, under write load.
 
-    python3 tests/update.py --velodrome target/release/velodrome
+    python3 tests/rolling_upgrade.py --velodrome target/release/velodrome
 
-Owns the order of the replacements. Invariant: no acknowledged write is lost, and a client that tries a
-second time never sees an error. Cost: half a minute; needs redis-py. `released/velodrome.xz` is the
-binary of the release before, for x86-64.
+No acknowledged write may be lost, and a client that retries once must see no error. Takes about 30 s and needs
+redis-py. `released/velodrome.xz` is the previous release's x86-64 binary.
 """
 
 import argparse
-import lzma
 import pathlib
 import platform
 import sys
@@ -18,16 +16,13 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 import redis
 
-from failover import Writer, check_numbers
+from failover import Writer, check_counters
 from harness import Skipped, equal
-from node import Shape
-from nodes import Nodes
-
-RELEASED = pathlib.Path(__file__).parent / "released" / "velodrome.xz"
+from node import Cluster, extract_previous_release
 
 
-class Persistent:
-    """A client that tries once more, at the next node, when something goes wrong."""
+class RetryingClient:
+    """Retries a failed write once, on the next node."""
 
     def __init__(self, ports):
         self.clients = [redis.Redis(port=port, socket_timeout=10, retry=None) for port in ports]
@@ -40,48 +35,42 @@ class Persistent:
             self.clients[0].set(key, value)
 
 
-def nobody_notices_an_update(velodrome):
+def rolling_upgrade_causes_no_errors(velodrome):
     if platform.machine() != "x86_64":
-        raise Skipped("the release before was kept for x86-64 only")
-    with tempfile.TemporaryDirectory(prefix="velodrome-interop-") as folder:
-        before = pathlib.Path(folder) / "velodrome"
-        before.write_bytes(lzma.decompress(RELEASED.read_bytes()))
-        before.chmod(0o755)
-        nodes = Nodes(str(before))
-        try:
-            update(nodes, str(before), velodrome)
-        finally:
-            nodes.close()
+        raise Skipped("the previous release is available for x86-64 only")
+    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
+        previous = extract_previous_release(pathlib.Path(directory))
+        with Cluster(previous) as cluster:
+            upgrade(cluster, previous, velodrome)
 
 
-def update(nodes, before, velodrome):
-    ports = [node.port for node in nodes.nodes]
-    # One for each node, so that each is used while it stops.
+def upgrade(cluster, previous, velodrome):
+    ports = [node.port for node in cluster.nodes]
+    # One writer per node, so that every node is in use when it shuts down.
     writers = [Writer(f"w{i}", ports[i], {}) for i in range(len(ports))]
     for i, writer in enumerate(writers):
-        writer.client = Persistent(ports[i:] + ports[:i])
+        writer.client = RetryingClient(ports[i:] + ports[:i])
         writer.start()
     try:
-        # The way back is open until the last node is new.
-        for index, binary in [(0, velodrome), (1, velodrome), (1, before), (1, velodrome), (2, velodrome)]:
-            nodes.terminate(index)
-            nodes.shape = Shape(velodrome=binary, shards=2)
-            nodes.restart(index)
-            nodes.wait_until_complete()
+        # Rollback must work until the last node is upgraded.
+        for index, binary in [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]:
+            cluster[index].process.terminate()
+            cluster[index].replace(binary)
+            cluster.wait_until_healthy()
     finally:
         for writer in writers:
-            writer.is_over.set()
+            writer.stop_event.set()
         for writer in writers:
             writer.join()
     for writer in writers:
-        check_numbers(nodes, writer.numbers)
-    equal([error for writer in writers for error in writer.errors], [], "errors after a second try")
+        check_counters(cluster, writer.counters)
+    equal([error for writer in writers for error in writer.errors], [], "errors after one retry")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
-    nobody_notices_an_update(parser.parse_args().velodrome)
+    rolling_upgrade_causes_no_errors(parser.parse_args().velodrome)
 
 
 if __name__ == "__main__":

@@ -1,36 +1,36 @@
-"""What a web shop keeps in its cache: 300,000 keys of every type, some large, some with odd names."""
+"""A sample data set for the dashboard: 300,000 web shop keys of every type, some large or with unusual names."""
 
 import contextlib
 import itertools
 import threading
 
 from harness import eventually
-from wire import Wire, encode
+from raw_client import RawClient, encode
 
 KEYS = 300_000
 BATCH = 1000
-PASSING = (b"-NOQUORUM", b"-TRYAGAIN", b"-UNCERTAIN", b"-CLUSTERDOWN", b"-ISOLATED")
+RETRYABLE_ERRORS = (b"-NOQUORUM", b"-TRYAGAIN", b"-UNCERTAIN", b"-CLUSTERDOWN", b"-ISOLATED")
 
 
 def fill(node):
     commands = itertools.islice(_commands(), KEYS)
-    with Wire(node) as wire:
+    with RawClient(node) as conn:
         while batch := list(itertools.islice(commands, BATCH)):
-            eventually(lambda: _write(wire, batch), 60, "a batch is written")
+            eventually(lambda: _write(conn, batch), 60, "a batch is written")
 
 
-def _write(wire, batch):
-    """Leaves in the batch what a cluster on a busy machine wants to be sent again."""
-    wire.send(b"".join(encode(*command) for command in batch))
-    refused = [(command, reply) for command in batch if (reply := wire.reply()).startswith(b"-")]
-    for command, reply in refused:
-        assert reply.startswith(PASSING), (command[:2], reply)
-    batch[:] = [command for command, _ in refused]
+def _write(conn, batch):
+    """Sends the batch, and leaves in it the commands that failed with a retryable error."""
+    conn.send(b"".join(encode(*command) for command in batch))
+    rejected = [(command, reply) for command in batch if (reply := conn.reply()).startswith(b"-")]
+    for command, reply in rejected:
+        assert reply.startswith(RETRYABLE_ERRORS), (command[:2], reply)
+    batch[:] = [command for command, _ in rejected]
     return not batch
 
 
 def _commands():
-    """Each makes one key."""
+    """Each command creates one key."""
     for name in ["", b"\xff\x00binary", "two words", "grüße:世界", "long" * 100, "a/b/c", "<b>:bold"]:
         yield "SET", name, "odd"
     yield "SET", "image:banner", bytes(range(256)) * 2000
@@ -48,22 +48,22 @@ def _commands():
 
 
 @contextlib.contextmanager
-def visitors(node):
-    """Reads keys meanwhile, of which some are hot and some are missing."""
-    is_over = threading.Event()
+def read_traffic(node):
+    """Generates background reads, including hot keys and misses."""
+    stop_event = threading.Event()
 
-    def visit():
-        with Wire(node) as wire:
-            wire.call("CLIENT", "SETNAME", "storefront-7d9c5b6f4-x2x9q")
-            for i in itertools.takewhile(lambda _: not is_over.wait(0.02), itertools.count()):
-                wire.call("GET", f"product:{i * 7919 % 65_000}")
-                wire.call("MGET", *(f"product:{n % 3}" for n in range(30)))
-                wire.call("HGETALL", f"user:{i % 5}:profile")
+    def read_keys():
+        with RawClient(node) as conn:
+            conn.call("CLIENT", "SETNAME", "storefront-7d9c5b6f4-x2x9q")
+            for i in itertools.takewhile(lambda _: not stop_event.wait(0.02), itertools.count()):
+                conn.call("GET", f"product:{i * 7919 % 65_000}")
+                conn.call("MGET", *(f"product:{n % 3}" for n in range(30)))
+                conn.call("HGETALL", f"user:{i % 5}:profile")
 
-    thread = threading.Thread(target=visit)
+    thread = threading.Thread(target=read_keys)
     thread.start()
     try:
         yield
     finally:
-        is_over.set()
+        stop_event.set()
         thread.join()

@@ -1,9 +1,9 @@
-// @upstash/redis, which speaks Redis over HTTP: node upstash.mjs PACKAGE URL TOKEN
+// Tests @upstash/redis, a Redis-over-HTTP client: node upstash.mjs PACKAGE URL TOKEN
 import assert from "node:assert/strict";
 import { pathToFileURL } from "node:url";
 
-const [folder, url, token] = process.argv.slice(2);
-const { Redis } = await import(pathToFileURL(`${folder}/nodejs.mjs`));
+const [packagePath, url, token] = process.argv.slice(2);
+const { Redis } = await import(pathToFileURL(`${packagePath}/nodejs.mjs`));
 const redis = new Redis({ url, token, enableTelemetry: false, retry: { retries: 0 } });
 
 assert.equal(await redis.set("user", { name: "Zoë" }, { ex: 100 }), "OK");
@@ -15,6 +15,6 @@ assert.deepEqual(await redis.mget("n", "nobody"), [7, null]);
 assert.deepEqual(await redis.pipeline().set("a", "OK").get("a").del("a").exec(), ["OK", "OK", 1]);
 assert.deepEqual(await redis.multi().incr("n").incr("n").exec(), [8, 9]);
 await assert.rejects(redis.incr("user"), /not an integer/);
-const stranger = new Redis({ url, token: "wrong", enableTelemetry: false, retry: { retries: 0 } });
-await assert.rejects(stranger.get("n"), /not valid/);
+const unauthorised = new Redis({ url, token: "wrong", enableTelemetry: false, retry: { retries: 0 } });
+await assert.rejects(unauthorised.get("n"), /not valid/);
 console.log("done");

@@ -1,5 +1,7 @@
-"""Runs a node in a container like the Dockerfile's: without root, without a shell, on a file system that is only read.
-With the profile of this folder it uses io_uring. Without io_uring it says which calls to allow.
+"""Runs a node in a container like the Dockerfile's: non-root, without a shell, on a read-only file system.
+
+With seccomp.json the node must use io_uring. If the profile blocks io_uring, the node must log which system calls
+to allow.
 
     tests/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
 """
@@ -13,16 +15,15 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
 
-from harness import eventually
+from node import ServerProcess
 
 BUNDLE = pathlib.Path("/run/bundle")
 CRUN = ["crun", "--cgroup-manager=disabled"]
 USER = 65532
-START_WAIT_MAX_S = 15
 
 
-def make_root(velodrome):
-    """The binary and the libraries that it needs, as in the image."""
+def build_rootfs(velodrome):
+    """Copies the binary and its shared libraries, as in the image."""
     root = BUNDLE / "rootfs"
     linked = subprocess.run(["ldd", velodrome], capture_output=True, text=True, check=True).stdout
     for source, target in [(velodrome, "/bin/velodrome"), *((path, path) for path in re.findall(r"/\S+", linked))]:
@@ -31,17 +32,18 @@ def make_root(velodrome):
     subprocess.run(["crun", "spec"], cwd=BUNDLE, check=True)
 
 
-def save(password):
-    """Has the node write a snapshot under a name, which takes most calls that a profile could forget."""
+def save_snapshot(password):
+    """Saves a named snapshot, which exercises the system calls that a seccomp profile is most likely to miss."""
     state = subprocess.run([*CRUN, "state", "node"], capture_output=True, check=True).stdout
-    inside = ["nsenter", "--net", "--target", str(json.loads(state)["pid"])]
+    nsenter = ["nsenter", "--net", "--target", str(json.loads(state)["pid"])]
     url = "http://127.0.0.1:8080/save?file=cache.snapshot"
-    done = subprocess.run([*inside, "curl", "-sS", "-H", f"X-API-Key: {password}", url], capture_output=True, text=True)
+    curl = ["curl", "-sS", "-H", f"X-API-Key: {password}", url]
+    done = subprocess.run([*nsenter, *curl], capture_output=True, text=True)
     assert "OK" in done.stdout, done.stdout + done.stderr
 
 
-def start(settings, profile):
-    """Starts a container, and returns what its node says when it is ready."""
+def run_container(settings, profile):
+    """Starts the container, saves a snapshot, stops the container and returns its server log."""
     path = BUNDLE / "config.json"
     spec = json.loads(path.read_text())
     spec["process"] |= {
@@ -52,30 +54,27 @@ def start(settings, profile):
     spec["mounts"].append({"destination": "/data", "type": "tmpfs", "source": "tmpfs", "options": ["mode=777"]})
     spec["linux"]["seccomp"] = profile
     path.write_text(json.dumps(spec))
-    log = BUNDLE / "log"
-    with open(log, "wb") as output:
-        container = subprocess.Popen([*CRUN, "run", "node"], cwd=BUNDLE, stdout=output, stderr=output)
+    container = ServerProcess([*CRUN, "run", "node"], BUNDLE / "log", cwd=BUNDLE)
     health_check = [*CRUN, "exec", "node", "/bin/velodrome", "ready"]
-    is_healthy = lambda: subprocess.run(health_check, capture_output=True).returncode == 0
+    container.wait_until_ready(lambda: subprocess.run(health_check, capture_output=True).returncode == 0)
     try:
-        eventually(is_healthy, START_WAIT_MAX_S, "the container is healthy")
-        save(settings["VELODROME_REQUIREPASS"])
+        save_snapshot(settings["VELODROME_REQUIREPASS"])
         subprocess.run([*CRUN, "kill", "node", "TERM"], check=True)
-        assert container.wait(START_WAIT_MAX_S) == 0, "exit code"
+        assert container.wait_for_exit() == 0, f"exited with {container.exit_code}"
     except AssertionError as error:
-        raise AssertionError(f"{error}\n{log.read_text()}") from None
-    return log.read_text()
+        raise AssertionError(f"{error}\n{container.log()}") from None
+    return container.log()
 
 
 def main():
     velodrome, settings = sys.argv[1], json.loads(sys.argv[2])
-    make_root(velodrome)
+    build_rootfs(velodrome)
     profile = json.loads((pathlib.Path(__file__).parent / "seccomp.json").read_text())
-    log = start(settings, profile)
+    log = run_container(settings, profile)
     assert '"driver":"io_uring"' in log, log
     for rule in profile["syscalls"]:
         rule["names"] = [name for name in rule["names"] if not name.startswith("io_uring")]
-    log = start(settings, profile)
+    log = run_container(settings, profile)
     assert "epoll instead of io_uring" in log and "allow the system calls io_uring_setup" in log, log
 
 

@@ -1,4 +1,4 @@
-"""Starts the nodes of compose.yaml, which have no password, and asks each of them over HTTP.
+"""Starts the nodes of compose.yaml without a password, and queries each over HTTP.
 
     tests/sandbox python3 deploy/container/three.py VELODROME SETTINGS        a list, one for each node
 """
@@ -19,13 +19,13 @@ def main():
     for node in nodes:
         node.wait_until_ready()
     urllib.request.urlopen(f"http://{nodes[0].host}:8080/set?key=greeting&value=hello", timeout=5).close()
-    # Prometheus sends an empty key if there is no password.
+    # Without a password, Prometheus sends an empty bearer token.
     headers = {"Authorization": "Bearer "}
     for node in nodes:
-        for path, part in [("/get?key=greeting", b"hello"), ("/metrics", b"velodrome_"), ("/ui/", b"<html")]:
+        for path, fragment in [("/get?key=greeting", b"hello"), ("/metrics", b"velodrome_"), ("/ui/", b"<html")]:
             request = urllib.request.Request(f"http://{node.host}:8080{path}", headers=headers)
-            with urllib.request.urlopen(request, timeout=5) as answer:
-                assert part in answer.read(), f"{node.name}{path}"
+            with urllib.request.urlopen(request, timeout=5) as response:
+                assert fragment in response.read(), f"{node.name}{path}"
 
 
 if __name__ == "__main__":

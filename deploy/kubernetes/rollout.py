@@ -1,9 +1,9 @@
-"""Updates, grows and shrinks the StatefulSet as Kubernetes would. No client's write fails, and nothing is lost.
+"""Simulates a rolling update, scale-up and scale-down of the StatefulSet. No write may fail after retries or be lost.
 
     tests/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
 
-Each pod is a process with a network, a host name and a volume of its own, and comes back under its old name with
-another address. SETTINGS are the manifest's, as JSON.
+Each pod is a process with its own network namespace, host name and volume. It restarts under the same name with a
+new address. SETTINGS is the manifest's environment, as JSON.
 """
 
 import json
@@ -20,7 +20,8 @@ import urllib.request
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
 
 from harness import equal, eventually
-from wire import Wire
+from node import ServerProcess
+from raw_client import RawClient
 
 DOMAIN = "velodrome-nodes.default.svc.cluster.local"
 HOSTS = pathlib.Path("/etc/hosts")
@@ -28,9 +29,9 @@ READY_WAIT_MAX_S = 60
 GRACE_S = 60  # terminationGracePeriodSeconds without the pause before SIGTERM
 WRITERS = 4
 KEYS_PER_WRITER = 100
-# How long a client tries a write again.
+# How long a client retries a write.
 RETRY_MAX_S = 10
-PAUSE_S = 0.05
+RETRY_DELAY_S = 0.05
 
 
 def sh(command):
@@ -61,14 +62,15 @@ class Pod:
         HOSTS.write_text("\n".join([*others, f"{self.host} {name} {self.name}.velodrome-nodes", ""]))
         volume = f"/volumes/{self.name}"
         script = f"mkdir -p /data {volume} && mount --bind {volume} /data && hostname {name} && exec {self.velodrome}"
-        with open(f"/{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen(
-                ["ip", "netns", "exec", network, "unshare", "--uts", "--mount", "sh", "-c", script],
-                env={"PATH": os.environ["PATH"]} | self.settings, stdout=log, stderr=log,
-            )
+        self.process = ServerProcess(
+            ["sh", "-c", script],
+            pathlib.Path(f"/{self.name}.log"),
+            prefix=["ip", "netns", "exec", network, "unshare", "--uts", "--mount"],
+            env={"PATH": os.environ["PATH"]} | self.settings,
+        )
 
-    def answers(self, path):
-        """What a probe finds."""
+    def probe(self, path):
+        """Whether an HTTP probe of this path succeeds."""
         try:
             with urllib.request.urlopen(f"http://{self.host}:8080{path}", timeout=2):
                 return True
@@ -76,28 +78,27 @@ class Pod:
             return False
 
     def wait_until_ready(self):
-        eventually(lambda: self.answers("/ready"), READY_WAIT_MAX_S, f"{self.name} is ready")
+        self.process.wait_until_ready(lambda: self.probe("/ready"), READY_WAIT_MAX_S)
         self.is_ready = True
 
     def delete(self):
         self.is_ready = False
-        self.process.terminate()
-        equal(self.process.wait(GRACE_S), 0, f"exit code of {self.name}")
+        equal(self.process.terminate(GRACE_S), 0, f"exit code of {self.name}")
 
 
 class Client(threading.Thread):
-    """Writes to whatever pod the service gives it, and tries again when that fails."""
+    """Writes to a random ready pod, as through a Service, and retries on failure."""
 
     def __init__(self, name, pods):
         super().__init__(daemon=True)
         self.prefix, self.pods = name, pods
         self.password = pods[0].settings["VELODROME_REQUIREPASS"]
-        self.wire, self.written, self.retries, self.gap_s = None, {}, 0, 0
-        self.is_over, self.failure = threading.Event(), None
+        self.conn, self.written, self.retries, self.gap_s = None, {}, 0, 0
+        self.stop_event, self.failure = threading.Event(), None
 
     def run(self):
         number = 0
-        while not self.is_over.is_set() and not self.failure:
+        while not self.stop_event.is_set() and not self.failure:
             number += 1
             self.write(f"{self.prefix}:{number % KEYS_PER_WRITER}", number)
 
@@ -108,18 +109,18 @@ class Client(threading.Thread):
             if time.monotonic() - started_s > RETRY_MAX_S:
                 self.failure = f"{key}: {reply}"
                 return
-            time.sleep(PAUSE_S)
+            time.sleep(RETRY_DELAY_S)
         self.written[key] = number
         self.gap_s = max(self.gap_s, time.monotonic() - started_s)
 
     def attempt(self, *words):
         try:
-            if not self.wire:
-                self.wire = Wire(random.choice([pod for pod in self.pods if pod.is_ready]))
-                self.wire.call("AUTH", self.password)
-            return self.wire.call(*words)
+            if not self.conn:
+                self.conn = RawClient(random.choice([pod for pod in self.pods if pod.is_ready]))
+                self.conn.call("AUTH", self.password)
+            return self.conn.call(*words)
         except (OSError, AssertionError) as error:
-            self.wire = None
+            self.conn = None
             return error
 
 
@@ -131,8 +132,8 @@ def main():
     velodrome, settings = sys.argv[1], json.loads(sys.argv[2])
     make_network()
     pods = [Pod("velodrome-0", velodrome, settings)]
-    eventually(lambda: pods[0].answers("/health"), READY_WAIT_MAX_S, "a node without the others is alive")
-    assert not pods[0].answers("/ready"), "a node without the others is not ready"
+    eventually(lambda: pods[0].probe("/health"), READY_WAIT_MAX_S, "a node without peers is live")
+    assert not pods[0].probe("/ready"), "a node without peers is not ready"
     pods += [Pod(f"velodrome-{number}", velodrome, settings) for number in (1, 2)]
     for pod in pods:
         pod.wait_until_ready()
@@ -143,26 +144,25 @@ def main():
         pod.delete()
         pod.start()
         pod.wait_until_ready()
-    # One pod more, and one less again.
+    # Scale up by one pod, then back down.
     fourth = Pod("velodrome-3", velodrome, settings)
     fourth.wait_until_ready()
     fourth.delete()
     forget = [velodrome, "cluster", "forget", fourth.name, "--connect", pods[0].host]
     is_forgotten = lambda: subprocess.run(forget, env=settings, capture_output=True).returncode == 0
-    eventually(is_forgotten, READY_WAIT_MAX_S, "the others notice that a pod is gone")
+    eventually(is_forgotten, READY_WAIT_MAX_S, "the deleted pod can be forgotten")
     for client in clients:
-        client.is_over.set()
+        client.stop_event.set()
         client.join()
         equal(client.failure, None, "a write that failed in spite of retries")
     for pod in pods:
-        with Wire(pod) as wire:
-            wire.call("AUTH", settings["VELODROME_REQUIREPASS"])
+        with RawClient(pod) as conn:
+            conn.call("AUTH", settings["VELODROME_REQUIREPASS"])
             for key, number in (item for client in clients for item in client.written.items()):
-                equal(wire.call("GET", key), b"$%d\r\n%d\r\n" % (len(str(number)), number), f"{key} at {pod.name}")
+                equal(conn.call("GET", key), b"$%d\r\n%d\r\n" % (len(str(number)), number), f"{key} at {pod.name}")
     retries, gap_s = sum(client.retries for client in clients), max(client.gap_s for client in clients)
     for pod in pods:
         pod.process.kill()
-        pod.process.wait()
     for pod in pods:
         pod.start()
     for pod in pods:

@@ -1,17 +1,16 @@
-"""Users and their rights: the same requests to this server and to Debian's redis-server.
+"""ACL commands and permission checks, compared with Debian's redis-server byte for byte.
 
-Owns one connection of an administrator and one of a user on each. Invariant: replies are the same, byte for
-byte, where the rules for commands name no categories, which have other members here. Cost: milliseconds.
+The rules avoid command categories other than @all, because their members differ between the servers.
 """
 
 import re
 import shlex
 
-from checks.side_by_side import Oracle
+from checks.differential import Oracle
 from harness import check, equal
-from wire import Wire, parsed
+from raw_client import RawClient, parsed
 
-# `user:` begins a request of the user; all others are the administrator's.
+# Requests prefixed with `user:` use the user's connection, all others the administrator's.
 EXACT = r"""
 ACL SETUSER ann | ACL GETUSER ann | ACL LIST | ACL USERS | ACL WHOAMI | ACL GETUSER nobody
 ACL SETUSER ann on >pw ~a* %R~r* %W~w* &c* +get | ACL GETUSER ann | user: AUTH ann no | user: AUTH ann pw
@@ -36,27 +35,27 @@ ACL LOG x | ACL LOG 1 2 | ACL LOG RESET | ACL LOG | ACL SETUSER | CLIENT KILL US
 
 
 @check(protocols=True)
-def replies_are_those_of_redis(node, protocol):
+def replies_match_redis(node, protocol):
     requests = [row for line in EXACT.strip().splitlines() for row in line.split(" | ")]
-    answers = []
+    replies = []
     for server in (node, Oracle.get()):
-        with Wire(server, protocol) as admin, Wire(server, protocol) as user:
+        with RawClient(server, protocol) as admin, RawClient(server, protocol) as user:
             found = []
             for request in requests:
-                wire = user if request.startswith("user: ") else admin
-                reply = wire.call(*shlex.split(request.removeprefix("user: ")))
-                # A typo gets the nearest name behind Redis's text.
+                conn = user if request.startswith("user: ") else admin
+                reply = conn.call(*shlex.split(request.removeprefix("user: ")))
+                # Velodrome appends a spelling suggestion to Redis's error text.
                 found.append(re.sub(rb"\. Did you mean [^?]+\?", b"", reply))
-            answers.append(found)
-    wrong = [f"{r}: {a}, Redis {b}" for r, a, b in zip(requests, *answers) if a != b]
-    assert not wrong, f"{len(wrong)} of {len(requests)} differ:\n" + "\n".join(wrong)
+            replies.append(found)
+    mismatches = [f"{r}: {a}, Redis {b}" for r, a, b in zip(requests, *replies) if a != b]
+    assert not mismatches, f"{len(mismatches)} of {len(requests)} differ:\n" + "\n".join(mismatches)
 
 
 @check(protocols=True)
-def denials_are_logged_as_by_redis(node, protocol):
+def acl_log_matches_redis(node, protocol):
     logs = []
     for server in (node, Oracle.get()):
-        with Wire(server, protocol) as admin, Wire(server, protocol) as user:
+        with RawClient(server, protocol) as admin, RawClient(server, protocol) as user:
             admin.call("ACL", "LOG", "RESET")
             admin.call("ACL", "SETUSER", "ann", "on", ">pw", "~a", "+get", "+multi", "+exec")
             for request in ("AUTH ann no", "AUTH ann pw", "GET b", "GET b", "PING", "MULTI", "GET b", "EXEC"):
@@ -64,6 +63,6 @@ def denials_are_logged_as_by_redis(node, protocol):
             log = parsed(admin.call("ACL", "LOG"))
             admin.call("ACL", "DELUSER", "ann")
         entries = [dict(zip(entry[::2], entry[1::2])) for entry in log]
-        same = (b"count", b"reason", b"context", b"object", b"username")
-        logs.append([[entry[name] for name in same] for entry in entries])
+        fields = (b"count", b"reason", b"context", b"object", b"username")
+        logs.append([[entry[name] for name in fields] for entry in entries])
     equal(*logs)

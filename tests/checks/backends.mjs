@@ -1,6 +1,5 @@
-// Frameworks that keep lists, sets and streams here: jobs, messages between servers, sessions by user.
-//
-// Owns the expectations of their users. Invariant: prints "done" only when all held.
+// Frameworks that use lists, sets and streams: job queues, Socket.IO adapters and per-user sessions.
+// Prints "done" only if every assertion passes.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
@@ -11,7 +10,7 @@ const from = (name) => load(`${process.env.NODE_MODULES}/${name}`);
 const [host, port] = process.argv.slice(2);
 const Redis = from("ioredis");
 
-// Jobs that fail once, wait for others, or come later.
+// Retried, dependent and delayed jobs.
 async function jobsOfBullmq() {
   const { FlowProducer, Queue, QueueEvents, Worker } = from("bullmq");
   const connection = { host, port: Number(port), maxRetriesPerRequest: null };
@@ -47,7 +46,7 @@ async function jobsOfBullmq() {
   await Promise.all([events.close(), flow.close(), queue.close()]);
 }
 
-// What one server sends reaches the clients of another, in order.
+// A broadcast from one server reaches the clients of another, in order.
 async function roomsOfSocketIo() {
   const { Server } = from("socket.io");
   const { io } = from("socket.io-client");
@@ -61,10 +60,10 @@ async function roomsOfSocketIo() {
     http.listen(0, "127.0.0.1");
     await once(http, "listening");
     const client = io(`http://127.0.0.1:${http.address().port}`, { transports: ["websocket"] });
-    nodes.push({ redis, server, client, heard: [] });
+    nodes.push({ redis, server, client, received: [] });
   }
-  for (const { client, heard } of nodes) {
-    client.on("news", (number) => heard.push(number));
+  for (const { client, received } of nodes) {
+    client.on("news", (number) => received.push(number));
     if (!client.connected) await once(client, "connect");
   }
   const [one, other] = nodes;
@@ -73,12 +72,12 @@ async function roomsOfSocketIo() {
   }
   for (let number = 0; number < 20; number++) one.server.to("room").emit("news", number);
   other.server.to("room").emit("news", "last");
-  for (let waited = 0; nodes.some(({ heard }) => heard.length < 21); waited++) {
-    assert.ok(waited < 500, `heard ${JSON.stringify(nodes.map(({ heard }) => heard))}`);
+  for (let waited = 0; nodes.some(({ received }) => received.length < 21); waited++) {
+    assert.ok(waited < 500, `received ${JSON.stringify(nodes.map(({ received }) => received))}`);
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
   const numbers = Array.from({ length: 20 }, (_, number) => number);
-  for (const { heard } of nodes) assert.deepEqual(heard.filter((it) => it !== "last"), numbers);
+  for (const { received } of nodes) assert.deepEqual(received.filter((it) => it !== "last"), numbers);
   for (const { redis, server, client } of nodes) {
     client.close();
     await server.close();

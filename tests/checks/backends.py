@@ -1,7 +1,4 @@
-"""Frameworks that need more than strings: job queues, caches with tags, messages between servers, sessions by user.
-
-Owns what their users do with them, with a process each for node.js, PHP and a worker of RQ. Cost: two seconds.
-"""
+"""Frameworks that need more than strings: job queues, tagged caches, Socket.IO adapters and per-user sessions."""
 
 import os
 import pathlib
@@ -20,7 +17,7 @@ NODE_PACKAGES = (
 def run(node, program, script, env=os.environ):
     if shutil.which(program) is None:
         raise Skipped(f"{program} is not installed")
-    # They insist on it, as an evicted part would break the whole.
+    # These frameworks require noeviction, because evicting one key would corrupt their data structures.
     with node.client() as client:
         before = client.config_get("maxmemory-policy")["maxmemory-policy"]
         client.config_set("maxmemory-policy", "noeviction")
@@ -57,10 +54,10 @@ def rq_jobs(node):
         queue = Queue(connection=client)
         first = queue.enqueue("math.sqrt", 49)
         second = queue.enqueue("math.factorial", 5, depends_on=first)
-        hopeless = queue.enqueue("math.sqrt", -1, retry=Retry(max=1))
+        failing = queue.enqueue("math.sqrt", -1, retry=Retry(max=1))
         rq = pathlib.Path(sys.executable).parent / "rq"
         url = f"redis://{node.host}:{node.port}"
         done = subprocess.run([rq, "worker", "--burst", "--url", url], capture_output=True, text=True, timeout=90)
         assert done.returncode == 0, done.stdout + done.stderr
         equal((first.return_value(), second.return_value(), len(queue)), (7.0, 120, 0))
-        equal(queue.failed_job_registry.get_job_ids(), [hopeless.id])
+        equal(queue.failed_job_registry.get_job_ids(), [failing.id])

@@ -1,7 +1,4 @@
-"""redis-benchmark: it must run to its end without an error.
-
-Owns the invocations people paste. Invariant: figures are not judged here. Cost: a second or two.
-"""
+"""Common redis-benchmark invocations must finish without errors. Throughput is not checked."""
 
 import re
 import subprocess
@@ -13,8 +10,8 @@ TESTS |= {"incr": ["INCR"], "mset": ["MSET (10 keys)"]}
 
 
 def benchmark(node, *args):
-    own = ["redis-benchmark", "-h", node.host, "-p", str(node.port), "-q", "-n", "20000"]
-    done = subprocess.run(own + list(args), capture_output=True, timeout=120)
+    command = ["redis-benchmark", "-h", node.host, "-p", str(node.port), "-q", "-n", "20000"]
+    done = subprocess.run(command + list(args), capture_output=True, timeout=120)
     text = done.stdout.decode() + done.stderr.decode()
     assert done.returncode == 0 and "rror" not in text, text
     return text
@@ -28,7 +25,7 @@ def completes(node, *args):
 
 
 @check
-def one_by_one(node):
+def unpipelined(node):
     completes(node, "-P", "1")
 
 
@@ -48,7 +45,7 @@ def resp3(node):
 
 
 @check
-def a_command_of_ones_own_and_another_database(node):
+def custom_command_and_database(node):
     benchmark(node, "--dbnum", "5", "-r", "1000", "SET", "k:__rand_int__", "v")
     assert 0 < node.client(db=5).dbsize() <= 1000
 

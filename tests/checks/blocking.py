@@ -1,21 +1,20 @@
-"""Clients that wait for elements, and others who bring them, or something else.
+"""Blocking commands: the order in which blocked clients are served, and what else unblocks them.
 
-Owns the order in which they are served. Invariant: a scene goes on only once its clients wait, never
-after some time. Cost: a few seconds.
+A scenario continues once INFO shows its clients blocked, so it does not depend on timing.
 """
 
 from harness import check, equal, eventually
-from wire import Wire, encode, parsed
+from raw_client import RawClient, encode, parsed
 
-WRONG = b"-WRONGTYPE Operation against a key holding the wrong kind of value"
+WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value"
 NO_GROUP = b"-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option"
-# What Redis 7.0 says instead where a stream is no stream any more.
+# What Redis 7.0 returns instead when the stream is deleted or replaced.
 GONE = b"-UNBLOCKED the stream key no longer exists"
 WAIT_MAX_S = 5
-# Each line has a client, its request and the reply. Without a reply the client waits, and a later line
-# without a request has what it hears then.
-SCENES = {
-    "who has waited longest is first": [
+# Each step is (client, request, expected reply). A step without a reply blocks the client, and a later step
+# without a request gives the reply that it then receives.
+SCENARIOS = {
+    "the longest-blocked client is served first": [
         ("a", "BLPOP q 0"),
         ("b", "BRPOP other q 0"),
         ("c", "RPUSH q 1 2 3", 3),
@@ -23,7 +22,7 @@ SCENES = {
         ("b", None, [b"q", b"3"]),
         ("c", "LRANGE q 0 -1", [b"2"]),
     ],
-    "keys are served in the order in which they got something": [
+    "keys are served in the order in which they became ready": [
         ("a", "BLPOP {k}1 {k}2 0"),
         ("c", "MULTI", b"+OK"),
         ("c", "RPUSH {k}2 b", b"+QUEUED"),
@@ -31,7 +30,7 @@ SCENES = {
         ("c", "EXEC", [1, 1]),
         ("a", None, [b"{k}2", b"b"]),
     ],
-    "an element moves on": [
+    "BLMOVE wakes a client blocked on its destination": [
         ("a", "BLMOVE q next LEFT RIGHT 0"),
         ("b", "BLPOP next 0"),
         ("c", "RPUSH q 1", 1),
@@ -42,10 +41,10 @@ SCENES = {
         ("c", "SET target text", b"+OK"),
         ("a", "BRPOPLPUSH q target 0"),
         ("c", "RPUSH q 1 2", 2),
-        ("a", None, WRONG),
+        ("a", None, WRONG_TYPE),
         ("c", "LRANGE q 0 -1", [b"1", b"2"]),
     ],
-    "a source of another type is nothing yet": [
+    "a source of another type leaves the client blocked": [
         ("a", "BLPOP q 0"),
         ("c", "SET q text", b"+OK"),
         ("c", "DEL q", 1),
@@ -57,12 +56,12 @@ SCENES = {
         ("c", "ZADD z 3 c 1 a 2 b", 3),
         ("a", None, [b"z", [[b"a", b"1"], [b"b", b"2"]]]),
     ],
-    "a stream that becomes something else": [
+    "a stream that is overwritten": [
         ("c", "XADD s 1-1 f v", b"1-1"),
         ("c", "XGROUP CREATE s g $", b"+OK"),
         ("a", "XREADGROUP GROUP g me BLOCK 0 STREAMS s >"),
         ("c", "SET s text", b"+OK"),
-        ("a", None, WRONG),
+        ("a", None, WRONG_TYPE),
     ],
     "a stream that is flushed": [
         ("c", "XGROUP CREATE s g $ MKSTREAM", b"+OK"),
@@ -70,21 +69,21 @@ SCENES = {
         ("c", "FLUSHALL", b"+OK"),
         ("a", None, NO_GROUP),
     ],
-    "elements that come with another database": [
+    "SWAPDB wakes a blocked client": [
         ("a", "BLPOP q 0"),
         ("c", "SELECT 1", b"+OK"),
         ("c", "RPUSH q 1", 1),
         ("c", "SWAPDB 0 1", b"+OK"),
         ("a", None, [b"q", b"1"]),
     ],
-    "an entry for everybody": [
+    "every XREAD client receives the entry": [
         ("a", "XREAD BLOCK 0 STREAMS s $"),
         ("b", "XREAD BLOCK 0 STREAMS s $"),
         ("c", "XADD s 1-1 f v", b"1-1"),
         ("a", None, [[b"s", [[b"1-1", [b"f", b"v"]]]]]),
         ("b", None, [[b"s", [[b"1-1", [b"f", b"v"]]]]]),
     ],
-    "who has given up takes nothing": [
+    "a client that timed out pops nothing": [
         ("a", "BLPOP q 0.01", None),
         ("c", "RPUSH q 1", 1),
         ("a", "BLPOP q 0", [b"q", b"1"]),
@@ -92,28 +91,28 @@ SCENES = {
 }
 
 
-def until_waiting(client, count):
-    told = b"blocked_clients:%d\r" % count
-    eventually(lambda: told in client.call("INFO", "clients"), WAIT_MAX_S, told)
+def wait_until_blocked(client, count):
+    expected_line = b"blocked_clients:%d\r" % count
+    eventually(lambda: expected_line in client.call("INFO", "clients"), WAIT_MAX_S, expected_line)
 
 
 @check
-def waiting_clients_are_served_in_order(node):
-    for name, scene in SCENES.items():
-        clients = {who: Wire(node) for who in "abc"}
+def blocked_clients_are_served_in_order(node):
+    for name, steps in SCENARIOS.items():
+        clients = {client_name: RawClient(node) for client_name in "abc"}
         clients["c"].call("FLUSHALL")
-        waiting = 0
-        for who, request, *expected in scene:
+        blocked = 0
+        for client_name, request, *expected in steps:
             if request is not None:
-                clients[who].send(encode(*request.split()))
+                clients[client_name].send(encode(*request.split()))
             if not expected:
-                waiting += 1
-                until_waiting(clients["c"], waiting)
+                blocked += 1
+                wait_until_blocked(clients["c"], blocked)
                 continue
-            found = clients[who].reply()
-            waiting -= request is None
-            is_error = expected[0] in (WRONG, NO_GROUP) and found.startswith((expected[0], GONE))
+            found = clients[client_name].reply()
+            blocked -= request is None
+            is_error = expected[0] in (WRONG_TYPE, NO_GROUP) and found.startswith((expected[0], GONE))
             found = expected[0] if is_error else parsed(found)
-            equal(found, expected[0], f"{name}: {request or 'hears'}")
+            equal(found, expected[0], f"{name}: {request or 'unblocked reply'}")
         for client in clients.values():
             client.close()

@@ -1,14 +1,13 @@
-"""Celery with this server as its broker and its result backend: tasks wait in lists, results are written and published
-in one transaction.
+"""Celery with this server as its broker and result backend, and a worker in a thread of this process.
 
-Owns a worker in a thread of this process. Cost: a few seconds.
+Tasks are queued in lists. Results are stored and published in one transaction.
 """
 
 from harness import check, equal, eventually
 
 
 @check
-def results_reach_those_who_wait(node):
+def tasks_return_results(node):
     # Imported here, as only this check needs it.
     from celery import Celery, chord
     from celery.contrib.testing.worker import start_worker
@@ -45,7 +44,7 @@ def results_reach_those_who_wait(node):
     app.backend.client.connection_pool.disconnect()
     app.close()
     client = node.client()
-    eventually(lambda: client.info("clients")["connected_clients"] < 10, 10, "Celery's connections end")
+    eventually(lambda: client.info("clients")["connected_clients"] < 10, 10, "Celery's connections close")
     equal(client.exists(f"celery-task-meta-{pending[0].id}"), 0)
     assert client.ttl(f"celery-task-meta-{pending[1].id}") > 0
     calls = client.info("commandstats")

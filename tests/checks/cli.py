@@ -1,8 +1,6 @@
-"""redis-cli: what a person types and pipes.
+"""redis-cli, with arguments and with piped input.
 
-Owns the table of commands with the text redis-cli prints for their replies. Invariant: a row's
-expectation is what redis-server 7.0 answers, or says where Velodrome means to differ. Cost: one
-process a row.
+Each expected output is that of redis-server 7.0, unless it is marked `PerServer`.
 """
 
 import re
@@ -14,7 +12,7 @@ from harness import check, equal
 ANY = re.compile(r"(?s).*")
 
 
-class Differs:
+class PerServer:
     """An expectation that depends on the server."""
 
     def __init__(self, redis, velodrome):
@@ -117,11 +115,11 @@ TABLE = [
     ("ZADD z 1 m", "(integer) 1"),
     ("SORT none", "(empty array)"),
     ("FUNCTION LIST", "(empty array)"),
-    ("SET c new IFEQ 3xy", Differs("(error) ERR syntax error", "OK")),
-    ("SET c new IFEQ 3xy", Differs("(error) ERR syntax error", "(nil)")),
-    ("CLUSTER KEYSLOT foo", Differs(re.compile(".*disabled"), "(integer) 12182")),
-    ("CLUSTER KEYSLOT {foo}bar", Differs(re.compile(".*disabled"), "(integer) 12182")),
-    ("READONLY", Differs(re.compile(".*disabled"), "OK")),
+    ("SET c new IFEQ 3xy", PerServer("(error) ERR syntax error", "OK")),
+    ("SET c new IFEQ 3xy", PerServer("(error) ERR syntax error", "(nil)")),
+    ("CLUSTER KEYSLOT foo", PerServer(re.compile(".*disabled"), "(integer) 12182")),
+    ("CLUSTER KEYSLOT {foo}bar", PerServer(re.compile(".*disabled"), "(integer) 12182")),
+    ("READONLY", PerServer(re.compile(".*disabled"), "OK")),
     ("FLUSHDB ASYNC", "OK"),
     ("FLUSHALL SYNC", "OK"),
     ("DBSIZE", "(integer) 0"),
@@ -130,19 +128,19 @@ TABLE = [
 
 def cli(node, *args, stdin=b"", protocol=2):
     """Runs redis-cli and returns what it printed, without the last line feed."""
-    own = ["redis-cli", "-h", node.host, "-p", str(node.port)] + (["-3"] if protocol == 3 else [])
-    done = subprocess.run(own + list(args), input=stdin, capture_output=True, timeout=60)
+    command = ["redis-cli", "-h", node.host, "-p", str(node.port)] + (["-3"] if protocol == 3 else [])
+    done = subprocess.run(command + list(args), input=stdin, capture_output=True, timeout=60)
     assert done.returncode == 0 or done.stdout, done.stderr
     return done.stdout.decode(errors="surrogateescape").rstrip("\n")
 
 
-def matches(found, expected, node, what):
-    if isinstance(expected, Differs):
+def assert_matches(found, expected, node, what):
+    if isinstance(expected, PerServer):
         expected = expected.by_server[node.is_velodrome]
     if isinstance(expected, re.Pattern):
         assert expected.fullmatch(found), f"{what}: found {found!r}, expected {expected.pattern!r}"
     else:
-        # An error's line may end in a blank, which redis-cli prints as it came.
+        # Compared exactly: an error may end in a space, which redis-cli preserves.
         equal(found, expected, what)
 
 
@@ -151,11 +149,11 @@ def table(node, protocol):
     wrong = []
     for command, expected in TABLE:
         found = cli(node, "--no-raw", *shlex.split(command), protocol=protocol)
-        # RESP3 tells maps, sets and null apart in print only where the reply has those types.
+        # redis-cli prints RESP3 maps differently from arrays.
         if protocol == 3 and command.startswith("CONFIG GET"):
             expected = ANY
         try:
-            matches(found, expected, node, command)
+            assert_matches(found, expected, node, command)
         except AssertionError as error:
             wrong.append(str(error))
     assert not wrong, f"{len(wrong)} of {len(TABLE)} rows:\n" + "\n".join(wrong)
@@ -257,8 +255,8 @@ def over_the_unix_socket(node):
 @check(needs="password")
 def with_a_password(node):
     equal(cli(node, "--no-raw", "GET", "k"), "(error) NOAUTH Authentication required.")
-    equal(cli(node, "--no-auth-warning", "-a", node.shape.password, "SET", "k", "v"), "OK")
-    with_user = ["--no-auth-warning", "--user", "default", "--pass", node.shape.password]
+    equal(cli(node, "--no-auth-warning", "-a", node.config.password, "SET", "k", "v"), "OK")
+    with_user = ["--no-auth-warning", "--user", "default", "--pass", node.config.password]
     for protocol in (2, 3):
         equal(cli(node, *with_user, "GET", "k", protocol=protocol), "v")
     found = cli(node, "--no-raw", "AUTH", "wrong")

@@ -1,7 +1,6 @@
-"""redis-py's RedisCluster and the CLUSTER commands of a node alone.
+"""redis-py's RedisCluster and the CLUSTER commands on a standalone node.
 
-Owns what cluster clients ask and how they place keys. Invariant: the address announced is the one
-the client connected to, and all 16384 slots are covered. Cost: a second.
+The node must announce the address that the client connected to, and cover all 16384 slots.
 """
 
 import binascii
@@ -10,7 +9,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import ResponseError
 
 from harness import check, equal, raises
-from wire import Wire
+from raw_client import RawClient
 
 SLOTS = 16_384
 
@@ -23,7 +22,7 @@ def connect(node, protocol, **options):
 
 
 def slot_of(key):
-    """CRC16 of the key or of its hash tag, as the specification of Redis Cluster counts it."""
+    """CRC16 of the key or of its hash tag, as the specification of Redis Cluster defines it."""
     start = key.find(b"{")
     end = key.find(b"}", start + 1)
     tag = key[start + 1 : end] if start >= 0 and end > start + 1 else key
@@ -43,7 +42,7 @@ def a_cluster_client_finds_the_node(node, protocol):
 
 
 @check(needs="cluster", protocols=True)
-def single_keys_everywhere(node, protocol):
+def single_key_commands(node, protocol):
     c = connect(node, protocol)
     for i in range(500):
         equal(c.set(f"k{i}", i, ex=1_000), True)
@@ -59,7 +58,7 @@ def single_keys_everywhere(node, protocol):
 
 
 @check(needs="cluster", protocols=True)
-def many_keys_over_slots(node, protocol):
+def multi_key_commands_across_slots(node, protocol):
     c = connect(node, protocol)
     values = {f"k{i}": f"v{i}" for i in range(300)}
     c.mset_nonatomic(values)
@@ -70,10 +69,10 @@ def many_keys_over_slots(node, protocol):
     equal(c.delete(*values), 200)
     equal(c.mset({"{tag}a": 1, "{tag}b": 2}), True)
     equal(c.mget("{tag}a", "{tag}b", "{tag}c"), [b"1", b"2", None])
-    with Wire(node, protocol) as wire:
-        found = wire.call("MSET", "a", 1, "b", 2)
+    with RawClient(node, protocol) as conn:
+        found = conn.call("MSET", "a", 1, "b", 2)
         if node.is_velodrome:
-            equal(found, b"+OK\r\n", "a node alone allows commands across slots")
+            equal(found, b"+OK\r\n", "a standalone node allows commands across slots")
         else:
             assert found.startswith(b"-CROSSSLOT"), found
 
@@ -100,58 +99,58 @@ def pipelines_and_transactions(node, protocol):
 
 @check(needs="cluster", protocols=True)
 def cluster_commands(node, protocol):
-    with Wire(node, protocol) as wire:
-        slots = wire.call("CLUSTER", "SLOTS")
+    with RawClient(node, protocol) as conn:
+        slots = conn.call("CLUSTER", "SLOTS")
         assert slots.startswith(b"*1\r\n*3\r\n:0\r\n:16383\r\n"), slots
         assert b"$9\r\n127.0.0.1\r\n:%d\r\n$40\r\n" % node.port in slots, slots
-        own_id = wire.call("CLUSTER", "MYID")[5:45]
+        own_id = conn.call("CLUSTER", "MYID")[5:45]
         assert own_id in slots and len(own_id.strip()) == 40, own_id
-        info = wire.call("CLUSTER", "INFO")
+        info = conn.call("CLUSTER", "INFO")
         for line in (b"cluster_state:ok", b"cluster_slots_assigned:16384",
                      b"cluster_slots_ok:16384", b"cluster_slots_pfail:0",
                      b"cluster_slots_fail:0", b"cluster_known_nodes:1",
                      b"cluster_size:1", b"cluster_current_epoch:", b"cluster_my_epoch:"):
             assert line in info, f"{line} is missing in {info}"
-        nodes = wire.call("CLUSTER", "NODES")
+        nodes = conn.call("CLUSTER", "NODES")
         address = b"%s 127.0.0.1:%d@" % (own_id, node.port)
         assert address in nodes and b"myself,master - 0 " in nodes, nodes
         assert b" connected 0-16383\n" in nodes, nodes
-        shards = wire.call("CLUSTER", "SHARDS")
+        shards = conn.call("CLUSTER", "SHARDS")
         for word in (b"slots", b"nodes", b"id", b"endpoint", b"port", b"role", b"master",
                      b"replication-offset", b"health", b"online"):
             assert b"\r\n%s\r\n" % word in shards, f"{word} is missing in {shards}"
         assert b":16383\r\n" in shards and own_id in shards, shards
-        equal(wire.call("CLUSTER", "REPLICAS", own_id), b"*0\r\n")
-        assert wire.call("CLUSTER", "REPLICAS", "x" * 40).startswith(b"-ERR Unknown node")
-        assert wire.call("CLUSTER", "NOSUCH").startswith(b"-ERR unknown subcommand 'NOSUCH'")
-        equal([wire.call(name) for name in ("ASKING", "READONLY", "READWRITE")], [b"+OK\r\n"] * 3)
+        equal(conn.call("CLUSTER", "REPLICAS", own_id), b"*0\r\n")
+        assert conn.call("CLUSTER", "REPLICAS", "x" * 40).startswith(b"-ERR Unknown node")
+        assert conn.call("CLUSTER", "NOSUCH").startswith(b"-ERR unknown subcommand 'NOSUCH'")
+        equal([conn.call(name) for name in ("ASKING", "READONLY", "READWRITE")], [b"+OK\r\n"] * 3)
 
 
 @check(needs="cluster", protocols=True)
 def slots_of_keys(node, protocol):
     samples = [b"foo", b"", b"{user1000}.following", b"foo{}{bar}", b"foo{{bar}}zap", b"123456789",
                b"foo{bar}{zap}", b"}{", b"\xff\x00"]
-    with Wire(node, protocol) as wire:
+    with RawClient(node, protocol) as conn:
         for key in samples:
-            equal(wire.call("CLUSTER", "KEYSLOT", key), b":%d\r\n" % slot_of(key), key)
+            equal(conn.call("CLUSTER", "KEYSLOT", key), b":%d\r\n" % slot_of(key), key)
         equal(slot_of(b"123456789"), 0x31C3 % SLOTS)
         slot = slot_of(b"tag")
         names = sorted(f"{{tag}}{i}".encode() for i in range(20))
         for name in names:
-            wire.call("SET", name, "v")
-        wire.call("SET", "elsewhere", "v")
-        equal(wire.call("CLUSTER", "COUNTKEYSINSLOT", slot), b":20\r\n")
-        found = wire.elements("CLUSTER", "GETKEYSINSLOT", slot, 100)
+            conn.call("SET", name, "v")
+        conn.call("SET", "elsewhere", "v")
+        equal(conn.call("CLUSTER", "COUNTKEYSINSLOT", slot), b":20\r\n")
+        found = conn.elements("CLUSTER", "GETKEYSINSLOT", slot, 100)
         equal(sorted(found), sorted(b"$%d\r\n%s\r\n" % (len(n), n) for n in names))
-        equal(len(wire.elements("CLUSTER", "GETKEYSINSLOT", slot, 5)), 5)
-        equal(wire.call("CLUSTER", "COUNTKEYSINSLOT", slot_of(b"nothing")), b":0\r\n")
+        equal(len(conn.elements("CLUSTER", "GETKEYSINSLOT", slot, 5)), 5)
+        equal(conn.call("CLUSTER", "COUNTKEYSINSLOT", slot_of(b"nothing")), b":0\r\n")
         for wrong in (SLOTS, -1):
-            found = wire.call("CLUSTER", "COUNTKEYSINSLOT", wrong)
+            found = conn.call("CLUSTER", "COUNTKEYSINSLOT", wrong)
             equal(found, b"-ERR Invalid slot\r\n")
 
 
 @check
-def a_plain_client_on_database_1_beside_a_cluster_client(node):
+def standalone_and_cluster_clients_coexist(node):
     one = node.client(db=1)
     one.set("k", "one")
     if not node.is_velodrome:
@@ -169,8 +168,8 @@ def every_shard_gets_keys(node):
         for i in range(2_000):
             pipe.set(f"k{i}", i)
         pipe.execute()
-    with Wire(node) as wire:
-        counts = [int(wire.call("CLUSTER", "COUNTKEYSINSLOT", slot)[1:]) for slot in range(SLOTS)]
+    with RawClient(node) as conn:
+        counts = [int(conn.call("CLUSTER", "COUNTKEYSINSLOT", slot)[1:]) for slot in range(SLOTS)]
     equal(sum(counts), 2_000)
     expected = [0] * SLOTS
     for i in range(2_000):

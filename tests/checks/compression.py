@@ -1,8 +1,4 @@
-"""Compression: values of every length come back byte for byte, whatever packs them.
-
-Owns what redis-py sees of CONFIG's compression settings. Invariant: only INFO and MEMORY USAGE tell
-a packed value from a raw one. Cost: some seconds.
-"""
+"""Compression is transparent: only INFO and MEMORY USAGE reveal that a value is compressed."""
 
 import random
 import time
@@ -29,7 +25,7 @@ def compression_info(c):
 
 
 @check(needs="own")
-def values_come_back_whatever_packs_them(node):
+def values_round_trip_with_every_codec(node):
     if not node.is_velodrome:
         return
     c = node.client()
@@ -43,8 +39,8 @@ def values_come_back_whatever_packs_them(node):
             for key, value in values.items():
                 equal(c.get(key) == value, True)
                 equal(c.strlen(key), len(value))
-            # The worker takes the long ones meanwhile.
-            eventually(lambda: compression_info(c)["values_waiting_to_be_packed"] == 0, 10, "packed")
+            # Large values are compressed in the background.
+            eventually(lambda: compression_info(c)["values_waiting_to_be_packed"] == 0, 10, "compression")
             time.sleep(0.2)
         many = [f"{codec}:{n}" for n in LENGTHS]
         equal(c.mget(many), [values[key] for key in many])
@@ -55,7 +51,7 @@ def values_come_back_whatever_packs_them(node):
 
 
 @check(needs="own")
-def packed_values_are_changed_like_others(node):
+def compressed_values_can_be_modified(node):
     if not node.is_velodrome:
         return
     c = node.client()

@@ -1,53 +1,49 @@
-"""Many connections at once, and connections that come and go.
-
-Owns what only a crowd shows: counting, fairness, leaks of descriptors. Invariant: every client gets
-every one of its own replies. Cost: two seconds.
-"""
+"""Many concurrent and short-lived connections: accounting, fairness and file descriptor leaks."""
 
 import os
 import threading
 
 from harness import check, equal, eventually
-from wire import Wire, encode
+from raw_client import RawClient, encode
 
-CROWD = 1_000
+CONNECTIONS = 1_000
 
 
 @check
 def a_thousand_connections(node):
-    wires = [Wire(node) for _ in range(CROWD)]
+    conns = [RawClient(node) for _ in range(CONNECTIONS)]
     try:
-        for number, wire in enumerate(wires):
-            wire.send(encode("SET", f"k{number}", number) + encode("GET", f"k{number}"))
-        for number, wire in enumerate(wires):
+        for number, conn in enumerate(conns):
+            conn.send(encode("SET", f"k{number}", number) + encode("GET", f"k{number}"))
+        for number, conn in enumerate(conns):
             text = str(number).encode()
             expected = [b"+OK\r\n", b"$%d\r\n%s\r\n" % (len(text), text)]
-            equal([wire.reply(), wire.reply()], expected)
-        assert node.client().info("clients")["connected_clients"] >= CROWD
+            equal([conn.reply(), conn.reply()], expected)
+        assert node.client().info("clients")["connected_clients"] >= CONNECTIONS
     finally:
-        for wire in wires:
-            wire.close()
+        for conn in conns:
+            conn.close()
     clients = lambda: node.client().info("clients")["connected_clients"] < 20
-    eventually(clients, 10, "closed connections are counted off")
+    eventually(clients, 10, "closed connections leave connected_clients")
 
 
 @check
-def coming_and_going_leaks_no_descriptor(node):
-    folder = f"/proc/{node.process.pid}/fd"
+def connection_churn_leaks_no_descriptors(node):
+    directory = f"/proc/{node.process.pid}/fd"
 
     def visit(count):
         for _ in range(count):
-            with Wire(node) as wire:
-                equal(wire.call("INCR", "visits")[:1], b":")
+            with RawClient(node) as conn:
+                equal(conn.call("INCR", "visits")[:1], b":")
 
     connected = lambda: node.client().info("clients")["connected_clients"]
-    # Some clients of earlier checks are still there.
-    quiet = connected()
+    # Some clients of earlier checks are still connected.
+    baseline = connected()
     visit(20)
-    eventually(lambda: connected() <= quiet + 5, 10, "quiet")
-    before = len(os.listdir(folder))
+    eventually(lambda: connected() <= baseline + 5, 10, "the connections close")
+    before = len(os.listdir(directory))
     visit(500)
-    settled = lambda: len(os.listdir(folder)) <= before + 10
+    settled = lambda: len(os.listdir(directory)) <= before + 10
     eventually(settled, 10, f"descriptors fall back to about {before}")
     equal(node.client().get("visits"), b"520")
 
@@ -70,7 +66,7 @@ def threads_share_counters(node):
         thread.start()
     for thread in threads:
         thread.join(timeout=60)
-        assert not thread.is_alive(), "a client waits for ever"
+        assert not thread.is_alive(), "a client hangs"
     assert not failures, failures
     client = node.client()
     equal(client.get("n"), b"6000")
@@ -78,14 +74,14 @@ def threads_share_counters(node):
 
 
 @check
-def a_reader_that_stops_does_not_stop_others(node):
+def a_slow_reader_does_not_block_others(node):
     node.client().set("large", b"x" * (1 << 20))
-    with Wire(node) as slow:
+    with RawClient(node) as slow:
         slow.send(encode("GET", "large") * 64)
         other = node.client()
         for _ in range(50):
             equal(other.ping(), True)
-        # It reads on later and gets what it asked for, or was closed at its output limit.
+        # The slow client either receives all its replies or was disconnected at its output buffer limit.
         try:
             for _ in range(64):
                 equal(len(slow.reply()), (1 << 20) + len("$1048576\r\n") + 2)
@@ -95,29 +91,29 @@ def a_reader_that_stops_does_not_stop_others(node):
 
 
 @check
-def over_the_limit_of_clients(node):
+def maxclients_is_enforced(node):
     client = node.client(single_connection_client=True)
     old = client.config_get("maxclients")["maxclients"]
     client.config_set("maxclients", 20)
-    wires = []
+    conns = []
     try:
         for _ in range(60):
-            wires.append(Wire(node))
-        refusals = []
-        for wire in wires:
+            conns.append(RawClient(node))
+        rejections = []
+        for conn in conns:
             try:
-                wire.send(b"PING\r\n")
-                found = wire.reply()
+                conn.send(b"PING\r\n")
+                found = conn.reply()
             except (AssertionError, ConnectionError):
                 found = b"closed"
             if found != b"+PONG\r\n":
-                refusals.append(found)
-        assert refusals, "60 clients were served although 20 is the limit"
+                rejections.append(found)
+        assert rejections, "60 clients were served although 20 is the limit"
         text = b"-ERR max number of clients reached\r\n"
-        assert all(found in (text, b"closed") for found in refusals), refusals[0]
-        assert text in refusals, refusals[0]
+        assert all(found in (text, b"closed") for found in rejections), rejections[0]
+        assert text in rejections, rejections[0]
     finally:
-        for wire in wires:
-            wire.close()
+        for conn in conns:
+            conn.close()
         client.config_set("maxclients", old)
     equal(client.ping(), True)

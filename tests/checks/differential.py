@@ -1,8 +1,7 @@
-"""The same requests to this server and to Debian's redis-server: the bytes must be the same.
+"""Differential tests against Debian's redis-server: edge-case requests and random histories.
 
-Owns an oracle beside the server under test, a list of awkward requests, and the play of random
-histories. Invariant: only replies that may differ (order of keys, clocks) are compared loosely,
-and what differs on purpose stands in differences.txt. Cost: a quarter of a minute a shape.
+Replies must match byte for byte, except for unspecified order, clock-dependent values and the intentional
+differences in differences.txt.
 """
 
 import atexit
@@ -10,11 +9,11 @@ import os
 import random
 import shlex
 
-from grammar import Grammar
+from command_grammar import Grammar
 from harness import HISTORIES, Skipped, check, seed
-from histories import Differences, Duel, random_history, shown
-from node import Node, Shape
-from wire import Wire
+from node import Node, NodeConfig
+from raw_client import RawClient
+from redis_differential import Comparison, Differences, format_history, random_history
 
 # Requests whose replies are compared exactly, one line each; the keyspace is empty at the start.
 EXACT = r"""
@@ -117,35 +116,36 @@ SET v 1 | MSETNX a v b v c v d v e v f v g v h v | MGET a b c d e f g h v | FLUS
 """
 
 
-# Commands on fields that expire, and what may meet them.
-BESIDE_REDIS_8 = {"httl", "hpttl", "hexpiretime", "hpexpiretime", "hpersist", "hgetex", "hsetex", "hgetdel"}
-BESIDE_REDIS_8 |= {"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hset", "hget", "hmget", "hdel", "hgetall"}
-BESIDE_REDIS_8 |= {"hlen", "hincrby", "hsetnx", "hkeys", "hexists", "hstrlen", "setnx", "del", "rename", "copy"}
-BESIDE_REDIS_8 |= {"type", "expire", "persist", "multi", "exec", "discard", "watch", "unwatch"}
+# Hash field expiry, and the commands that interact with it.
+FIELD_EXPIRY_COMMANDS = {"httl", "hpttl", "hexpiretime", "hpexpiretime", "hpersist", "hgetex", "hsetex", "hgetdel"}
+FIELD_EXPIRY_COMMANDS |= {"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hset", "hget", "hmget", "hdel", "hgetall"}
+FIELD_EXPIRY_COMMANDS |= {"hlen", "hincrby", "hsetnx", "hkeys", "hexists", "hstrlen", "setnx", "del", "rename", "copy"}
+FIELD_EXPIRY_COMMANDS |= {"type", "expire", "persist", "multi", "exec", "discard", "watch", "unwatch"}
 # Commands that change the lag of a consumer group.
-OF_GROUPS = {"xadd", "xtrim", "xdel", "xsetid", "xreadgroup", "xgroup|create", "xgroup|setid", "xinfo|groups"}
+CONSUMER_GROUP_COMMANDS = {"xadd", "xtrim", "xdel", "xsetid", "xreadgroup"}
+CONSUMER_GROUP_COMMANDS |= {"xgroup|create", "xgroup|setid", "xinfo|groups"}
 
 
 class Oracle:
-    """One redis-server of each release for all shapes, started when first needed."""
+    """One redis-server per release, shared by all checks and started on first use."""
 
     nodes = {}
 
     @classmethod
     def get(cls, program="redis-server"):
         node = cls.nodes.get(program)
-        if node is None or not node.alive():
-            node = cls.nodes[program] = Node(Shape(redis=program))
+        if node is None or not node.process.is_running():
+            node = cls.nodes[program] = Node(NodeConfig(redis=program))
             atexit.register(node.close)
-        with Wire(node) as wire:
-            wire.call("FLUSHALL")
+        with RawClient(node) as conn:
+            conn.call("FLUSHALL")
         return node
 
 
 def redis_8():
     program = os.environ.get("REDIS_8", "")
     if not os.access(program, os.X_OK):
-        raise Skipped("there is no Redis 8")
+        raise Skipped("Redis 8 is not installed")
     return Oracle.get(program)
 
 
@@ -155,58 +155,62 @@ def exact_requests():
 
 
 @check(protocols=True)
-def awkward_requests(node, protocol):
-    wrong = []
-    with Wire(node, protocol) as ours, Wire(Oracle.get(), protocol) as theirs:
+def edge_cases(node, protocol):
+    mismatches = []
+    with RawClient(node, protocol) as ours, RawClient(Oracle.get(), protocol) as theirs:
         for row in exact_requests():
             found, expected = ours.call(*shlex.split(row)), theirs.call(*shlex.split(row))
             if found != expected:
-                wrong.append(f"{row}: found {found!r}, Redis {expected!r}")
-    assert not wrong, f"{len(wrong)} of {len(exact_requests())} differ:\n" + "\n".join(wrong)
+                mismatches.append(f"{row}: found {found!r}, Redis {expected!r}")
+    assert not mismatches, f"{len(mismatches)} of {len(exact_requests())} differ:\n" + "\n".join(mismatches)
 
 
-def play_histories(
-    node, protocol, count, change=lambda rng, history: history, counts=True, redis=None, names=None, syntax=None
+def compare_histories(
+    node, protocol, count, transform=lambda rng, history: history, compare_stats=True,
+    redis=None, names=None, syntax=None,
 ):
-    """Plays random histories, each after a change, and fails with a short one that shows a difference."""
-    first, redis = seed(node.shape, protocol), redis or Oracle.get()
+    """Compares `count` random histories after applying `transform`, and shrinks the first that differs."""
+    first, redis = seed(node.config, protocol), redis or Oracle.get()
     grammar = Grammar(syntax or redis, node, names)
-    with Duel(node, redis, protocol, counts) as duel:
+    with Comparison(node, redis, protocol, compare_stats) as comparison:
         for number in range(first, first + count):
             rng = random.Random(number)
-            history = change(rng, random_history(rng, grammar))
-            difference = duel.difference(history)
+            history = transform(rng, random_history(rng, grammar))
+            difference = comparison.difference(history)
             if difference:
-                shortest = shown(*duel.shortest(history, difference))
-                raise AssertionError(f"INTEROP_SEED={number} begins with{shortest}")
+                minimal = format_history(*comparison.shrink(history, difference))
+                raise AssertionError(f"INTEROP_SEED={number} reproduces:{minimal}")
 
 
 @check(protocols=True)
 def random_histories(node, protocol):
-    """Whatever both servers offer is answered alike, byte for byte."""
-    play_histories(node, protocol, HISTORIES)
+    """Covers the commands that both servers support."""
+    compare_histories(node, protocol, HISTORIES)
 
 
 @check(protocols=True)
-def random_histories_of_fields_that_expire(node, protocol):
-    """Debian's Redis does not know them yet."""
-    play_histories(node, protocol, HISTORIES, counts=False, redis=redis_8(), names=BESIDE_REDIS_8)
+def random_histories_of_field_expiry(node, protocol):
+    """Compared with Redis 8, because Debian's Redis lacks hash field expiry."""
+    compare_histories(node, protocol, HISTORIES, compare_stats=False, redis=redis_8(), names=FIELD_EXPIRY_COMMANDS)
 
 
 @check(protocols=True)
 def random_histories_of_consumer_groups(node, protocol):
-    """Debian's Redis counts trimmed entries in the lag, and gives only the syntax."""
-    play_histories(node, protocol, HISTORIES, counts=False, redis=redis_8(), names=OF_GROUPS, syntax=Oracle.get())
+    """Compared with Redis 8. Debian's Redis counts trimmed entries in the lag, and supplies only the syntax."""
+    compare_histories(
+        node, protocol, HISTORIES, compare_stats=False,
+        redis=redis_8(), names=CONSUMER_GROUP_COMMANDS, syntax=Oracle.get(),
+    )
 
 
 @check
-def deliberate_differences_are_there(node):
-    """The list of differences that are meant says nothing but the truth."""
+def listed_differences_still_exist(node):
+    """Every example in differences.txt still differs."""
     if not node.is_velodrome:
         raise Skipped("Redis does not differ from itself")
-    with Wire(node) as ours, Wire(Oracle.get()) as theirs:
-        for example in Differences().examples(node.shape.shards):
-            for wire in (ours, theirs):
-                wire.call("RESET"), wire.call("FLUSHALL")
-            found, expected = [[wire.call(*words) for words in example] for wire in (ours, theirs)]
+    with RawClient(node) as ours, RawClient(Oracle.get()) as theirs:
+        for example in Differences().examples(node.config.shards):
+            for conn in (ours, theirs):
+                conn.call("RESET"), conn.call("FLUSHALL")
+            found, expected = [[conn.call(*words) for words in example] for conn in (ours, theirs)]
             assert found[-1] != expected[-1], f"no longer differs: {example}"

@@ -1,6 +1,4 @@
-// What Express users put in front of a cache: sessions, rate limits and locks.
-//
-// Owns the expectations of their users. Invariant: prints "done" only when all held.
+// Node.js middleware for sessions, rate limits and locks. Prints "done" only if every assertion passes.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 

@@ -1,8 +1,4 @@
-"""Frameworks that hide the commands they send: caches, locks, sessions and rate limits.
-
-Owns what their users do with them. Invariant: each runs as its package comes, so a command that is
-missing here shows in its way. Cost: a second, with one node.js process.
-"""
+"""Unmodified third-party libraries for caches, locks, sessions and rate limits."""
 
 import asyncio
 import os
@@ -64,7 +60,7 @@ def redis_py_lock_waits(node):
 
 @check
 def redis_py_scripts(node):
-    """A script of the application's own, in one of the usual spellings."""
+    """An application's own script: a common variant of the unlock script."""
     unlock = """
         local owner = redis.call("GET", KEYS[1])  -- whose is it?
         if owner == ARGV[1] then
@@ -84,7 +80,7 @@ def django_cache(node):
     from django.conf import settings
     from django.core.cache import caches
 
-    # Settings cannot change once they are made, so each server gets a cache of its own.
+    # Django settings can be configured only once, so each server gets its own cache alias.
     if not settings.configured:
         settings.configure()
         django.setup()
@@ -108,7 +104,7 @@ def django_cache(node):
 
 @check
 def limits_windows(node):
-    """What Flask-Limiter and slowapi count with."""
+    """The library behind Flask-Limiter and slowapi."""
     from limits import RateLimitItemPerHour, storage, strategies
 
     counters = storage.RedisStorage(f"redis://{node.host}:{node.port}")
@@ -122,7 +118,7 @@ def limits_windows(node):
 
 @check
 def cashews_rate_limit(node):
-    """It swallows errors, and then lets everybody pass."""
+    """cashews swallows errors and fails open, so check that the limit is enforced."""
     from cashews import Cache, RateLimitError
 
     async def visit():
@@ -139,7 +135,7 @@ def cashews_rate_limit(node):
                 found = await page()
             except RateLimitError:
                 return
-            raise AssertionError(f"found {found!r}, expected a refusal")
+            raise AssertionError(f"found {found!r}, expected RateLimitError")
         finally:
             await cache.close()
 

@@ -1,18 +1,15 @@
-"""Functions: the same libraries and calls to this server and to Debian's redis-server, which must answer alike.
-
-Owns a list of awkward libraries. Invariant: the errors of Redis 7.0 are compared to the byte. Cost: a few seconds.
-"""
+"""FUNCTION and FCALL on edge-case libraries. Replies, including errors, must match Redis 7.0 byte for byte."""
 
 import redis
 
-from checks.side_by_side import Oracle
+from checks.differential import Oracle
 from harness import Skipped, check, equal, raises
-from wire import Wire
+from raw_client import RawClient
 
-# What is no library, or whose first line is wrong.
-HEADS = ["return 1", "#!lua\nreturn 1", "#!lua name=\nreturn 1", "#!lua name=a name=b\nreturn 1"]
-HEADS += ["#!lua name=a foo=b\nreturn 1", "#!bad name=a\nreturn 1", "#! name=a\nreturn 1", "#!lua name=a"]
-HEADS += ["#!lua name=a-b\nreturn 1", '#!lua name="a"\nreturn 1', "#!LUA name=a\nreturn 1", ""]
+# Invalid libraries, most with a malformed shebang line.
+HEADERS = ["return 1", "#!lua\nreturn 1", "#!lua name=\nreturn 1", "#!lua name=a name=b\nreturn 1"]
+HEADERS += ["#!lua name=a foo=b\nreturn 1", "#!bad name=a\nreturn 1", "#! name=a\nreturn 1", "#!lua name=a"]
+HEADERS += ["#!lua name=a-b\nreturn 1", '#!lua name="a"\nreturn 1', "#!LUA name=a\nreturn 1", ""]
 
 BODIES = r"""
 return 1
@@ -79,41 +76,41 @@ COMMAND GETKEYS FCALL f 1 a b | FUNCTION FLUSH | FUNCTION LIST | FUNCTION DUMP |
 
 
 @check(protocols=True)
-def libraries_answer_as_in_redis(node, protocol):
+def function_replies_match_redis(node, protocol):
     taken = "#!lua name=taken\nredis.register_function('taken', function() return 1 end)"
-    texts = HEADS + [f"#!lua name=a\n{body}" for body in BODIES.strip().splitlines()]
-    wrong = []
-    with Wire(node, protocol) as ours, Wire(Oracle.get(), protocol) as theirs:
+    texts = HEADERS + [f"#!lua name=a\n{body}" for body in BODIES.strip().splitlines()]
+    mismatches = []
+    with RawClient(node, protocol) as ours, RawClient(Oracle.get(), protocol) as theirs:
 
-        def both(*words):
-            found, expected = [wire.call(*words) for wire in (ours, theirs)]
+        def compare(*words):
+            found, expected = [conn.call(*words) for conn in (ours, theirs)]
             if found != expected:
-                wrong.append(f"{words}: found {found!r}, Redis {expected!r}")
+                mismatches.append(f"{words}: found {found!r}, Redis {expected!r}")
 
         for text in texts:
             for request in (["FLUSH"], ["LOAD", taken], ["LOAD", text]):
-                both("FUNCTION", *request)
-        both("FUNCTION", "DELETE", "a")
-        both("FUNCTION", "LOAD", LIBRARY)
-        both("FUNCTION", "LOAD", LIBRARY)
-        both("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+                compare("FUNCTION", *request)
+        compare("FUNCTION", "DELETE", "a")
+        compare("FUNCTION", "LOAD", LIBRARY)
+        compare("FUNCTION", "LOAD", LIBRARY)
+        compare("FUNCTION", "LOAD", "REPLACE", LIBRARY)
         for row in CALLS.strip().replace("\n", " | ").split(" | "):
-            both(*row.split())
-    assert not wrong, f"{len(wrong)} differ:\n" + "\n".join(wrong)
+            compare(*row.split())
+    assert not mismatches, f"{len(mismatches)} differ:\n" + "\n".join(mismatches)
 
 
 @check
-def libraries_travel_between_servers(node):
+def dumps_are_compatible_with_redis(node):
     ours, theirs = node.client(), Oracle.get().client()
-    for here, there in ((ours, theirs), (theirs, ours)):
+    for source, target in ((ours, theirs), (theirs, ours)):
         for server in (ours, theirs):
             server.function_flush()
-        equal(here.function_load(LIBRARY), b"lib")
-        dump = here.function_dump()
-        there.function_restore(dump)
-        there.function_restore(dump, "REPLACE")
-        there.function_restore(dump, "FLUSH")
-        equal(there.fcall("shares", 0), b'[2,"aaa"]')
+        equal(source.function_load(LIBRARY), b"lib")
+        dump = source.function_dump()
+        target.function_restore(dump)
+        target.function_restore(dump, "REPLACE")
+        target.function_restore(dump, "FLUSH")
+        equal(target.fcall("shares", 0), b'[2,"aaa"]')
     ours.function_flush()
     theirs.function_flush()
 
@@ -121,7 +118,7 @@ def libraries_travel_between_servers(node):
 @check(needs="own")
 def functions_and_loaded_scripts_survive_a_restart(node):
     if not node.is_velodrome:
-        raise Skipped("Redis keeps functions with its data, and no scripts")
+        raise Skipped("Redis persists functions only with its data, and never scripts")
     client = node.client()
     client.function_load(LIBRARY)
     sha1 = client.script_load("return 'kept'")

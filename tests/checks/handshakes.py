@@ -1,14 +1,13 @@
-"""What client libraries send on connect, as bytes, for those that are not installed here.
+"""The connection handshakes of client libraries that are not installed here, taken from their source code.
 
-Owns one conversation a library, read from its source. Invariant: each request gets exactly one
-reply, in order, and where the library insists on a kind of reply, it is that kind. Cost: none.
+Each request must get exactly one reply, in order, of the type that the library requires.
 """
 
 from harness import check, equal
-from wire import Wire, encode
+from raw_client import RawClient, encode
 
 # A reply's first byte: "%" map, "*" array, "+" simple, "$" bulk, "=" verbatim, ":" integer, "-"
-# error; several are alternatives, "" is anything. A second text is for Velodrome where it differs.
+# error; several are alternatives, "" is anything. A second entry overrides the first for Velodrome.
 LIBRARIES = {
     "go-redis": [
         ("HELLO 3", "%"),
@@ -81,7 +80,7 @@ LIBRARIES = {
         ("ASKING", "-", "+"),
         ("GET k", "_"),
     ],
-    "hiredis of old": [("PING", "+"), ("SELECT 0", "+"), ("GET k", "$"), ("INFO", "$")],
+    "old hiredis": [("PING", "+"), ("SELECT 0", "+"), ("GET k", "$"), ("INFO", "$")],
     "redis_exporter": [
         ("CLIENT SETNAME redis_exporter", "+"),
         ("CONFIG GET *", "*"),
@@ -98,34 +97,34 @@ LIBRARIES = {
 }
 
 
-def converse(node, library, rows, whole):
-    """Sends the rows one by one, or `whole` as one pipeline, and names each wrong reply."""
-    with Wire(node) as wire:
-        if whole:
-            wire.send(b"".join(encode(*row[0].split()) for row in rows))
+def run_handshake(node, library, rows, pipelined):
+    """Sends the requests one by one or as a pipeline, and checks the type of each reply."""
+    with RawClient(node) as conn:
+        if pipelined:
+            conn.send(b"".join(encode(*row[0].split()) for row in rows))
         for request, *kinds in rows:
-            if not whole:
-                wire.send(encode(*request.split()))
+            if not pipelined:
+                conn.send(encode(*request.split()))
             kind = kinds[-1] if node.is_velodrome else kinds[0]
-            found = wire.reply()
+            found = conn.reply()
             assert not kind or found[:1].decode() in kind, (
-                f"{library}: {request} is answered {found[:100]!r}, expected one of {kind!r}"
+                f"{library}: {request} returned {found[:100]!r}, expected one of {kind!r}"
             )
-        equal(wire.call("ECHO", "still in step"), b"$13\r\nstill in step\r\n", library)
+        equal(conn.call("ECHO", "still in step"), b"$13\r\nstill in step\r\n", library)
 
 
 @check
 def libraries_connect(node):
     for library, rows in LIBRARIES.items():
-        converse(node, library, rows, whole=False)
-        converse(node, library, rows, whole=True)
+        run_handshake(node, library, rows, pipelined=False)
+        run_handshake(node, library, rows, pipelined=True)
 
 
 @check(needs="password")
-def a_failed_auth_inside_a_batch_answers_each(node):
-    with Wire(node) as wire:
+def every_request_after_a_failed_auth_gets_a_reply(node):
+    with RawClient(node) as conn:
         requests = ["AUTH wrong", "CLIENT ID", "HELLO 3", "CONFIG GET timeout", "GET k"]
-        wire.send(b"".join(encode(*request.split()) for request in requests))
+        conn.send(b"".join(encode(*request.split()) for request in requests))
         for request in requests:
-            assert wire.reply().startswith((b"-NOAUTH", b"-WRONGPASS")), request
-        equal(wire.call("AUTH", node.shape.password), b"+OK\r\n")
+            assert conn.reply().startswith((b"-NOAUTH", b"-WRONGPASS")), request
+        equal(conn.call("AUTH", node.config.password), b"+OK\r\n")

@@ -1,31 +1,27 @@
-"""`velodrome data import`: the keys of a real Redis and of a real memcached.
-
-Owns what is in the other cache and what must arrive. Invariant: values, hashes, client flags and times to
-live arrive; types that Velodrome does not have are counted. Cost: a second.
-"""
+"""`velodrome data import` from a real Redis and a real memcached: values, client flags and TTLs are preserved."""
 
 import subprocess
 
-import memcached_histories as histories
+import memcached_differential as differential
 from checks.memcached import Oracle
 from harness import Skipped, check, equal, eventually
-from node import Node, Shape
+from node import Node, NodeConfig
 
 
 def run_import(node, source, *flags):
     if not node.is_velodrome:
-        raise Skipped("Redis imports nothing")
-    command = [node.shape.velodrome, "data", "import", source, "--connect", f"{node.host}:{node.port}", *flags]
+        raise Skipped("Redis has no import command")
+    command = [node.config.velodrome, "data", "import", source, "--connect", f"{node.host}:{node.port}", *flags]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
 @check
-def keys_of_redis(node):
-    other = Node(Shape())
+def import_from_redis(node):
+    redis = Node(NodeConfig())
     try:
-        source = other.client()
+        source = redis.client()
         source.mset({f"k{i}": i for i in range(3000)})
         source.set("brief", "v", ex=1000)
         source.hset("h", mapping={"a": 1, "b": 2})
@@ -35,8 +31,8 @@ def keys_of_redis(node):
         source.xadd("events", {"a": 1}, id="5-1")
         source.xgroup_create("events", "g", id="0")
         source.function_load("#!lua name=lib\nredis.register_function('five', function() return 5 end)")
-        told = run_import(node, f"redis://{other.host}:{other.port}")
-        assert "3,005 keys copied" in told and "1 library of functions copied" in told, told
+        output = run_import(node, f"redis://{redis.host}:{redis.port}")
+        assert "3,005 keys copied" in output and "1 library of functions copied" in output, output
         check_keys(node)
         node.client().flushall()
         node.client().function_flush()
@@ -45,7 +41,7 @@ def keys_of_redis(node):
         assert "3,005 keys copied" in run_import(node, path)
         check_keys(node)
     finally:
-        other.close()
+        redis.close()
 
 
 def check_keys(node):
@@ -60,44 +56,44 @@ def check_keys(node):
 
 
 @check
-def changes_of_redis(node):
+def follow_redis(node):
     if not node.is_velodrome:
-        raise Skipped("Redis imports nothing")
-    other, here = Node(Shape()), node.client()
-    source = other.client()
+        raise Skipped("Redis has no import command")
+    redis, target = Node(NodeConfig()), node.client()
+    source = redis.client()
     source.mset({f"k{i}": i for i in range(3000)})
-    command = [node.shape.velodrome, "data", "import", f"redis://{other.host}:{other.port}", "--follow"]
+    command = [node.config.velodrome, "data", "import", f"redis://{redis.host}:{redis.port}", "--follow"]
     command += ["--connect", f"{node.host}:{node.port}"]
     follower = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     try:
-        eventually(lambda: here.dbsize() == 3000, 20, "the keys are there")
-        # Redis replicates what scripts and transactions do, and when keys expire.
+        eventually(lambda: target.dbsize() == 3000, 20, "the keys are imported")
+        # The replication stream includes the effects of scripts and transactions, and expiry times.
         source.eval("redis.call('incr', 'k1') redis.call('rpush', 'list', 1, 2)", 0)
         with source.pipeline() as transaction:
             transaction.set("brief", "v", ex=1000).delete("k2").incr("k1").execute()
         source.execute_command("SELECT", 3)
         source.set("elsewhere", "v" * 100_000)
-        eventually(lambda: node.client(db=3).get("elsewhere"), 20, "the last change is there")
-        equal(here.mget("k1", "k2"), [b"3", None])
-        equal(here.lrange("list", 0, -1), [b"1", b"2"])
-        assert 900 < here.ttl("brief") <= 1000
+        eventually(lambda: node.client(db=3).get("elsewhere"), 20, "the last change is imported")
+        equal(target.mget("k1", "k2"), [b"3", None])
+        equal(target.lrange("list", 0, -1), [b"1", b"2"])
+        assert 900 < target.ttl("brief") <= 1000
     finally:
-        other.close()
-    told, _ = follower.communicate(timeout=20)
-    equal(follower.returncode, 0, told)
-    assert "3,000 keys copied" in told and "All of them are here" in told, told
+        redis.close()
+    output, _ = follower.communicate(timeout=20)
+    equal(follower.returncode, 0, output)
+    assert "3,000 keys copied" in output and "All of them are here" in output, output
 
 
 @check
-def keys_of_memcached(node):
+def import_from_memcached(node):
     host, port = Oracle.get()
-    peer = histories.Peer((host, port))
-    peer.ask("flush_all\r\n")
+    connection = differential.Connection((host, port))
+    connection.call("flush_all\r\n")
     for i in range(300):
-        peer.ask(f"set m{i} {i} 1000 2\r\nab\r\n")
-    told = run_import(node, f"memcached://{host}:{port}")
+        connection.call(f"set m{i} {i} 1000 2\r\nab\r\n")
+    output = run_import(node, f"memcached://{host}:{port}")
     # Other checks may have left some.
-    assert int(told.split()[0]) >= 300, told
+    assert int(output.split()[0]) >= 300, output
     client = node.client()
     version, ttl_ms, flags, value = client.execute_command("GETITEM", "m299")
     assert 900_000 < ttl_ms <= 1_000_000 and version, (ttl_ms, version)

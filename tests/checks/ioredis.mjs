@@ -1,6 +1,5 @@
-// ioredis against one server: connecting, values, pipelines, transactions, scanning, messages, refusals.
-//
-// Owns the expectations of a Node.js user. Invariant: prints "done" only when all held.
+// ioredis against one server: connections, values, pipelines, transactions, scans, pub/sub and errors.
+// Prints "done" only if every assertion passes.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 
@@ -83,9 +82,9 @@ async function withPassword() {
 async function subscriber() {
   for (const protocol of [2, 3]) {
     const [listener, redis] = [0, 1].map(() => new Redis({ host, port, protocol }));
-    const heard = [];
+    const received = [];
     const all = new Promise((resolve) => {
-      const add = (...message) => heard.push(message) === 102 && resolve();
+      const add = (...message) => received.push(message) === 102 && resolve();
       listener.on("message", add).on("pmessage", add);
     });
     assert.equal(await listener.subscribe("orders", "more"), 2);
@@ -95,8 +94,8 @@ async function subscriber() {
     assert.equal(await redis.publish("log:error", "bad"), 1);
     await redis.multi().set("k", "v").publish("more", "within").exec();
     await all;
-    assert.deepEqual(heard.slice(0, 100), numbers.map((number) => ["orders", number]));
-    assert.deepEqual(heard.slice(100), [["log:*", "log:error", "bad"], ["more", "within"]]);
+    assert.deepEqual(received.slice(0, 100), numbers.map((number) => ["orders", number]));
+    assert.deepEqual(received.slice(100), [["log:*", "log:error", "bad"], ["more", "within"]]);
     assert.equal(await listener.unsubscribe("orders", "more"), 1);
     assert.equal(await listener.punsubscribe(), 0);
     assert.equal(await listener.get("k"), "v");

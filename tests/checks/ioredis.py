@@ -1,8 +1,4 @@
-"""ioredis on node.js: runs `ioredis.mjs` and counts its lines.
-
-Owns handing the server's address to the script. Invariant: skipped by name where node.js or the
-package cannot be had. Cost: one node.js process.
-"""
+"""Runs `ioredis.mjs` against the server. Skipped if node.js or ioredis is not installed."""
 
 import os
 import pathlib
@@ -47,4 +43,4 @@ def subscriber(node):
 
 @check(needs="password")
 def with_a_password(node):
-    run(node, "password", node.shape.password)
+    run(node, "password", node.config.password)

@@ -1,8 +1,4 @@
-"""Hot keys, big keys and memory: HOTKEYS, BIGKEYS, MEMORY.
-
-Owns what redis-py and redis-cli see of them; the first two are Velodrome's own. Invariant: a key
-is hot by its traffic, and large by what MEMORY USAGE says. Cost: some ten thousand requests.
-"""
+"""HOTKEYS, BIGKEYS and MEMORY through redis-py and redis-cli. The first two are tested on Velodrome only."""
 
 from redis.exceptions import ResponseError
 
@@ -11,7 +7,7 @@ from harness import check, equal, raises
 
 
 def as_map(entry):
-    """A map as RESP3 gives it, or the flat list that RESP2 has instead."""
+    """Converts a RESP3 map or its flat RESP2 equivalent to a dict."""
     if isinstance(entry, dict):
         return {as_text(name): value for name, value in entry.items()}
     return {as_text(name): value for name, value in zip(entry[::2], entry[1::2])}
@@ -22,7 +18,7 @@ def as_text(name):
 
 
 @check(needs="own", protocols=True)
-def hot_keys_are_named(node, protocol):
+def hotkeys_reports_the_most_accessed_keys(node, protocol):
     if not node.is_velodrome:
         return
     c = node.client(protocol=protocol)
@@ -45,7 +41,7 @@ def hot_keys_are_named(node, protocol):
 
 
 @check(protocols=True)
-def big_keys_are_named(node, protocol):
+def bigkeys_reports_the_largest_keys(node, protocol):
     if not node.is_velodrome:
         return
     c = node.client(protocol=protocol)
@@ -61,7 +57,7 @@ def big_keys_are_named(node, protocol):
 
 
 @check
-def memory_answers(node):
+def memory_subcommands(node):
     c = node.client()
     c.set("k", "x" * 1_000)
     assert 1_000 <= c.memory_usage("k") <= 1_500
@@ -76,7 +72,7 @@ def memory_answers(node):
 
 @check
 def used_memory_counts_clients(node):
-    """The limit is about what is used without what is not counted for eviction."""
+    """maxmemory limits used_memory minus mem_not_counted_for_evict."""
     c = node.client()
     memory = c.info("memory")
     assert memory["used_memory"] >= memory["mem_not_counted_for_evict"], memory

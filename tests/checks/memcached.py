@@ -1,7 +1,6 @@
-"""memcached's clients and tools, and its own answers beside ours.
+"""memcached clients and tools, and differential tests against Debian's memcached.
 
-Owns what is asked of each client, and the play of random histories. Invariant: what differs on purpose
-from Debian's memcached stands in memcached_differences.txt. Cost: a quarter of a minute a shape.
+Intentional differences are listed in memcached_differences.txt.
 """
 
 import atexit
@@ -10,11 +9,11 @@ import pathlib
 import random
 import shutil
 import subprocess
-import time
+import tempfile
 
-import memcached_histories as histories
-from harness import HISTORIES, Skipped, check, equal, eventually, raises, seed
-from node import free_port
+import memcached_differential as differential
+from harness import HISTORIES, Skipped, check, equal, raises, seed
+from node import ServerProcess, free_port
 
 START_WAIT_MAX_S = 10
 PASSWORD_USER = "default"
@@ -27,71 +26,73 @@ def address_of(node):
 
 
 class Oracle:
-    """One memcached for all shapes, started when first needed."""
+    """One memcached shared by all checks, started on first use."""
 
     process = None
     address = None
 
     @classmethod
     def get(cls):
-        if cls.process is None or cls.process.poll() is not None:
+        if cls.process is None or not cls.process.is_running():
             if shutil.which("memcached") is None:
                 raise Skipped("memcached is not installed")
             cls.address = ("127.0.0.1", free_port())
             command = ["memcached", "-l", cls.address[0], "-p", str(cls.address[1]), "-U", "0"]
-            # Its background threads would now and then keep it from changing a number in place. Only the one
-            # that lists keys stays: it does nothing by itself.
+            # Background threads occasionally prevent an in-place increment, so disable them. The LRU crawler stays:
+            # listing keys needs it, and it is otherwise idle.
             command += ["-u", "root", "-t", "1", "-o", "no_modern,lru_crawler"]
-            cls.process = subprocess.Popen(command)
+            log_directory = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-test-"))
+            atexit.register(shutil.rmtree, log_directory)
+            cls.process = ServerProcess(command, log_directory / "output")
             atexit.register(cls.process.kill)
-            eventually(cls._listens, START_WAIT_MAX_S, "memcached answers")
+            cls.process.wait_until_ready(cls._is_listening, START_WAIT_MAX_S)
         return cls.address
 
     @classmethod
-    def _listens(cls):
+    def _is_listening(cls):
         try:
-            histories.Peer(cls.address).close()
+            differential.Connection(cls.address).close()
         except OSError:
             return False
         return True
 
 
 def compare(node, request):
-    """Plays random histories."""
-    peers = [histories.Peer(address) for address in (address_of(node), Oracle.get())]
-    first = seed(node.shape, request.__name__)
+    """Compares random histories from the generator `request`, and shrinks the first that differs."""
+    connections = [differential.Connection(address) for address in (address_of(node), Oracle.get())]
+    first = seed(node.config, request.__name__)
     for number in range(first, first + HISTORIES):
         rng = random.Random(number)
         history = [request(rng) for _ in range(rng.randrange(3, 40))]
-        if found := histories.difference(history, peers):
-            history, (_, ours, theirs) = histories.shortest(history, found, peers)
+        if found := differential.difference(history, connections):
+            history, (_, ours, theirs) = differential.shrink(history, found, connections)
             lines = "\n    ".join(str(it)[:300] for it in map(repr, history))
             raise AssertionError(f"INTEROP_SEED={number}:\n    {lines}\n  found     {ours!r}\n  memcached {theirs!r}")
 
 
 @check
-def classic_commands_answer_as_in_memcached(node):
-    compare(node, histories.line)
+def text_protocol_matches_memcached(node):
+    compare(node, differential.line)
 
 
 @check
-def meta_commands_answer_as_in_memcached(node):
-    compare(node, histories.meta)
+def meta_commands_match_memcached(node):
+    compare(node, differential.meta)
 
 
 @check
-def frames_answer_as_in_memcached(node):
-    compare(node, histories.frame)
+def binary_protocol_matches_memcached(node):
+    compare(node, differential.frame)
 
 
 @check
-def differences_still_differ(node):
-    peers = [histories.Peer(it, forgets=False) for it in (address_of(node), Oracle.get())]
-    for example in histories.Differences().examples():
-        for peer in peers:
-            peer.ask("flush_all\r\n")
-        answers = [[peer.ask(request) for request in example][-1] for peer in peers]
-        assert not histories.alike(*answers), f"{example} no longer differs: {answers[0]!r}"
+def listed_differences_still_exist(node):
+    connections = [differential.Connection(it, drop_tokens_on_touch=False) for it in (address_of(node), Oracle.get())]
+    for example in differential.Differences().examples():
+        for connection in connections:
+            connection.call("flush_all\r\n")
+        replies = [[connection.call(request) for request in example][-1] for connection in connections]
+        assert not differential.equivalent(*replies), f"{example} no longer differs: {replies[0]!r}"
 
 
 @check
@@ -107,9 +108,9 @@ def memccapable(node):
 
 @check
 def pymemcache(node):
+    from pymemcache import serde
     from pymemcache.client.base import Client
     from pymemcache.client.hash import HashClient
-    from pymemcache import serde
 
     client = Client(address_of(node), serde=serde.pickle_serde, timeout=20, no_delay=True)
     equal(client.set("k", {"a": 1}), True)
@@ -136,11 +137,11 @@ def pymemcache(node):
 
 
 @check
-def nodes_are_found_as_in_elasticache(node):
+def elasticache_auto_discovery(node):
     host, port = address_of(node)
-    answer = histories.Peer((host, port)).ask("config get cluster\r\n").split("\r\n")
-    head, text = answer[0].split(), answer[1]
-    equal((head[:3], int(head[3]), answer[2]), (["CONFIG", "cluster", "0"], len(text), "END"))
+    reply = differential.Connection((host, port)).call("config get cluster\r\n").split("\r\n")
+    head, text = reply[0].split(), reply[1]
+    equal((head[:3], int(head[3]), reply[2]), (["CONFIG", "cluster", "0"], len(text), "END"))
     revision, nodes = text.rstrip("\n").split("\n")
     equal((revision.isdigit(), nodes), (True, f"{host}|{host}|{port}"))
 
@@ -150,7 +151,7 @@ def python_binary_memcached_with_sasl(node):
     import bmemcached
 
     host, port = address_of(node)
-    client = bmemcached.Client([f"{host}:{port}"], PASSWORD_USER, node.shape.password)
+    client = bmemcached.Client([f"{host}:{port}"], PASSWORD_USER, node.config.password)
     equal(client.set("k", {"a": 1}, time=100), True)
     equal(client.get("k"), {"a": 1})
     client.set_multi({"a": "1", "b": 2})
@@ -196,7 +197,7 @@ def memjs(node):
     host, port = address_of(node)
     modules = pathlib.Path(os.environ.get("NODE_MODULES", ""), "memjs")
     if shutil.which("node") is None or not modules.is_dir():
-        raise Skipped("node.js or memjs cannot be had")
+        raise Skipped("node.js or memjs is not installed")
     script = """
         const client = require(process.argv[1]).Client.create(process.argv[2],
             {username: process.argv[3], password: process.argv[4], retries: 0});
@@ -209,13 +210,13 @@ def memjs(node):
             client.close();
         })();
     """
-    command = ["node", "-e", script, str(modules), f"{host}:{port}", PASSWORD_USER, node.shape.password]
+    command = ["node", "-e", script, str(modules), f"{host}:{port}", PASSWORD_USER, node.config.password]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     equal(done.stdout.strip(), '[true,"v",null,false,7,12,true]', done.stderr)
 
 
 @check
-def redis_clients_see_the_same(node):
+def keyspace_is_shared_with_redis_clients(node):
     from pymemcache.client.base import Client
 
     client = Client(address_of(node), timeout=20)

@@ -1,4 +1,4 @@
-"""What COMMAND and ACL CAT say of every command, compared with a real Redis.
+"""Compares the metadata from COMMAND and ACL CAT with a real Redis.
 
 Cluster clients route by these rows, and ACL rules grant by these categories.
 """
@@ -7,10 +7,10 @@ import os
 import shlex
 from typing import Any
 
-from checks.side_by_side import Oracle
+from checks.differential import Oracle
 from harness import Skipped, check, equal
 from node import Node
-from wire import Wire, parsed
+from raw_client import RawClient, parsed
 
 Rows = dict[str, dict[str, Any]]
 
@@ -18,8 +18,8 @@ COLUMNS = ("arity", "flags", "first key", "last key", "step", "categories", "tip
 # Columns in which we follow Redis 7.2 and later. They are compared with Redis 8 instead.
 NEWER = {("zrank", "arity"), ("zrevrank", "arity")}
 NEWER |= {(name, "flags") for name in ("blpop", "brpop", "brpoplpush", "blmove", "bzpopmin", "bzpopmax")}
-# Commands of ours that have only the name in common with those of Redis.
-NAMESAKES = {"hotkeys", "cluster|failover"}
+# Velodrome commands that share only their name with a Redis command.
+UNRELATED = {"hotkeys", "cluster|failover"}
 KEYS = """
 ZUNIONSTORE d 2 a b | ZUNIONSTORE d 3 a b | ZDIFFSTORE d 1 a | ZINTER 2 a b | SPUBLISH a b | SSUBSCRIBE a
 SORT a BY b* GET c* STORE d | SORT a STORE b STORE c | SORT a GET store LIMIT 0 1 | SORT a LIMIT 0 1 STORE b
@@ -30,8 +30,8 @@ EVAL x 0 | EVAL x 5 a | FCALL_RO f 1 a | BLMPOP 0 1 a LEFT | SET a GET | SET a b
 
 def rows_of(server: Node) -> Rows:
     """The columns of each command and subcommand, without the prose in key specs."""
-    with Wire(server) as wire:
-        commands = parsed(wire.call("COMMAND"))
+    with RawClient(server) as conn:
+        commands = parsed(conn.call("COMMAND"))
     rows = {}
     for row in commands + [subcommand for command in commands for subcommand in command[9]]:
         specs = [{k: v for k, v in zip(spec[::2], spec[1::2]) if k != b"notes"} for spec in row[8]]
@@ -40,16 +40,16 @@ def rows_of(server: Node) -> Rows:
 
 
 def assert_same(ours: Rows, theirs: Rows, cells: set[tuple[str, str]]) -> None:
-    wrong = [
+    mismatches = [
         f"{name}, {column}: {ours[name][column]}, Redis {theirs[name][column]}"
         for name, column in sorted(cells)
-        if name not in NAMESAKES and ours[name][column] != theirs[name][column]
+        if name not in UNRELATED and ours[name][column] != theirs[name][column]
     ]
-    assert not wrong, f"{len(wrong)} of {len(cells)} differ:\n" + "\n".join(wrong)
+    assert not mismatches, f"{len(mismatches)} of {len(cells)} differ:\n" + "\n".join(mismatches)
 
 
 @check
-def every_command_is_described_as_by_redis(node: Node) -> None:
+def command_metadata_matches_redis(node: Node) -> None:
     ours, theirs = rows_of(node), rows_of(Oracle.get())
     common = ours.keys() & theirs.keys()
     assert len(common) > 300, sorted(common)
@@ -57,28 +57,28 @@ def every_command_is_described_as_by_redis(node: Node) -> None:
 
 
 @check
-def newer_commands_are_described_as_by_redis_8(node: Node) -> None:
+def newer_command_metadata_matches_redis_8(node: Node) -> None:
     program = os.environ.get("REDIS_8", "")
     if not os.access(program, os.X_OK) or not node.is_velodrome:
-        raise Skipped("there is no Redis 8 to compare with")
+        raise Skipped("Redis 8 is not installed")
     ours, theirs = rows_of(node), rows_of(Oracle.get(program))
     newer = (ours.keys() & theirs.keys()) - rows_of(Oracle.get()).keys()
     assert_same(ours, theirs, {(name, column) for name in newer for column in COLUMNS} | NEWER)
 
 
 @check
-def acl_categories_have_the_commands_of_redis(node: Node) -> None:
+def acl_categories_match_redis(node: Node) -> None:
     redis = Oracle.get()
     common = {name.encode() for name in rows_of(node).keys() & rows_of(redis).keys()}
-    with Wire(node) as ours, Wire(redis) as theirs:
+    with RawClient(node) as ours, RawClient(redis) as theirs:
         for category in parsed(theirs.call("ACL", "CAT")):
-            found, expected = [common & set(parsed(wire.call("ACL", "CAT", category))) for wire in (ours, theirs)]
+            found, expected = [common & set(parsed(conn.call("ACL", "CAT", category))) for conn in (ours, theirs)]
             equal(found ^ expected, set(), category)
 
 
 @check
-def movable_keys_are_found_as_by_redis(node: Node) -> None:
-    with Wire(node) as ours, Wire(Oracle.get()) as theirs:
+def movable_keys_match_redis(node: Node) -> None:
+    with RawClient(node) as ours, RawClient(Oracle.get()) as theirs:
         for request in (row for line in KEYS.strip().splitlines() for row in line.split(" | ")):
             words = ["COMMAND", "GETKEYSANDFLAGS", *shlex.split(request)]
             equal(ours.call(*words), theirs.call(*words), request)

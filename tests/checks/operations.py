@@ -1,14 +1,13 @@
-"""What operators and monitoring tools ask: CLIENT, CONFIG, INFO, COMMAND, SHUTDOWN.
+"""The commands that operators and monitoring tools depend on: CLIENT, CONFIG, INFO, COMMAND and SHUTDOWN.
 
-Owns the fields and texts that tools depend on. Invariant: settings are put back as they were. Cost:
-a second and the restarts after SHUTDOWN.
+A check that changes a setting must restore it.
 """
 
 import redis
 from redis.exceptions import ConnectionError, ResponseError
 
 from harness import check, equal, eventually, raises
-from wire import Wire
+from raw_client import RawClient
 
 INFO_FIELDS = {
     "server": "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds "
@@ -32,12 +31,11 @@ incr incrby incrbyfloat info keys mget mset msetnx multi object persist pexpire 
 pexpiretime ping psetex pttl quit randomkey readonly readwrite reset role scan select set setex
 setnx setrange shutdown strlen substr time touch ttl type unlink unwatch wait watch""".split()
 
-# Offered by a later version.
-LATER = {"copy"}
+NOT_REQUIRED = {"copy"}
 
 
 @check(protocols=True)
-def info_has_what_monitoring_reads(node, protocol):
+def info_has_the_fields_that_monitoring_needs(node, protocol):
     c = node.client(protocol=protocol)
     everything = c.info()
     for section, fields in INFO_FIELDS.items():
@@ -62,18 +60,18 @@ def info_has_what_monitoring_reads(node, protocol):
 
 @check
 def info_is_text_with_section_headings(node):
-    with Wire(node) as wire:
-        found = wire.call("INFO").split(b"\r\n", 1)[1]
+    with RawClient(node) as conn:
+        found = conn.call("INFO").split(b"\r\n", 1)[1]
         for heading in (b"# Server", b"# Clients", b"# Memory", b"# Stats", b"# Keyspace"):
             assert heading + b"\r\n" in found, heading
         for line in found.rstrip(b"\r\n").split(b"\r\n"):
             assert not line or line.startswith(b"#") or b":" in line, line
-    with Wire(node, protocol=3) as wire:
-        assert wire.call("INFO", "server").startswith(b"="), "RESP3 marks it as text"
+    with RawClient(node, protocol=3) as conn:
+        assert conn.call("INFO", "server").startswith(b"="), "RESP3 marks it as text"
 
 
 @check(protocols=True)
-def info_counts(node, protocol):
+def info_counters(node, protocol):
     c = node.client(protocol=protocol)
     before = c.info()
     c.set("k", "v", ex=1_000)
@@ -97,7 +95,7 @@ def info_counts(node, protocol):
 
 
 @check(protocols=True)
-def info_counts_by_command(node, protocol):
+def info_commandstats(node, protocol):
     c = node.client(protocol=protocol)
     c.config_resetstat()
     c.get("k"), c.get("k"), c.set("k", "v")
@@ -169,19 +167,19 @@ def client_pause(node, protocol):
     c, other = node.client(protocol=protocol), node.client(protocol=protocol)
     other.ping()
     equal(c.client_pause(60_000, all=False), True)
-    equal(other.get("k"), None, "reads go on while writes are paused")
-    with Wire(node, protocol) as wire:
-        wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n")
+    equal(other.get("k"), None, "reads continue while writes are paused")
+    with RawClient(node, protocol) as conn:
+        conn.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n")
         equal(other.get("k"), None)
         equal(c.client_unpause(), b"OK")
-        equal(wire.reply(), b"+OK\r\n")
+        equal(conn.reply(), b"+OK\r\n")
     equal(other.get("k"), b"v")
     equal(c.client_pause(1), True)
     equal(other.set("k", "after"), True)
 
 
 @check(protocols=True)
-def client_switches(node, protocol):
+def client_flags(node, protocol):
     c = node.client(protocol=protocol)
     equal(c.client_no_evict("ON"), b"OK")
     equal(c.client_no_evict("OFF"), b"OK")
@@ -237,11 +235,11 @@ def eviction_keeps_memory_below_its_limit(node):
                 equal(pipe.execute(), [True] * 1_000)
         assert c.info("stats")["evicted_keys"] > before
         assert c.dbsize() < 12_000
-        equal(c.get("k:11:999"), value, "the newest stays")
-        equal(c.get("k:0:0"), None, "the oldest goes")
+        equal(c.get("k:11:999"), value, "the newest key is kept")
+        equal(c.get("k:0:0"), None, "the oldest key is evicted")
         if node.is_velodrome:
             memory = c.info("memory")
-            # The limit is on data: buffers of clients have a limit of their own.
+            # maxmemory applies to data. Client buffers have a separate limit.
             data = memory["used_memory"] - memory["mem_clients_normal"]
             assert data <= limit, f"{data} bytes of data, {limit} allowed"
     finally:
@@ -255,7 +253,7 @@ def command_metadata(node, protocol):
     known = c.command()
     count = c.command_count()
     equal(len(known), count)
-    missing = [name for name in COMMANDS if name not in known and name not in LATER]
+    missing = [name for name in COMMANDS if name not in known and name not in NOT_REQUIRED]
     assert not missing, f"COMMAND has no {missing}"
     mset = known["mset"]
     equal((mset["arity"], mset["first_key_pos"], mset["last_key_pos"], mset["step_count"]),
@@ -263,7 +261,7 @@ def command_metadata(node, protocol):
     assert {"write", "denyoom"} <= set(mset["flags"]), mset
     equal((known["get"]["arity"], set(known["get"]["flags"])), (2, {"readonly", "fast"}))
     listed = {name.decode() for name in c.command_list()}
-    assert set(COMMANDS) - LATER <= listed
+    assert set(COMMANDS) - NOT_REQUIRED <= listed
     some = {name.decode() for name in c.command_list(category="transaction")}
     equal(some & {"multi", "exec", "get"}, {"multi", "exec"})
     for args, expected in [
@@ -275,12 +273,12 @@ def command_metadata(node, protocol):
         found = [k if isinstance(k, str) else k.decode() for k in c.command_getkeys(*args)]
         equal(found, expected, args)
     raises(ResponseError, "Invalid command specified", c.command_getkeys, "X", 1)
-    with Wire(node, protocol) as wire:
-        docs = wire.call("COMMAND", "DOCS", "get", "nosuch")
+    with RawClient(node, protocol) as conn:
+        docs = conn.call("COMMAND", "DOCS", "get", "nosuch")
         for word in (b"summary", b"since", b"group", b"complexity", b"arguments"):
             assert word in docs, f"{word} is missing in {docs}"
         null = {2: (b"*-1\r\n", b"$-1\r\n"), 3: b"_\r\n"}[protocol]
-        assert wire.call("COMMAND", "INFO", "get", "nosuch").endswith(null)
+        assert conn.call("COMMAND", "INFO", "get", "nosuch").endswith(null)
 
 
 @check(protocols=True)
@@ -296,11 +294,7 @@ def slow_log_latency_memory_object(node, protocol):
     assert c.object("encoding", "k") in (b"embstr", b"raw"), c.object("encoding", "k")
     c.set("n", 12)
     equal(c.object("encoding", "n"), b"int")
-    if node.is_velodrome:
-        # Recency is known by the order of accesses there, not by the clock.
-        assert c.object("idletime", "k") in (0, 1)
-    else:
-        assert c.object("idletime", "k") in (0, 1)
+    assert c.object("idletime", "k") in (0, 1)
     assert c.object("refcount", "k") >= 1
     equal(c.object("encoding", "nothing"), None)
     equal(c.wait(0, 1), 0)
@@ -311,20 +305,19 @@ def slow_log_latency_memory_object(node, protocol):
 
 
 @check(needs="own")
-def shutdown_ends_the_process(node):
+def shutdown_exits_cleanly(node):
     waiting = node.client(single_connection_client=True)
     waiting.ping()
-    with Wire(node) as wire:
-        wire.send(b"SHUTDOWN NOSAVE\r\n")
-        assert wire.is_closed() and wire.buffer == b"", wire.buffer
-    equal(node.wait_for_exit(), 0)
+    with RawClient(node) as conn:
+        conn.send(b"SHUTDOWN NOSAVE\r\n")
+        assert conn.is_closed() and conn.buffer == b"", conn.buffer
+    equal(node.process.wait_for_exit(), 0)
     raises(ConnectionError, "", waiting.ping)
 
 
 @check(needs="own")
-def terminate_signal_ends_the_process(node):
+def sigterm_exits_cleanly(node):
     client = node.client(single_connection_client=True)
     client.set("k", "v")
-    node.process.terminate()
-    equal(node.wait_for_exit(), 0)
+    equal(node.process.terminate(), 0)
     assert not node.unix_socket.exists(), "the socket file is left behind"

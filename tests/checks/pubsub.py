@@ -1,16 +1,15 @@
-"""Publish and subscribe: conversations of several connections, compared with Redis byte by byte.
+"""Pub/sub conversations between several connections, compared with Redis byte for byte.
 
-Owns the conversations and what libraries make of messages. Invariant: after each step every connection
-is asked for a sign of life, so what was heard before it belongs to that step. Cost: a second.
+After each step every connection sends a PING, so the messages received before its reply belong to that step.
 """
 
 import queue
 
+from checks.differential import Oracle
 from harness import check, equal, eventually
-from checks.side_by_side import Oracle
-from wire import Wire, encode, parsed
+from raw_client import RawClient, encode, parsed
 
-# Steps of connections a, b and c, one a line; several requests of a step are sent together.
+# One step per line, by connection a, b or c. The requests of a step are pipelined.
 CONVERSATIONS = [
     """a: SUBSCRIBE news
     b: PUBLISH news hello
@@ -77,7 +76,7 @@ CONVERSATIONS = [
 ]
 
 # Commands whose events are compared, in this order.
-EVENTFUL = """SET k v | SET k v EX 100 | SET k v KEEPTTL | SET k w GET | GETSET k 1 | SETEX k 100 1
+NOTIFYING_COMMANDS = """SET k v | SET k v EX 100 | SET k v KEEPTTL | SET k w GET | GETSET k 1 | SETEX k 100 1
 PSETEX k 100000 1 | SETNX k 1 | SETNX n 1 | MSET a 1 b 2 | MSETNX a 1 c 3 | MSETNX c 1 d 3 | INCR k
 DECR k | INCRBY k 5 | DECRBY k 2 | INCRBYFLOAT k 1.5 | APPEND k x | SETRANGE k 0 y | SETBIT k 3 0
 BITFIELD k SET u8 0 5 | BITFIELD k GET u8 0 | BITOP NOT dest k | GETEX k EX 10 | GETEX k PERSIST
@@ -88,27 +87,27 @@ SET s 1 PX 200 | MULTI | SET m 1 | INCR m | RENAME m mm | EXEC | SELECT 1 | SET 
 SELECT 0 | SET last 1""".replace("\n", " | ").split(" | ")
 
 
-class Party:
+class Clients:
     """Connections to one server."""
 
     def __init__(self, server, protocol):
-        self.wires = {name: Wire(server, protocol) for name in "abc"}
+        self.conns = {name: RawClient(server, protocol) for name in "abc"}
 
     def close(self):
-        for wire in self.wires.values():
-            wire.close()
+        for conn in self.conns.values():
+            conn.close()
 
-    def step(self, name, requests, mark):
-        """Sends requests and returns what each connection hears."""
-        self.wires[name].send(b"".join(encode(*request) for request in requests))
-        order = sorted(self.wires, key=lambda other: other != name)
-        return {other: self.heard(self.wires[other], mark) for other in order}
+    def step(self, name, requests, marker):
+        """Sends requests on one connection, and returns what each connection receives."""
+        self.conns[name].send(b"".join(encode(*request) for request in requests))
+        order = sorted(self.conns, key=lambda other: other != name)
+        return {other: self.received(self.conns[other], marker) for other in order}
 
-    def heard(self, wire, mark):
-        wire.send(encode("PING", mark))
+    def received(self, conn, marker):
+        conn.send(encode("PING", marker))
         replies = []
-        while not (replies and mark in replies[-1]):
-            replies.append(wire.reply())
+        while not (replies and marker in replies[-1]):
+            replies.append(conn.reply())
         return replies[:-1]
 
 
@@ -117,63 +116,63 @@ def words(text):
 
 
 @check(protocols=True)
-def conversations_are_those_of_redis(node, protocol):
+def conversations_match_redis(node, protocol):
     for conversation in CONVERSATIONS:
-        parties = [Party(server, protocol) for server in (node, Oracle.get())]
+        servers = [Clients(server, protocol) for server in (node, Oracle.get())]
         try:
             for number, line in enumerate(conversation.splitlines()):
                 name, text = line.strip().split(": ")
                 requests = [words(request) for request in text.split("; ")]
                 found, expected = [
-                    party.step(name, requests, b"mark-%d-" % number) for party in parties
+                    clients.step(name, requests, b"mark-%d-" % number) for clients in servers
                 ]
                 equal(found, expected, line.strip())
         finally:
-            for party in parties:
-                party.close()
+            for clients in servers:
+                clients.close()
 
 
 @check(protocols=True)
-def figures_are_true(node, protocol):
-    with Wire(node, protocol) as one, Wire(node, protocol) as other, Wire(node) as asker:
-        for wire in (one, other):
-            wire.call("SUBSCRIBE", "both")
+def subscription_statistics(node, protocol):
+    with RawClient(node, protocol) as one, RawClient(node, protocol) as other, RawClient(node) as admin:
+        for conn in (one, other):
+            conn.call("SUBSCRIBE", "both")
         other.call("PSUBSCRIBE", "p*")
         other.call("SSUBSCRIBE", "s")
-        info = asker.call("INFO", "stats")
+        info = admin.call("INFO", "stats")
         for field in (b"pubsub_channels:1", b"pubsub_patterns:1", b"pubsubshard_channels:1"):
             assert field in info, f"{field} is not in {info}"
-        clients = asker.call("CLIENT", "LIST", "TYPE", "pubsub")
+        clients = admin.call("CLIENT", "LIST", "TYPE", "pubsub")
         equal(clients.count(b"id="), 2)
         assert b" flags=P " in clients and b" sub=1 psub=1 ssub=1 " in clients, clients
-        equal(asker.call("CLIENT", "LIST", "TYPE", "normal").count(b"id="), 1)
-        equal(asker.call("CLIENT", "KILL", "TYPE", "pubsub"), b":2\r\n")
-        gone = lambda: asker.call("PUBSUB", "NUMSUB", "both").endswith(b":0\r\n")
+        equal(admin.call("CLIENT", "LIST", "TYPE", "normal").count(b"id="), 1)
+        equal(admin.call("CLIENT", "KILL", "TYPE", "pubsub"), b":2\r\n")
+        gone = lambda: admin.call("PUBSUB", "NUMSUB", "both").endswith(b":0\r\n")
         eventually(gone, 5, "closed connections have no subscriptions")
 
 
 def events_of(server, protocol):
-    """What happens to each key, in order, and how often each event is told by its name."""
-    with Wire(server, protocol) as wire, Wire(server, protocol) as listener:
-        equal(wire.call("CONFIG", "SET", "notify-keyspace-events", "KEA"), b"+OK\r\n")
-        listener.call("PSUBSCRIBE", "__key*")
-        for request in EVENTFUL:
-            reply = wire.call(*request.split())
+    """The events of each key in order, and the keys of each event name."""
+    with RawClient(server, protocol) as conn, RawClient(server, protocol) as subscriber:
+        equal(conn.call("CONFIG", "SET", "notify-keyspace-events", "KEA"), b"+OK\r\n")
+        subscriber.call("PSUBSCRIBE", "__key*")
+        for request in NOTIFYING_COMMANDS:
+            reply = conn.call(*request.split())
             assert not reply.startswith(b"-"), f"{request}: {reply}"
-        by_key, by_name, wanted = {}, {}, {b"last", b"s"}
-        while wanted:
-            _, _, channel, text = parsed(listener.reply())
+        by_key, by_name, awaited = {}, {}, {b"last", b"s"}
+        while awaited:
+            _, _, channel, text = parsed(subscriber.reply())
             if channel.startswith(b"__keyspace"):
                 by_key.setdefault(channel, []).append(text)
             else:
                 by_name[channel] = sorted(by_name.get(channel, []) + [text])
-                wanted -= {text} if text == b"last" or channel.endswith(b":expired") else set()
-        wire.call("CONFIG", "SET", "notify-keyspace-events", "")
+                awaited -= {text} if text == b"last" or channel.endswith(b":expired") else set()
+        conn.call("CONFIG", "SET", "notify-keyspace-events", "")
         return by_key, by_name
 
 
 @check(protocols=True)
-def keyspace_events_are_those_of_redis(node, protocol):
+def keyspace_notifications_match_redis(node, protocol):
     found, expected = [events_of(server, protocol) for server in (node, Oracle.get())]
     for ours, theirs in zip(found, expected):
         differing = {it for it in ours.keys() | theirs.keys() if ours.get(it) != theirs.get(it)}
@@ -181,31 +180,31 @@ def keyspace_events_are_those_of_redis(node, protocol):
 
 
 @check
-def a_subscriber_that_does_not_read_is_closed(node):
-    with Wire(node) as idle, Wire(node) as publisher:
+def a_slow_subscriber_is_disconnected(node):
+    with RawClient(node) as idle, RawClient(node) as publisher:
         idle.call("SUBSCRIBE", "flood")
         text, sent = "x" * (1 << 20), 0
         while publisher.call("PUBLISH", "flood", text) == b":1\r\n":
             sent += 1
-            assert sent < 200, "nobody closes it"
+            assert sent < 200, "the subscriber was not disconnected"
         assert sent > 20, f"closed after {sent} MiB"
     equal(node.client().ping(), True)
 
 
 @check(protocols=True)
-def redis_py_hears_messages(node, protocol):
+def redis_py_receives_messages(node, protocol):
     c = node.client(protocol=protocol, decode_responses=True)
-    heard = queue.Queue()
+    received = queue.Queue()
     pubsub = c.pubsub(ignore_subscribe_messages=True)
-    pubsub.subscribe(**{"orders": heard.put})
-    pubsub.psubscribe(**{"log:*": heard.put})
+    pubsub.subscribe(**{"orders": received.put})
+    pubsub.psubscribe(**{"log:*": received.put})
     # Confirms both subscriptions.
     eventually(lambda: pubsub.get_message(timeout=1) or c.pubsub_numpat() == 1, 5, "subscribed")
     thread = pubsub.run_in_thread(sleep_time=0.01, daemon=True)
     try:
         equal([c.publish("orders", number) for number in range(100)], [1] * 100)
         equal(c.publish("log:error", "bad"), 1)
-        found = [heard.get(timeout=5) for _ in range(101)]
+        found = [received.get(timeout=5) for _ in range(101)]
         equal([it["data"] for it in found], [str(number) for number in range(100)] + ["bad"])
         equal((found[-1]["pattern"], found[-1]["channel"]), ("log:*", "log:error"))
     finally:

@@ -1,16 +1,15 @@
-"""Scripts: the same ones to this server and to Debian's redis-server, which must answer alike.
+"""Lua scripts compared with Debian's redis-server: edge cases, and random histories sent through EVAL.
 
-Owns a list of awkward scripts, and random histories whose requests come from scripts. Invariant: no script names the keys
-that it uses. Cost: some ten seconds a shape.
+The compared scripts do not declare their keys.
 """
 
 import random
 from collections.abc import Sequence
 
-from checks.side_by_side import Oracle, play_histories
+from checks.differential import Oracle, compare_histories
 from harness import HISTORIES, check
-from histories import BRIEF, THROUGH_LUA
-from wire import Wire
+from raw_client import RawClient
+from redis_differential import CALL_SCRIPT, EXPIRING_KEY
 
 SCRIPTS = r"""
 return 3.99
@@ -121,14 +120,14 @@ return bit.band(1, 'x')
 
 
 @check(protocols=True)
-def scripts_are_answered_alike(node, protocol):
-    wrong, scripts = [], SCRIPTS.strip().splitlines()
-    with Wire(node, protocol) as ours, Wire(Oracle.get(), protocol) as theirs:
+def script_replies_match_redis(node, protocol):
+    mismatches, scripts = [], SCRIPTS.strip().splitlines()
+    with RawClient(node, protocol) as ours, RawClient(Oracle.get(), protocol) as theirs:
         for script in scripts:
-            found, expected = [wire.call("EVAL", script, 0) for wire in (ours, theirs)]
+            found, expected = [conn.call("EVAL", script, 0) for conn in (ours, theirs)]
             if found != expected:
-                wrong.append(f"{script}\n    found {found!r}\n    Redis {expected!r}")
-    assert not wrong, f"{len(wrong)} of {len(scripts)} differ:\n" + "\n".join(wrong)
+                mismatches.append(f"{script}\n    found {found!r}\n    Redis {expected!r}")
+    assert not mismatches, f"{len(mismatches)} of {len(scripts)} differ:\n" + "\n".join(mismatches)
 
 
 PATTERN_PARTS = [
@@ -149,44 +148,44 @@ return {
 
 
 @check
-def patterns_match_alike(node):
+def lua_patterns_match_redis(node):
     """Our matcher against Lua's own, with random patterns, of which many are malformed."""
     rng = random.Random(1)
 
-    def text(parts: Sequence[str], most: int) -> str:
-        return "".join(rng.choices(parts, k=rng.randint(0, most)))
+    def text(parts: Sequence[str], len_max: int) -> str:
+        return "".join(rng.choices(parts, k=rng.randint(0, len_max)))
 
-    with Wire(node, 2) as ours, Wire(Oracle.get(), 2) as theirs:
+    with RawClient(node, 2) as ours, RawClient(Oracle.get(), 2) as theirs:
         for _ in range(3000):
             arguments = (text("aaab1 ()]-%\0", 10), text(PATTERN_PARTS, 6), text("x%%012", 3), rng.randint(-4, 6))
-            found, expected = [wire.call("EVAL", PATTERN_SCRIPT, 0, *arguments) for wire in (ours, theirs)]
+            found, expected = [conn.call("EVAL", PATTERN_SCRIPT, 0, *arguments) for conn in (ours, theirs)]
             assert found == expected, f"{arguments}\n    found {found!r}\n    Redis {expected!r}"
 
 
-# They are about the connection, and scripts refuse them.
-CONNECTION = {"multi", "exec", "discard", "watch", "unwatch", "reset", "hello"}
+# Scripts may not call these.
+CONNECTION_COMMANDS = {"multi", "exec", "discard", "watch", "unwatch", "reset", "hello"}
 
 
-def through_lua(rng, history):
-    """Some requests of a history come from scripts."""
+def wrap_in_scripts(rng, history):
+    """Wraps about half of a history's requests in EVAL."""
     wrapped = []
     for at, words in history:
-        is_special = words[0] == BRIEF or str(words[0]).lower() in CONNECTION
+        is_special = words[0] == EXPIRING_KEY or str(words[0]).lower() in CONNECTION_COMMANDS
         if not is_special and rng.random() < 0.5:
-            words = ("EVAL", THROUGH_LUA, 0, *words)
+            words = ("EVAL", CALL_SCRIPT, 0, *words)
         wrapped.append((at, words))
     return wrapped
 
 
 @check(protocols=True)
 def random_scripts(node, protocol):
-    """What a script calls does the same as a client's own request, as in Redis."""
-    play_histories(node, protocol, HISTORIES // 2, through_lua, counts=False)
+    """A command behaves the same from a script as from a client, as in Redis."""
+    compare_histories(node, protocol, HISTORIES // 2, wrap_in_scripts, compare_stats=False)
 
 
 @check
 def the_slow_log_names_scripts(node):
-    """Also those of several cores, and a script that was only named by its SHA-1."""
+    """The slow log shows a script's source, even for a multi-shard script called by its SHA-1."""
     client = node.client()
     text = "\n-- counts up\nfor at = 1, 30 do redis.call('set', at, at) end"
     client.config_set("slowlog-log-slower-than", 0)

@@ -1,7 +1,6 @@
-"""redis-py: keys and values, their conditions and their deadlines.
+"""String, key and expiry commands through redis-py.
 
-Owns every string and key command of frameworks' caches through redis-py. Invariant: expectations
-are redis-server's own; what only Velodrome offers is under `is_velodrome`. Cost: a second.
+The expected replies are redis-server's. Velodrome extensions are guarded by `is_velodrome`.
 """
 
 import random
@@ -14,8 +13,8 @@ from harness import check, equal, eventually, raises
 FAR_S = 33_177_117_420  # the year 3021
 
 
-def expires(client, key):
-    """Waits until a key that lives a few milliseconds is gone."""
+def assert_expires(client, key):
+    """Waits until a key with a TTL of a few milliseconds has expired."""
     eventually(lambda: client.get(key) is None, 5, f"{key} expires")
     equal((client.exists(key), client.ttl(key), client.pttl(key)), (0, -2, -2))
 
@@ -90,23 +89,23 @@ def set_with_expiry(node, protocol):
 
 
 @check(protocols=True)
-def short_deadlines(node, protocol):
+def short_ttls(node, protocol):
     c = node.client(protocol=protocol)
     c.set("k", "v", px=1)
-    expires(c, "k")
+    assert_expires(c, "k")
     c.psetex("k", 1, "v")
-    expires(c, "k")
+    assert_expires(c, "k")
     c.set("k", "v")
     equal(c.pexpire("k", 1), True)
-    expires(c, "k")
+    assert_expires(c, "k")
     c.set("k", "v")
     equal(c.getex("k", px=1), b"v")
-    expires(c, "k")
+    assert_expires(c, "k")
     c.set("k", "old", px=1)
-    eventually(lambda: c.set("k", "new", nx=True), 5, "NX succeeds once the key is out of time")
+    eventually(lambda: c.set("k", "new", nx=True), 5, "NX succeeds once the key has expired")
     equal((c.get("k"), c.ttl("k")), (b"new", -1))
     c.set("n", "41", px=1)
-    eventually(lambda: c.incr("n") == 1 or c.delete("n") < 0, 5, "INCR starts anew")
+    eventually(lambda: c.incr("n") == 1 or c.delete("n") < 0, 5, "INCR restarts from zero")
     c.mset({f"brief:{i}": i for i in range(100)})
     with c.pipeline(transaction=False) as pipe:
         for i in range(100):
@@ -116,7 +115,7 @@ def short_deadlines(node, protocol):
 
 
 @check(protocols=True)
-def deadlines_in_the_past_delete(node, protocol):
+def expiry_times_in_the_past_delete(node, protocol):
     c = node.client(protocol=protocol)
     removals = [
         lambda: c.expire("k", -1),
@@ -142,7 +141,7 @@ def expire_with_conditions(node, protocol):
     c = node.client(protocol=protocol)
     c.set("k", "v")
     equal(c.expire("k", 100, xx=True), False)
-    equal(c.expire("k", 100, gt=True), False, "no deadline is later than any")
+    equal(c.expire("k", 100, gt=True), False, "no TTL counts as an infinite one")
     equal(c.expire("k", 100, lt=True), True)
     equal(c.expire("k", 100, nx=True), False)
     equal(c.pexpire("k", 200_000, lt=True), False)
@@ -192,14 +191,14 @@ def counters(node, protocol):
         equal(c.get("t"), text.encode())
     c.set("t", "5", ex=100)
     equal(c.incr("t"), 6)
-    assert 98 <= c.ttl("t") <= 100, "a counter keeps its deadline"
+    assert 98 <= c.ttl("t") <= 100, "a counter keeps its TTL"
     equal(c.incrbyfloat("f", 1.5), 1.5)
     equal(c.incrbyfloat("f", "-1.25"), 0.25)
     equal(c.get("f"), b"0.25")
 
 
 @check(protocols=True)
-def pieces_of_values(node, protocol):
+def append_and_ranges(node, protocol):
     c = node.client(protocol=protocol)
     equal([c.append("k", "Hello"), c.append("k", " World")], [5, 11])
     equal((c.get("k"), c.strlen("k"), c.strlen("nothing")), (b"Hello World", 11, 0))
@@ -267,7 +266,7 @@ def scan(node, protocol):
     equal(list(c.scan_iter(_type="hash", count=5_000)), [])
     cursor, some = c.scan(0, count=10)
     assert isinstance(cursor, int) and len(some) < 5_000
-    # Keys present throughout are found although others come and go.
+    # Keys that exist throughout the scan are returned, despite concurrent inserts and deletes.
     stable = {name for name in names if name.endswith(b"7")}
     found, cursor, step = set(), 0, 0
     while True:
@@ -320,7 +319,7 @@ def large_values(node, protocol):
     equal(c.append("middle", "tail"), (1 << 20) + 5)
     equal(c.getrange("middle", -5, -1), value[1 << 20:(1 << 20) + 1] + b"tail")
     with c.pipeline(transaction=False) as pipe:
-        # The client sends all before it reads: the replies must fit what may stay unread.
+        # The client sends everything before it reads, so the replies must fit in the output buffer limit.
         for i in range(6):
             pipe.set(f"large:{i}", value[: (1 << 20) - i])
             pipe.get(f"large:{i}")
@@ -330,7 +329,7 @@ def large_values(node, protocol):
 
 
 @check(protocols=True)
-def databases_are_apart(node, protocol):
+def databases_are_isolated(node, protocol):
     zero, one = node.client(protocol=protocol), node.client(protocol=protocol, db=1)
     zero.set("k", "zero")
     equal(one.get("k"), None)
@@ -346,7 +345,7 @@ def databases_are_apart(node, protocol):
 
 
 @check(protocols=True)
-def compare_and_swap_of_valkey(node, protocol):
+def valkey_compare_and_set(node, protocol):
     c = node.client(protocol=protocol)
     c.set("k", "old")
     if not node.is_velodrome:

@@ -1,7 +1,6 @@
 <?php
-// Caches whose entries have tags, as Laravel and Symfony keep them: whoever flushes a tag removes its entries.
-//
-// Owns the expectations of their users. Invariant: prints "done" only when all held.
+// The tagged caches of Laravel and Symfony: flushing a tag removes its entries.
+// Prints "done" only if every assertion passes.
 declare(strict_types=1);
 
 require '/usr/share/php/Illuminate/Cache/autoload.php';
@@ -43,7 +42,7 @@ function laravel(string $host, int $port): void
 
 function symfony(string $host, int $port): void
 {
-    // An entry and its tags must not be evicted, so the adapter asks for the policy.
+    // An entry and its tags must not be evicted, so the adapter checks the eviction policy.
     $cache = new RedisTagAwareAdapter(RedisAdapter::createConnection("redis://$host:$port"), 'symfony');
     foreach (range(1, 50) as $number) {
         $made = $cache->get("page.$number", function (ItemInterface $item) use ($number) {

@@ -1,4 +1,4 @@
-"""Clients over TLS, each as a user that may do little."""
+"""Clients over TLS, authenticated as an ACL user with limited permissions."""
 
 import dataclasses
 import ssl
@@ -15,11 +15,11 @@ PASSWORD = "correct horse"
 
 
 @check(needs="own")
-def few_rights_over_tls(plain):
+def restricted_user_over_tls(plain):
     """redis-cli, redis-py, a memcached client and curl."""
     if not plain.is_velodrome:
-        raise Skipped("the flags are those of a node")
-    certificate, key = plain.folder / "node.pem", plain.folder / "node.key"
+        raise Skipped("the flags are specific to Velodrome")
+    certificate, key = plain.directory / "node.pem", plain.directory / "node.key"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         + ["-days", "2", "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
@@ -28,9 +28,9 @@ def few_rights_over_tls(plain):
     )
     ports = {flag: free_port() for flag in ("tls-port", "memcached-tls-port", "http-tls-port")}
     flags = [f"--{flag}={port}" for flag, port in ports.items()]
-    # Without a password, everybody may do everything over HTTP.
-    shape = dataclasses.replace(plain.shape, password="for administrators")
-    node = Node(shape, [*flags, f"--tls-cert-file={certificate}", f"--tls-key-file={key}"])
+    # Without a password, HTTP requests have all permissions.
+    config = dataclasses.replace(plain.config, password="for administrators")
+    node = Node(config, [*flags, f"--tls-cert-file={certificate}", f"--tls-key-file={key}"])
     try:
         with node.client() as admin:
             rules = ["on", f">{PASSWORD}", "~shop:*", "+@read", "+@write", "+@connection", "-@dangerous"]
@@ -48,9 +48,9 @@ def few_rights_over_tls(plain):
 def redis_cli(port, certificate):
     command = ["redis-cli", "-p", str(port), "--tls", "--cacert", certificate]
     command += ["--user", "shop", "--pass", PASSWORD, "--no-auth-warning"]
-    ask = lambda *words: subprocess.run([*command, *words], capture_output=True, text=True).stdout.strip()
-    equal(ask("SET", "shop:1", "cli"), "OK")
-    assert ask("GET", "other").startswith("NOPERM"), ask("GET", "other")
+    call = lambda *words: subprocess.run([*command, *words], capture_output=True, text=True).stdout.strip()
+    equal(call("SET", "shop:1", "cli"), "OK")
+    assert call("GET", "other").startswith("NOPERM"), call("GET", "other")
 
 
 def redis_py(port, certificate, login):
@@ -74,10 +74,10 @@ def memcached(port, certificate, login):
 
 
 def curl(port, certificate):
-    def ask(path):
+    def call(path):
         command = ["curl", "--silent", "--cacert", certificate, "--user", f"shop:{PASSWORD}"]
         command += ["--write-out", " %{http_code}", f"https://localhost:{port}{path}"]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
-    assert "cli" in ask("/cache/shop:1") and ask("/cache/shop:1").endswith(" 200"), ask("/cache/shop:1")
-    assert ask("/cache/other").endswith(" 403"), ask("/cache/other")
+    assert "cli" in call("/cache/shop:1") and call("/cache/shop:1").endswith(" 200"), call("/cache/shop:1")
+    assert call("/cache/other").endswith(" 403"), call("/cache/other")

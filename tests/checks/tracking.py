@@ -1,16 +1,16 @@
-"""CLIENT TRACKING: conversations compared with Redis, and libraries that cache what they read.
+"""Client-side caching: CLIENT TRACKING conversations compared with Redis, and redis-py's cache.
 
-Owns the conversations. Invariant: an invalidation may come a moment after the reply to the writer, so it is
-waited for, and what comes without need shows in the next step. Cost: a second.
+An invalidation may arrive shortly after the writer's reply, so the check waits for it. A spurious invalidation
+fails the next step.
 """
 
 import random
 import threading
 
+from checks.differential import Oracle
+from checks.pubsub import Clients, words
 from harness import Skipped, check, equal, eventually, seed
-from checks.pubsub import Party, words
-from checks.side_by_side import Oracle
-from wire import Wire, parsed
+from raw_client import RawClient, parsed
 
 # Steps of connections a, b and c; {a} and so on are their ids.
 CONVERSATIONS = [
@@ -118,75 +118,75 @@ CONVERSATIONS = [
 ]
 
 
-def once(replies):
-    """Each core says that all is stale; once is enough."""
+def deduplicated(replies):
+    """Collapses repeated invalidations: after a flush, every shard sends one."""
     is_new = lambda at: at == 0 or b"invalidate" not in replies[at] or replies[at] != replies[at - 1]
     return [reply for at, reply in enumerate(replies) if is_new(at)]
 
 
 @check(protocols=True)
-def conversations_are_those_of_redis(node, protocol):
+def conversations_match_redis(node, protocol):
     for conversation in CONVERSATIONS:
-        parties = [Party(server, protocol) for server in (Oracle.get(), node)]
+        servers = [Clients(server, protocol) for server in (Oracle.get(), node)]
         ids = [
-            {name: parsed(wire.call("CLIENT", "ID")) for name, wire in party.wires.items()}
-            for party in parties
+            {name: parsed(conn.call("CLIENT", "ID")) for name, conn in clients.conns.items()}
+            for clients in servers
         ]
         try:
-            parties[0].wires["b"].call("FLUSHALL")
-            parties[1].wires["b"].call("FLUSHALL")
+            servers[0].conns["b"].call("FLUSHALL")
+            servers[1].conns["b"].call("FLUSHALL")
             for number, line in enumerate(conversation.splitlines()):
                 name, text = line.strip().split(": ", 1)
-                heard = []
-                for party, known in zip(parties, ids):
-                    requests = [words(it) for it in text.format(**known).split("; ")]
-                    heard.append(party.step(name, requests, b"mark-%d-" % number))
-                expected, found = heard
-                # Redis sends what concerns prefixes only when it has nothing else to do.
-                for it, wire in parties[0].wires.items():
-                    expected[it] += parties[0].heard(wire, b"settled-%d-" % number)
+                received = []
+                for clients, client_ids in zip(servers, ids):
+                    requests = [words(it) for it in text.format(**client_ids).split("; ")]
+                    received.append(clients.step(name, requests, b"mark-%d-" % number))
+                expected, found = received
+                # Redis sends BCAST invalidations only at the end of its event-loop iteration.
+                for it, conn in servers[0].conns.items():
+                    expected[it] += servers[0].received(conn, b"settled-%d-" % number)
                 complete = lambda: all(
-                    len(once(found[it])) >= len(once(expected[it])) for it in expected
+                    len(deduplicated(found[it])) >= len(deduplicated(expected[it])) for it in expected
                 )
-                for again in range(100):
+                for attempt in range(100):
                     if complete():
                         break
-                    for it, wire in parties[1].wires.items():
-                        found[it] += parties[1].heard(wire, b"again-%d-" % again)
+                    for it, conn in servers[1].conns.items():
+                        found[it] += servers[1].received(conn, b"again-%d-" % attempt)
                 if "GETREDIR" in text or "INFO" in text:
-                    for side, known in zip(heard, ids):
+                    for side, client_ids in zip(received, ids):
                         for it in side:
-                            redirected = b":%d\r\n" % known["c"]
+                            redirected = b":%d\r\n" % client_ids["c"]
                             side[it] = [reply.replace(redirected, b":c\r\n") for reply in side[it]]
                 equal(
-                    {it: once(found[it]) for it in found},
-                    {it: once(expected[it]) for it in expected},
+                    {it: deduplicated(found[it]) for it in found},
+                    {it: deduplicated(expected[it]) for it in expected},
                     line.strip(),
                 )
         finally:
-            for party in parties:
-                party.close()
+            for clients in servers:
+                clients.close()
 
 
 @check
-def an_expired_key_is_told(node):
-    with Wire(node, 3) as wire, Wire(node) as other:
-        wire.call("CLIENT", "TRACKING", "ON")
+def expiry_sends_an_invalidation(node):
+    with RawClient(node, 3) as conn, RawClient(node) as other:
+        conn.call("CLIENT", "TRACKING", "ON")
         other.call("SET", "brief", "x", "PX", 300)
-        equal(wire.call("GET", "brief"), b"$1\r\nx\r\n")
-        equal(parsed(wire.reply()), [b"invalidate", [b"brief"]])
-        equal(wire.call("GET", "brief"), b"_\r\n")
+        equal(conn.call("GET", "brief"), b"$1\r\nx\r\n")
+        equal(parsed(conn.reply()), [b"invalidate", [b"brief"]])
+        equal(conn.call("GET", "brief"), b"_\r\n")
 
 
 @check
-def redis_py_caches_near_the_application(node):
+def redis_py_client_side_caching(node):
     if not node.is_velodrome:
-        raise Skipped("redis-py wants Redis 7.4 for it")
+        raise Skipped("redis-py requires Redis 7.4 for client-side caching")
     from redis.cache import CacheConfig
 
     c = node.client(protocol=3, decode_responses=True, cache_config=CacheConfig(max_size=1000))
     writer = node.client(decode_responses=True)
-    rng = random.Random(seed(node.shape))
+    rng = random.Random(seed(node.config))
     keys = [f"cached:{number}" for number in range(50)]
     stop = threading.Event()
 
@@ -200,10 +200,10 @@ def redis_py_caches_near_the_application(node):
         c.get(random.choice(keys))
     stop.set()
     thread.join(5)
-    truth = writer.mget(keys)
-    fresh = lambda: [c.get(key) for key in keys] == truth
-    eventually(fresh, 2, "the cache has what the server has")
+    stored = writer.mget(keys)
+    fresh = lambda: [c.get(key) for key in keys] == stored
+    eventually(fresh, 2, "the cache matches the server")
     before = node.client().info("commandstats")["cmdstat_get"]["calls"]
-    equal([c.get(key) for key in keys], truth)
+    equal([c.get(key) for key in keys], stored)
     after = node.client().info("commandstats")["cmdstat_get"]["calls"]
-    equal(after, before, "reads that the cache should have answered")
+    equal(after, before, "reads that the cache should have served")

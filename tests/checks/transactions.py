@@ -1,15 +1,11 @@
-"""redis-py: pipelines, MULTI, WATCH and the lock that frameworks build on it.
-
-Owns everything that spans commands. Invariant: atomicity is checked by results, never by timing.
-Cost: a second.
-"""
+"""Pipelines, MULTI and WATCH through redis-py. Atomicity is checked by results, never by timing."""
 
 import threading
 
 from redis.exceptions import ResponseError, WatchError
 
 from harness import check, equal, raises
-from wire import Wire
+from raw_client import RawClient
 
 
 @check(protocols=True)
@@ -24,7 +20,7 @@ def long_pipelines(node, protocol):
 
 
 @check(protocols=True)
-def an_error_inside_a_pipeline_takes_only_its_own_place(node, protocol):
+def an_error_in_a_pipeline_affects_only_its_command(node, protocol):
     c = node.client(protocol=protocol)
     with c.pipeline(transaction=False) as pipe:
         pipe.set("k", "x").incr("k").execute_command("NOSUCH").get("k").execute_command("GET")
@@ -52,32 +48,32 @@ def transactions(node, protocol):
 
 
 @check(protocols=True)
-def a_refused_command_aborts_the_transaction(node, protocol):
+def a_rejected_command_aborts_the_transaction(node, protocol):
     c = node.client(protocol=protocol)
     with c.pipeline() as pipe:
         pipe.set("k", "1").execute_command("NOSUCH", "x").set("k", "2")
         raises(Exception, "unknown command", pipe.execute)
     equal(c.get("k"), None)
-    with Wire(node, protocol) as wire:
-        equal(wire.call("MULTI"), b"+OK\r\n")
-        equal(wire.call("SET", "k", "1"), b"+QUEUED\r\n")
-        assert wire.call("GET").startswith(b"-ERR wrong number of arguments for 'get' command")
+    with RawClient(node, protocol) as conn:
+        equal(conn.call("MULTI"), b"+OK\r\n")
+        equal(conn.call("SET", "k", "1"), b"+QUEUED\r\n")
+        assert conn.call("GET").startswith(b"-ERR wrong number of arguments for 'get' command")
         aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n"
-        equal(wire.call("EXEC"), aborted)
-        equal(wire.call("EXISTS", "k"), b":0\r\n")
-        equal(wire.call("MULTI"), b"+OK\r\n")
-        equal(wire.call("MULTI"), b"-ERR MULTI calls can not be nested\r\n")
-        equal(wire.call("WATCH", "k"), b"-ERR WATCH inside MULTI is not allowed\r\n")
-        equal(wire.call("SET", "k", "1"), b"+QUEUED\r\n")
-        equal(wire.call("DISCARD"), b"+OK\r\n")
-        equal(wire.call("EXEC"), b"-ERR EXEC without MULTI\r\n")
-        equal(wire.call("EXISTS", "k"), b":0\r\n")
+        equal(conn.call("EXEC"), aborted)
+        equal(conn.call("EXISTS", "k"), b":0\r\n")
+        equal(conn.call("MULTI"), b"+OK\r\n")
+        equal(conn.call("MULTI"), b"-ERR MULTI calls can not be nested\r\n")
+        equal(conn.call("WATCH", "k"), b"-ERR WATCH inside MULTI is not allowed\r\n")
+        equal(conn.call("SET", "k", "1"), b"+QUEUED\r\n")
+        equal(conn.call("DISCARD"), b"+OK\r\n")
+        equal(conn.call("EXEC"), b"-ERR EXEC without MULTI\r\n")
+        equal(conn.call("EXISTS", "k"), b":0\r\n")
 
 
 @check(protocols=True)
 def watch(node, protocol):
     c, other = node.client(protocol=protocol), node.client(protocol=protocol)
-    touches = {
+    modifying = {
         "set": lambda: other.set("w", "2"), "delete": lambda: other.delete("w"),
         "same value": lambda: other.set("w", "1"), "incr": lambda: other.incr("w"),
         "mset": lambda: other.mset({"x": 1, "w": 3}), "flushall": lambda: other.flushall(),
@@ -85,7 +81,7 @@ def watch(node, protocol):
         "past": lambda: other.expireat("w", 1), "flushdb": lambda: other.flushdb(),
         "transaction": lambda: other.pipeline().set("w", 5).execute(),
     }
-    for name, touch in touches.items():
+    for name, touch in modifying.items():
         c.set("w", "1")
         with c.pipeline() as pipe:
             pipe.watch("unrelated", "w")
@@ -94,13 +90,13 @@ def watch(node, protocol):
             pipe.set("done", name)
             raises(WatchError, "", pipe.execute)
         equal(c.get("done"), None, name)
-    quiet = {
+    non_modifying = {
         "get": lambda: other.get("w"), "other key": lambda: other.set("z", 1),
         "other database": lambda: node.client(db=3).set("w", 1),
         "failed nx": lambda: other.set("w", "2", nx=True), "touch": lambda: other.touch("w"),
         "delete nothing": lambda: other.delete("nothing"),
     }
-    for name, act in quiet.items():
+    for name, act in non_modifying.items():
         c.set("w", "1")
         with c.pipeline() as pipe:
             pipe.watch("w")
@@ -155,10 +151,10 @@ def transactions_over_many_keys_are_atomic(node, protocol):
         client = node.client(protocol=protocol)
         for i in range(150):
             source, target = keys[(i * 7 + offset) % 16], keys[(i * 3 + 5 * offset + 1) % 16]
-            # Opposing orders must neither block one another nor be seen half done.
+            # Transactions that lock keys in opposite orders must neither deadlock nor be partially visible.
             client.pipeline().decrby(source, 3).incrby(target, 3).execute()
 
-    def look():
+    def read_balances():
         client = node.client(protocol=protocol)
         for i in range(150):
             order = keys if i % 2 else keys[::-1]
@@ -173,18 +169,18 @@ def transactions_over_many_keys_are_atomic(node, protocol):
                 failures.append(values)
 
     threads = [threading.Thread(target=move, args=(n,)) for n in range(3)]
-    run_all(threads + [threading.Thread(target=look) for _ in range(2)])
+    run_all(threads + [threading.Thread(target=read_balances) for _ in range(2)])
     assert not failures, f"{len(failures)} torn reads, first {failures[0]}"
     equal(sum(map(int, node.client().mget(keys))), 1_600)
 
 
 @check(protocols=True)
-def a_client_that_leaves_inside_a_transaction_leaves_nothing(node, protocol):
+def disconnecting_discards_an_open_transaction(node, protocol):
     for _ in range(20):
-        with Wire(node, protocol) as wire:
-            wire.call("WATCH", "k")
-            wire.call("MULTI")
-            wire.call("SET", "k", "never")
+        with RawClient(node, protocol) as conn:
+            conn.call("WATCH", "k")
+            conn.call("MULTI")
+            conn.call("SET", "k", "never")
     equal(node.client().get("k"), None)
     equal(node.client().set("k", "v"), True)
 
@@ -194,4 +190,4 @@ def run_all(threads):
         thread.start()
     for thread in threads:
         thread.join(timeout=60)
-        assert not thread.is_alive(), "a client waits for ever"
+        assert not thread.is_alive(), "a client hangs"

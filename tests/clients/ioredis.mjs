@@ -1,4 +1,4 @@
-// ioredis' Cluster at work until it is stopped: see `keep_working` in ../three_nodes.py.
+// Runs ioredis' Cluster until killed: see `survives_failover` in ../cluster_suite.py.
 import { createRequire } from "node:module";
 import { work } from "./work.mjs";
 

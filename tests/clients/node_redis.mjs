@@ -1,4 +1,4 @@
-// node-redis' cluster at work until it is stopped: see `keep_working` in ../three_nodes.py.
+// Runs node-redis' cluster client until killed: see `survives_failover` in ../cluster_suite.py.
 import { createRequire } from "node:module";
 import { work } from "./work.mjs";
 

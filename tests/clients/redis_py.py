@@ -1,4 +1,4 @@
-"""redis-py's RedisCluster at work until it is stopped: see `keep_working` in ../three_nodes.py."""
+"""Runs redis-py's RedisCluster until killed: see `survives_failover` in ../cluster_suite.py."""
 
 import sys
 import time

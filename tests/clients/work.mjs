@@ -1,4 +1,4 @@
-// Writes and reads keys for ever, and says "clean" after each pass without an error.
+// Writes and reads keys for ever, and prints "clean" after each pass without an error.
 import assert from "node:assert/strict";
 
 const KEYS = 300;

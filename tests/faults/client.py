@@ -1,26 +1,26 @@
-"""A connection as a client has it: every wait has an end, and an error is not a lost connection."""
+"""A RESP client with timeouts that distinguishes error replies from connection failures."""
 
 import socket
 
 CONNECT_S_MAX = 1.0
 
 
-class Refused(Exception):
-    """The node has answered with an error."""
+class ErrorReply(Exception):
+    """The node replied with an error."""
 
     @property
-    def may_have_happened(self):
+    def is_uncertain(self):
         return str(self).startswith("UNCERTAIN")
 
 
 class Connection:
-    """Raises `OSError` when an answer does not come within `timeout_s` or the connection ends."""
+    """Raises `OSError` if no reply arrives within `timeout_s` or the connection closes."""
 
     def __init__(self, address, timeout_s):
         self.socket = socket.create_connection(address, min(timeout_s, CONNECT_S_MAX))
         self.socket.settimeout(timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.answers = self.socket.makefile("rb")
+        self.reader = self.socket.makefile("rb")
 
     def __enter__(self):
         return self
@@ -29,28 +29,28 @@ class Connection:
         self.close()
 
     def close(self):
-        self.answers.close()
+        self.reader.close()
         self.socket.close()
 
     def call(self, *words):
-        """Sends a command and returns its answer; raises `Refused` if that is an error."""
+        """Sends a command and returns its reply. Raises `ErrorReply` for an error."""
         self.send(words)
-        answer = self.read()
-        if isinstance(answer, Refused):
-            raise answer
-        return answer
+        reply = self.read()
+        if isinstance(reply, ErrorReply):
+            raise reply
+        return reply
 
     def send(self, *commands):
         self.socket.sendall(b"".join(map(encode, commands)))
 
     def read(self):
-        """The next answer. An error is returned, as it may be one of many in an array."""
-        line = self.answers.readline()
+        """Reads one reply. An error is returned instead of raised, because it may be an element of an array."""
+        line = self.reader.readline()
         if not line.endswith(b"\r\n"):
             raise ConnectionResetError("closed")
         kind, rest = line[:1], line[1:-2].decode()
         if kind == b"-":
-            return Refused(rest)
+            return ErrorReply(rest)
         if kind == b":":
             return int(rest)
         if kind == b"$":
@@ -60,7 +60,7 @@ class Connection:
         return rest
 
     def _bytes(self, count):
-        data = self.answers.read(count + 2)
+        data = self.reader.read(count + 2)
         if len(data) < count + 2:
             raise ConnectionResetError("closed")
         return data[:-2]

@@ -1,12 +1,12 @@
-"""The nodes of a cluster. Each has a network namespace of its own, so that any link between two can be cut.
+"""A cluster with one network namespace per node, so that any link can be blocked in either direction.
 
 ```text
   clients ── bridge ─┬─ node 0, 10.77.0.10
-                     ├─ node 1, 10.77.0.11     what a node hears from another is dropped at its own end,
-                     └─ node 2, 10.77.0.12     so clients reach all nodes whatever is cut
+                     ├─ node 1, 10.77.0.11     packets from peers are dropped at the receiving node,
+                     └─ node 2, 10.77.0.12     so clients reach every node during any partition
 ```
 
-Nobody tidies up: all of it is in namespaces that end with this program.
+No cleanup is needed on exit: everything lives in namespaces that end with this program.
 """
 
 import collections
@@ -17,17 +17,18 @@ import signal
 import subprocess
 import time
 
-from client import Connection, Refused
+from client import Connection, ErrorReply
+from node import ServerProcess
 
 CLIENT_PORT, PEER_PORT = 6379, 7946
 START_S_MAX = 60
 STOP_S_MAX = 60
-# Until a cluster that nobody disturbs any more must be well again.
+# How long a cluster may take to become healthy after the last fault.
 RECOVERY_S_MAX = 90
 
 
-class Stuck(Exception):
-    """The cluster did not get where it should in time."""
+class RecoveryTimeout(Exception):
+    """The cluster did not reach the expected state in time."""
 
 
 def run(*words, **options):
@@ -43,160 +44,154 @@ def build_bridge():
     run("ip", "link", "set", "bridge", "up")
 
 
-class Cluster:
-    """Three nodes at first, of the release before if `released` names its binary. `prefixes` has words that
-    come before the command of a node."""
+class NamespacedCluster:
+    """Starts with three nodes, which run `previous_binary` if given. `prefixes` maps a node to a command prefix."""
 
-    def __init__(self, binary, folder, flags=(), prefixes=None, released=None):
-        self.binary, self.released, self.folder = binary, released, pathlib.Path(folder)
+    def __init__(self, binary, directory, flags=(), prefixes=None, previous_binary=None):
+        self.binary, self.previous_binary, self.directory = binary, previous_binary, pathlib.Path(directory)
         self.flags, self.prefixes = flags, prefixes or {}
-        self.first = [0, 1, 2]
+        self.initial_nodes = [0, 1, 2]
         self.addresses = {}
         self.processes = {}  # of all nodes that should run
-        self.hanging = set()
+        self.paused = set()
         self.left = set()
         self.crashes = []
-        self.secret = self.folder / "secret"
+        self.secret = self.directory / "secret"
         self.secret.write_text("0123456789abcdef" * 2)
-        for node in self.first:
-            self.give_address(node, f"10.77.0.{10 + node}")
-        for node in self.first:
-            self.start(node, binary=released)
-        self.require_well(START_S_MAX)
+        for node in self.initial_nodes:
+            self.assign_address(node, f"10.77.0.{10 + node}")
+        for node in self.initial_nodes:
+            self.start(node, binary=previous_binary)
+        self.require_healthy(START_S_MAX)
 
-    # The nodes and their network.
+    # Nodes and their addresses.
 
-    def give_address(self, node, address):
-        """Gives a node an address, which may be another one than before."""
-        inside = self.inside(node)
+    def assign_address(self, node, address):
+        """Assigns a node's address, or changes it."""
+        nsenter = self.nsenter(node)
         if node not in self.addresses:
             run("ip", "netns", "add", f"n{node}")
             run("ip", "link", "add", f"v{node}", "type", "veth", "peer", "name", "eth0", "netns", f"n{node}")
             run("ip", "link", "set", f"v{node}", "master", "bridge", "up")
-            run(*inside, "ip", "link", "set", "lo", "up")
-        run(*inside, "ip", "address", "flush", "dev", "eth0")
-        run(*inside, "ip", "address", "add", f"{address}/24", "dev", "eth0")
-        run(*inside, "ip", "link", "set", "eth0", "up")
+            run(*nsenter, "ip", "link", "set", "lo", "up")
+        run(*nsenter, "ip", "address", "flush", "dev", "eth0")
+        run(*nsenter, "ip", "address", "add", f"{address}/24", "dev", "eth0")
+        run(*nsenter, "ip", "link", "set", "eth0", "up")
         self.addresses[node] = address
 
-    def inside(self, node):
+    def nsenter(self, node):
         return ["nsenter", f"--net=/run/netns/n{node}"]
 
-    def data(self, node):
-        return self.folder / f"data-{node}"
+    def data_directory(self, node):
+        return self.directory / f"data-{node}"
 
     def start(self, node, join=(), binary=None):
-        """Starts a node; with `join`, as a new one that asks these for its part."""
-        self.data(node).mkdir(exist_ok=True)
-        others = ",".join(f"{self.addresses[it]}:{PEER_PORT}" for it in join or self.first if it != node)
-        words = [*self.inside(node), *self.prefixes.get(node, []), binary or self.binary]
-        words += ["--max-memory=256mb", "--memcached-port=0", "--log-format=pretty"]
-        words += [f"--bind={self.addresses[node]}", "--insecure", f"--cluster-secret-file={self.secret}"]
-        words += [f"--node-id=n{node}", f"--data-dir={self.data(node)}"]
-        words += [f"--join={others}" if join else f"--peers={others}", *self.flags]
-        with open(self.folder / f"n{node}.log", "a") as log:
-            log.write(f"--- started at {time.time():.3f}\n")
-            log.flush()
-            self.processes[node] = subprocess.Popen(words, stdout=log, stderr=subprocess.STDOUT)
+        """Starts a node. With `join`, it starts as a new member that contacts those nodes."""
+        self.data_directory(node).mkdir(exist_ok=True)
+        others = ",".join(f"{self.addresses[it]}:{PEER_PORT}" for it in join or self.initial_nodes if it != node)
+        command = [binary or self.binary, "--max-memory=256mb", "--memcached-port=0", "--log-format=pretty"]
+        command += [f"--bind={self.addresses[node]}", "--insecure", f"--cluster-secret-file={self.secret}"]
+        command += [f"--node-id=n{node}", f"--data-dir={self.data_directory(node)}"]
+        command += [f"--join={others}" if join else f"--peers={others}", *self.flags]
+        prefix = [*self.nsenter(node), *self.prefixes.get(node, [])]
+        self.processes[node] = ServerProcess(command, self.directory / f"n{node}.log", prefix=prefix)
 
-    def end(self, nodes, how=signal.SIGKILL):
-        """Ends nodes together."""
-        self.note_crashes(nodes)
+    def stop(self, nodes, signal_number=signal.SIGKILL):
+        """Signals all the nodes, then waits for them to exit."""
+        self.record_crashes(nodes)
         for node in nodes:
-            self.processes[node].send_signal(how)
-            self.hanging.discard(node)
+            self.processes[node].send_signal(signal_number)
+            self.paused.discard(node)
         for node in nodes:
             try:
-                self.processes[node].wait(STOP_S_MAX)
+                self.processes[node].wait_for_exit(STOP_S_MAX)
             except subprocess.TimeoutExpired:
-                self.crashes.append(f"node {node} did not end within {STOP_S_MAX} s of {how.name}")
-                self.processes[node].kill()
-                self.processes[node].wait()
+                self.crashes.append(f"node {node} did not exit within {STOP_S_MAX} s of {signal_number.name}")
 
-    def note_crashes(self, nodes):
-        """Notes which of these nodes have ended by themselves."""
+    def record_crashes(self, nodes):
+        """Records which of these nodes have exited unexpectedly."""
         for node in nodes:
-            if (code := self.processes[node].poll()) is not None:
-                self.crashes.append(f"node {node} had ended by itself with {code}")
+            if (code := self.processes[node].exit_code) is not None:
+                self.crashes.append(f"node {node} exited unexpectedly with {code}")
 
-    def hang(self, node):
+    def pause(self, node):
         self.processes[node].send_signal(signal.SIGSTOP)
-        self.hanging.add(node)
+        self.paused.add(node)
 
-    def go_on(self, node):
+    def resume(self, node):
         self.processes[node].send_signal(signal.SIGCONT)
-        self.hanging.discard(node)
+        self.paused.discard(node)
 
     def close(self):
-        """Ends the cluster, and forgets what it had."""
-        self.end(list(self.processes))
-        for node, address in self.addresses.items():
+        """Kills all nodes, and deletes their namespaces and data."""
+        self.stop(list(self.processes))
+        for node in self.addresses:
             run("ip", "link", "delete", f"v{node}")
             run("ip", "netns", "delete", f"n{node}")
-            shutil.rmtree(self.data(node), ignore_errors=True)
+            shutil.rmtree(self.data_directory(node), ignore_errors=True)
 
-    # Faults of the network.
+    # Network faults.
 
-    def cut(self, pairs):
-        """Drops what the first node of each pair sends to the second."""
+    def block(self, pairs):
+        """Drops all packets from the first node of each pair to the second."""
         senders = collections.defaultdict(list)
         for sender, receiver in pairs:
             senders[receiver].append(self.addresses[sender])
         for receiver, addresses in senders.items():
             self.drop(receiver, f"ip saddr {{ {', '.join(addresses)} }}")
 
-    def cut_off(self, node):
-        """Cuts a node off from all others."""
-        others = [it for it in self.alive() if it != node]
-        self.cut([(node, other) for other in others] + [(other, node) for other in others])
+    def isolate(self, node):
+        """Partitions a node from all others."""
+        others = [it for it in self.running() if it != node]
+        self.block([(node, other) for other in others] + [(other, node) for other in others])
 
-    def lose(self, percent):
-        """Loses a share of all packets between nodes."""
-        for node in self.alive():
+    def drop_packets(self, percent):
+        """Drops a percentage of the packets between nodes."""
+        for node in self.running():
             self.drop(node, f"ip saddr 10.77.0.10-10.77.0.254 numgen random mod 100 < {percent}")
 
-    def drop(self, receiver, what):
-        rules = f"table ip cut {{ chain in {{ type filter hook input priority 0; {what} drop; }}; }}"
-        run(*self.inside(receiver), "nft", "-f", "-", input=rules)
+    def drop(self, receiver, match):
+        rules = f"table ip cut {{ chain in {{ type filter hook input priority 0; {match} drop; }}; }}"
+        run(*self.nsenter(receiver), "nft", "-f", "-", input=rules)
 
     def heal(self):
         for node in self.addresses:
-            run(*self.inside(node), "nft", "flush", "ruleset")
+            run(*self.nsenter(node), "nft", "flush", "ruleset")
 
-    # What the cluster says of itself.
+    # Cluster state.
 
-    def alive(self):
-        running = [node for node, process in self.processes.items() if process.poll() is None]
-        return [node for node in running if node not in self.hanging]
+    def running(self):
+        """The nodes that have neither exited nor been paused."""
+        return [node for node, process in self.processes.items() if process.is_running() and node not in self.paused]
 
     def address(self, node):
         return self.addresses[node], CLIENT_PORT
 
     def status(self, node=None):
-        """What a node says of the cluster; None while it does not answer."""
+        """One node's CLUSTER STATUS, or None if the node cannot report it."""
         try:
-            with Connection(self.address(self.alive()[0] if node is None else node), 10) as connection:
+            with Connection(self.address(self.running()[0] if node is None else node), 10) as connection:
                 return json.loads(connection.call("CLUSTER", "STATUS"))
-        except (OSError, Refused, IndexError):
+        except (OSError, ErrorReply, IndexError):
             return None
 
     def leader(self):
         nodes = (self.status() or {"nodes": []})["nodes"]
-        return next((int(node["name"][1:]) for node in nodes if node["is_leader"]), self.alive()[0])
+        return next((int(node["name"][1:]) for node in nodes if node["is_leader"]), self.running()[0])
 
-    def wait_until(self, condition, s_max):
-        """Returns how long it took, or None."""
-        began_s = time.monotonic()
+    def wait_until(self, condition, wait_max_s):
+        """Returns the seconds waited, or None on a timeout."""
+        started_s = time.monotonic()
         while not condition():
-            if time.monotonic() - began_s > s_max:
+            if time.monotonic() - started_s > wait_max_s:
                 return None
             time.sleep(0.05)
-        return time.monotonic() - began_s
+        return time.monotonic() - started_s
 
-    def is_well(self):
-        """Whether all nodes that should run agree that nothing is left to do."""
+    def is_healthy(self):
+        """Whether every node reports all nodes up, and no group unserved, resynchronising or moving."""
         for node in self.processes:
-            status = self.status(node) if node in self.alive() else None
+            status = self.status(node) if node in self.running() else None
             if (
                 status is None
                 or any(status[it] for it in ("groups_unserved", "groups_copying", "groups_moving"))
@@ -206,68 +201,68 @@ class Cluster:
                 return False
         return True
 
-    def wait_until_well(self, s_max=RECOVERY_S_MAX):
-        return self.wait_until(self.is_well, s_max)
+    def wait_until_healthy(self, wait_max_s=RECOVERY_S_MAX):
+        return self.wait_until(self.is_healthy, wait_max_s)
 
-    def require_well(self, s_max=RECOVERY_S_MAX):
-        if self.wait_until_well(s_max) is None:
-            raise Stuck(f"the cluster is not well after {s_max} s: {self.summary()}")
+    def require_healthy(self, wait_max_s=RECOVERY_S_MAX):
+        if self.wait_until_healthy(wait_max_s) is None:
+            raise RecoveryTimeout(f"the cluster is not healthy after {wait_max_s} s: {self.summary()}")
 
     def summary(self):
-        """What is wrong, as far as the first node knows."""
+        """The state of the groups and nodes, as the first running node reports it."""
         status = self.status()
         if status is None:
-            return "no answer"
+            return "no reply"
         groups = [f"{status[it]} {it}" for it in status if it.startswith("groups_") and status[it]]
-        nodes = [f"{it['name']} {it['state']} with {it['copies']} copies" for it in status["nodes"]]
+        nodes = [f"{it['name']} {it['state']} with {it['copies']} replicas" for it in status["nodes"]]
         return ", ".join(groups + nodes)
 
-    # What an operator does.
+    # Membership changes.
 
     def join(self, node):
-        """Lets a new node join, and waits until it has its part."""
+        """Adds a node, and waits until rebalancing has finished."""
 
-        def has_its_part():
+        def is_rebalanced():
             status = self.status(0)
-            at_rest = ("groups_moving", "groups_copying", "groups_misplaced")
+            pending = ("groups_moving", "groups_copying", "groups_misplaced")
             return (
                 status is not None
                 and len(status["nodes"]) == len(self.processes)
                 and all(other["copies"] for other in status["nodes"])
-                and not any(status[it] for it in at_rest)
+                and not any(status[it] for it in pending)
             )
 
         self.start_new(node, join=[0])
-        if self.wait_until(has_its_part, RECOVERY_S_MAX) is None:
-            raise Stuck(f"node {node} has not got its part after {RECOVERY_S_MAX} s: {self.summary()}")
+        if self.wait_until(is_rebalanced, RECOVERY_S_MAX) is None:
+            raise RecoveryTimeout(f"node {node} is still joining after {RECOVERY_S_MAX} s: {self.summary()}")
 
     def start_new(self, node, join):
-        shutil.rmtree(self.data(node), ignore_errors=True)
+        shutil.rmtree(self.data_directory(node), ignore_errors=True)
         if node not in self.addresses:
-            self.give_address(node, f"10.77.0.{10 + node}")
+            self.assign_address(node, f"10.77.0.{10 + node}")
         if node in self.left:
-            # Otherwise the others would still want it to leave.
-            self.operate("stay", node)
+            # Otherwise the cluster would remove it again.
+            self.run_cluster_command("stay", node)
             self.left.discard(node)
         self.start(node, join)
 
-    def operate(self, command, node, via=0):
+    def run_cluster_command(self, command, node, via=0):
         address = f"{self.addresses[via]}:{CLIENT_PORT}"
         run(self.binary, "cluster", command, f"n{node}", "--connect", address)
 
     def leave(self, node, via=0, meanwhile=lambda: None):
-        """Lets a node leave, and stops it once the others do without it."""
+        """Removes a node from the cluster, then stops it. Calls `meanwhile` while the node drains."""
 
         def is_gone():
             status = self.status(via)
             return status is not None and all(other["name"] != f"n{node}" for other in status["nodes"])
 
-        self.operate("leave", node, via)
+        self.run_cluster_command("leave", node, via)
         meanwhile()
         if self.wait_until(is_gone, RECOVERY_S_MAX) is None:
-            raise Stuck(f"node {node} has not left after {RECOVERY_S_MAX} s: {self.summary()}")
-        # It may have ended already, as it was told to.
-        if self.processes[node].poll() != 0:
-            self.end([node], signal.SIGTERM)
+            raise RecoveryTimeout(f"node {node} has not left after {RECOVERY_S_MAX} s: {self.summary()}")
+        # A node that has left may already have exited cleanly.
+        if self.processes[node].exit_code != 0:
+            self.stop([node], signal.SIGTERM)
         del self.processes[node]
         self.left.add(node)

@@ -1,10 +1,10 @@
-"""Breaks a cluster of three nodes in every way that we know, while clients write and read. Checks that it
-keeps its promises: what was acknowledged is there, and no answer is older than one that somebody has had.
-Queues, streams, counters and scripts lose nothing, repeat nothing and are never torn, and replicas end up equal.
-`--only cut-off --flag=--consistency=one` must fail: that shows that violations are found.
+"""Injects faults into a three-node cluster under load, and checks its guarantees: no acknowledged write is lost,
+and every key is linearizable. Queues, streams, counters and scripts must lose nothing, duplicate nothing and stay
+atomic, and replicas must converge.
+`--only partition --flag=--consistency=one` must fail, which shows that the checkers detect violations.
 
-Each scenario has a seed, which decides who fails and when. It does not repeat a run exactly, as real nodes
-keep their own time. If something is wrong, the nodes' logs and the clients' history are kept.
+The seed determines which nodes fail and when. It does not reproduce a run exactly, because timing varies.
+After a violation, the server logs and the client history are kept.
 """
 
 import argparse
@@ -24,29 +24,29 @@ import tempfile
 import record
 from scenarios import SCENARIOS
 
-# Nodes that hang or are cut off have answered from the past. One that dies gets its replicas anew.
-SHORT = ("stop-short", "cut-off", "one-link", "deaf", "kill-in-snapshot")
+# Pauses and partitions are the likeliest causes of stale reads. The kill exercises resynchronisation.
+SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
 ROUND_S_MAX = 400
 
 
-def parse():
+def parse_args():
     parser = argparse.ArgumentParser(
         prog="tests/faults/run",
         description=__doc__,
-        epilog="\n".join(f"  {name:20}{scenario.summary}" for name, scenario in SCENARIOS.items()),
+        epilog="\n".join(f"  {name:26}{scenario.summary}" for name, scenario in SCENARIOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("binary", nargs="?", type=pathlib.Path, help="the node; may be left out to do --page alone")
+    add("binary", nargs="?", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
     add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}")
-    add("--only", action="append", choices=SCENARIOS, metavar="SCENARIO", help="this one; may be repeated")
-    add("--rounds", type=int, default=3, help="of each scenario")
-    add("--chaos", type=int, help="rounds of chaos, if not --rounds")
-    add("--seed", type=int, help="for all scenarios, instead of new ones")
-    add("--flag", action="append", default=[], help="for all nodes, as in --flag=--consistency=one")
-    add("--seeds", type=int, default=0, help="also simulate the copies of a key from so many seeds, with cargo")
-    add("--json", type=pathlib.Path, metavar="FILE", help="add the results to this record")
-    add("--page", type=pathlib.Path, help="show the record of --json in this page")
+    add("--only", action="append", choices=SCENARIOS, metavar="SCENARIO", help="run this scenario; repeatable")
+    add("--rounds", type=int, default=3, help="rounds of each scenario")
+    add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
+    add("--seed", type=int, help="seed for all scenarios; random by default")
+    add("--flag", action="append", default=[], help="a flag for all nodes, as in --flag=--consistency=one")
+    add("--seeds", type=int, default=0, help="also run the replication simulation with this many seeds; needs cargo")
+    add("--json", type=pathlib.Path, metavar="FILE", help="add the results to this file")
+    add("--page", type=pathlib.Path, help="write the results of --json into this Markdown page")
     options = parser.parse_args()
     if options.page and not options.json:
         parser.error("--page needs --json")
@@ -55,13 +55,13 @@ def parse():
     return options
 
 
-def wanted(options):
-    """The names of the scenarios, each with its rounds."""
+def selected_scenarios(options):
+    """The name and number of rounds of each scenario to run."""
     if not options.binary:
         return
     for name in options.only or (SHORT if options.short else SCENARIOS):
-        if SCENARIOS[name].begins_released and platform.machine() != "x86_64":
-            print(f"skipped: {name}: the release before was kept for x86-64 only", flush=True)
+        if SCENARIOS[name].starts_on_previous_release and platform.machine() != "x86_64":
+            print(f"skipped: {name}: the previous release is available for x86-64 only", flush=True)
         elif options.short:
             yield name, 1
         elif name == "chaos" and options.chaos is not None:
@@ -71,29 +71,29 @@ def wanted(options):
             yield name, options.rounds
 
 
-def play(options, name, seed, rounds, folder):
-    """Returns the result of a scenario, or None if it came to no end."""
-    folder.mkdir()
-    # Whatever it starts, mounts and connects is gone when it ends, or when this program does.
-    apart = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
-    program = [sys.executable, pathlib.Path(__file__).parent / "play.py"]
-    arguments = [options.binary, name, str(seed), str(rounds), folder, *options.flag]
+def run_scenario(options, name, seed, rounds, directory):
+    """Returns the scenario's result, or None if it crashed or timed out."""
+    directory.mkdir()
+    # The namespaces take all its processes, mounts and links with them when it or this program exits.
+    unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
+    program = [sys.executable, pathlib.Path(__file__).parent / "runner.py"]
+    arguments = [options.binary, name, str(seed), str(rounds), directory, *options.flag]
     try:
-        subprocess.run([*apart, *program, *arguments], check=True, timeout=ROUND_S_MAX * rounds)
-        result = json.loads((folder / "result.json").read_text())
+        subprocess.run([*unshare, *program, *arguments], check=True, timeout=ROUND_S_MAX * rounds)
+        result = json.loads((directory / "result.json").read_text())
     except (subprocess.SubprocessError, OSError) as error:
         print(f"  {error}", flush=True)
         result = None
     if result and not result["violations"]:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
     else:
-        for data in folder.glob("data-*"):
+        for data in directory.glob("data-*"):
             shutil.rmtree(data)
     return result
 
 
 def simulate(count):
-    """Simulates how copies agree, half of the seeds with a power failure. Stops at the first violation."""
+    """Runs the replication simulation, half of the seeds with a power failure. Stops at the first violation."""
     seed = random.randrange(1 << 40)
     command = ["cargo", "test", "--release", "--package", "velodrome-ring", "--test", "replication"]
     seeds = {"VELODROME_SEED": str(seed), "VELODROME_SEEDS": str(math.ceil(count / 2))}
@@ -115,45 +115,45 @@ def simulate(count):
         "rounds": sum(int(end) - int(begin) for begin, end, _ in passed),
         "operations": sum(int(operations) for *_, operations in passed),
         "undecided": 0,
-        "violations": {"simulation": len(failed)} if failed else {},
+        "violations": {"failed seed": len(failed)} if failed else {},
         "gaps_ms": [],
     }
 
 
 def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    options = parse()
+    options = parse_args()
     results, failed = {}, []
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-faults-"))
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-faults-"))
 
-    def keep(name, result):
+    def save_result(name, result):
         record.add(results, name, result)
         if options.json:
-            # At once, so that nothing is lost if this run is stopped.
-            sums = record.load(options.json)
-            record.add(sums, name, result)
-            record.save(options.json, sums)
+            # Saved after each scenario, so that an interrupted run keeps its results.
+            totals = record.load(options.json)
+            record.add(totals, name, result)
+            record.save(options.json, totals)
 
-    for name, rounds in wanted(options):
+    for name, rounds in selected_scenarios(options):
         seed = random.randrange(1_000_000) if options.seed is None else options.seed
         print(f"== {name} --seed {seed}", flush=True)
-        result = play(options, name, seed, rounds, folder / name)
+        result = run_scenario(options, name, seed, rounds, directory / name)
         if not result or result["violations"]:
             failed.append(f"{name} --seed {seed}")
         if result:
-            keep(name, result)
+            save_result(name, result)
     if options.seeds:
         print("== simulation", flush=True)
         result = simulate(options.seeds)
         failed += result["violations"]
-        keep(record.SIMULATION, result)
+        save_result(record.SIMULATION, result)
     if results:
         print(record.table(results))
     if options.page:
-        record.show(options.page, record.load(options.json))
+        record.update_page(options.page, record.load(options.json))
     if failed:
-        sys.exit(f"failed: {', '.join(failed)}; logs and histories are in {folder}")
-    folder.rmdir()
+        sys.exit(f"failed: {', '.join(failed)}; logs and histories are in {directory}")
+    directory.rmdir()
 
 
 if __name__ == "__main__":

@@ -1,77 +1,73 @@
-"""Plays one scenario and writes what came of it to `result.json` in FOLDER.
+"""Runs one scenario and writes the result to `result.json` in DIRECTORY.
 
-    play.py BINARY SCENARIO SEED ROUNDS FOLDER [FLAG...]
+    runner.py BINARY SCENARIO SEED ROUNDS DIRECTORY [FLAG...]
 
-`main.py` starts it as root, in namespaces that end with it.
+`main.py` starts it as root, in its own namespaces.
 """
 
 import collections
 import json
-import lzma
 import pathlib
 import random
 import sys
 import time
 
 import history
-from check import Verdict
+from cluster import NamespacedCluster, RecoveryTimeout, build_bridge, run
 from load import Load
-from nodes import Cluster, Stuck, build_bridge, run
+from node import extract_previous_release
 from scenarios import SCENARIOS
+from verdict import Verdict
 from workloads import Workloads
-from workloads.planted import check_the_checkers
+from workloads.self_test import test_checkers
 
-RELEASED = pathlib.Path(__file__).parent.parent / "released" / "velodrome.xz"
 SHOWN_MAX = 3
 
 
-class Play:
-    """The rounds of one scenario, on one cluster if it allows that."""
+class Runner:
+    """Runs the rounds of one scenario, reusing the cluster if the scenario allows it."""
 
-    def __init__(self, binary, name, seed, folder, flags):
-        self.name, self.seed, self.folder, self.scenario = name, seed, folder, SCENARIOS[name]
-        # With two cores, most requests cross from one to the other.
+    def __init__(self, binary, name, seed, directory, flags):
+        self.name, self.seed, self.directory, self.scenario = name, seed, directory, SCENARIOS[name]
+        # With two shards, most requests are forwarded between shards.
         self.options = {"flags": [f"--shards={1 + seed % 2}", *self.scenario.flags, *flags]}
         if self.scenario.has_workloads:
             self.options["flags"].append("--read-preference=nearest")
-        if self.scenario.begins_released:
-            released = folder / "data-released" / "velodrome"
-            released.parent.mkdir()
-            released.write_bytes(lzma.decompress(RELEASED.read_bytes()))
-            released.chmod(0o755)
-            self.options["released"] = released
-        if self.scenario.has_wrong_clocks:
-            self.options["prefixes"] = {0: with_clock("+2s"), 1: with_clock("-2s")}
+        if self.scenario.starts_on_previous_release:
+            (directory / "data-released").mkdir()
+            self.options["previous_binary"] = extract_previous_release(directory / "data-released")
+        if self.scenario.has_clock_skew:
+            self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
         if self.scenario.has_small_disk:
-            (folder / "data-1").mkdir()
-            run("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", folder / "data-1")
+            (directory / "data-1").mkdir()
+            run("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", directory / "data-1")
         self.binary, self.cluster = binary, None
         self.rng = random.Random(f"{seed} {name}")
         self.result = {"rounds": 0, "operations": 0, "undecided": 0, "gaps_ms": []}
         self.violations = collections.Counter()
 
-    def play(self, number):
+    def run_round(self, number):
         scenario = self.scenario
         if self.cluster and scenario.needs_new_cluster:
             self.cluster.close()
             self.cluster = None
-        self.cluster = cluster = self.cluster or Cluster(self.binary, self.folder, **self.options)
+        self.cluster = cluster = self.cluster or NamespacedCluster(self.binary, self.directory, **self.options)
         leader = cluster.leader()
-        nodes = [node for node in cluster.alive() if node != leader or not scenario.spares_leader]
+        nodes = [node for node in cluster.running() if node != leader or not scenario.spares_leader]
         load = Load(cluster, self.name, number, nodes, seed=self.seed, **scenario.load)
         try:
             workloads = Workloads(load) if scenario.has_workloads else None
-            time.sleep(scenario.lead_s)
-            scenario.play(cluster, load, self.rng)
-            cluster.require_well()
+            time.sleep(scenario.warmup_s)
+            scenario.inject(cluster, load, self.rng)
+            cluster.require_healthy()
             time.sleep(0.5)
         finally:
             load.finish()
-        cluster.note_crashes(cluster.processes)
+        cluster.record_crashes(cluster.processes)
         verdict = Verdict(cluster, load)
         found = verdict.violations
         if not scenario.keeps_writes:
-            found = {kind: texts for kind, texts in found.items() if kind == "never written"}
+            found = {kind: texts for kind, texts in found.items() if kind == "phantom value"}
         operations = len(load.operations)
         if workloads:
             for kind, text in workloads.violations():
@@ -80,13 +76,13 @@ class Play:
             operations += workloads.operations
         gap_s = verdict.longest_gap_s()
         if gap_s > scenario.gap_s_max:
-            found["out of use for too long"] = [f"{gap_s:.1f} s instead of {scenario.gap_s_max} s"]
+            found["unavailable for too long"] = [f"{gap_s:.1f} s, limit {scenario.gap_s_max} s"]
         if cluster.crashes:
             found["a node crashed or hung"] = cluster.crashes
             cluster.crashes = []
-        self.note(number, found)
+        self.report(number, found)
         if found:
-            (self.folder / f"history-{number}.json").write_text(json.dumps(load.operations))
+            (self.directory / f"history-{number}.json").write_text(json.dumps(load.operations))
         self.result["rounds"] += 1
         self.result["operations"] += operations
         self.result["undecided"] += verdict.undecided
@@ -95,37 +91,37 @@ class Play:
         print(f"  round {number + 1}: {operations} operations, longest gap {gap_s:.2f} s, ", end="")
         print(f"{sum(map(len, found.values()))} violations, errors: {errors or 'none'}", flush=True)
 
-    def note(self, number, found):
+    def report(self, number, found):
         for kind, texts in found.items():
             self.violations[kind] += len(texts)
             for text in texts[:SHOWN_MAX]:
                 print(f"  round {number + 1}: {kind}: {text}", flush=True)
 
 
-def with_clock(offset):
-    """Words before a command that let it see another time."""
+def clock_skew_prefix(offset):
+    """A command prefix that shifts the wall clock by `offset`."""
     library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
     return ["env", f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
 
 def main():
-    binary, name, seed, rounds, folder, *flags = sys.argv[1:]
+    binary, name, seed, rounds, directory, *flags = sys.argv[1:]
     history.test()
-    check_the_checkers()
-    # Names of network namespaces are files there.
+    test_checkers()
+    # `ip netns` stores its names under /run.
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
     build_bridge()
-    play = Play(binary, name, int(seed), pathlib.Path(folder), flags)
+    runner = Runner(binary, name, int(seed), pathlib.Path(directory), flags)
     for number in range(int(rounds)):
         try:
-            play.play(number)
-        except Stuck as error:
-            # The next round would only say the same.
-            play.note(number, {"not well in time": [str(error)]})
-            play.result["rounds"] += 1
+            runner.run_round(number)
+        except RecoveryTimeout as error:
+            # Further rounds would fail in the same way.
+            runner.report(number, {"recovery timeout": [str(error)]})
+            runner.result["rounds"] += 1
             break
-    play.result["violations"] = play.violations
-    (pathlib.Path(folder) / "result.json").write_text(json.dumps(play.result))
+    runner.result["violations"] = runner.violations
+    (pathlib.Path(directory) / "result.json").write_text(json.dumps(runner.result))
 
 
 if __name__ == "__main__":

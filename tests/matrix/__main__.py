@@ -21,21 +21,21 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--velodrome", required=True, help="path of the binary")
     parser.add_argument("--redis8", default=os.environ.get("REDIS_8"), help="path of a Redis 8")
     names = [topology.name for topology in TOPOLOGIES]
-    parser.add_argument("--topology", action="append", choices=names, help="only this; repeatable")
-    parser.add_argument("--mode", action="append", type=Mode, choices=list(Mode), help="likewise")
-    parser.add_argument("--command", action="append", type=str.lower, help="likewise: get, xinfo|groups")
+    parser.add_argument("--topology", action="append", choices=names, help="only this topology; repeatable")
+    parser.add_argument("--mode", action="append", type=Mode, choices=list(Mode), help="only this mode; repeatable")
+    parser.add_argument("--command", action="append", type=str.lower, help="only this command, such as xinfo|groups")
     parser.add_argument("--random", type=int, metavar="N", help="N random cases instead of the table")
-    parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="of the first random case")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="seed of the first random case")
     parser.add_argument("--known", action="store_true", help="show the known failures too")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="topologies at a time")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="topologies to run in parallel")
     options = parser.parse_args()
     if not options.redis8 or not os.access(options.redis8, os.X_OK):
-        parser.error("there is no Redis 8: install micromamba, or name one with --redis8")
+        parser.error("Redis 8 not found: install micromamba, or name one with --redis8")
     return options
 
 
 def choose_cases(options: argparse.Namespace, programs: Programs) -> tuple[list[Case], list[str]]:
-    """The cases to play, and what the table lacks."""
+    """The cases to run, and the table's coverage gaps."""
     cases = read_cases()
     with (
         deploy_reference(Reference.SINGLE_SHARD, programs) as node,
@@ -51,8 +51,10 @@ def choose_cases(options: argparse.Namespace, programs: Programs) -> tuple[list[
     return cases, gaps if cases else [*gaps, f"no case has {options.command}"]
 
 
-def play(options: argparse.Namespace, programs: Programs, cases: list[Case]) -> tuple[list[Failure], list[str]]:
-    """The failures on all chosen topologies, and why some could not be finished."""
+def run_topologies(
+    options: argparse.Namespace, programs: Programs, cases: list[Case]
+) -> tuple[list[Failure], list[str]]:
+    """The failures on all selected topologies, and the errors that aborted any of them."""
     failures, errors = [], []
     started = time.monotonic()
     # Forked workers would all try the same ports.
@@ -67,11 +69,11 @@ def play(options: argparse.Namespace, programs: Programs, cases: list[Case]) -> 
             try:
                 result = run.result()
             except (OSError, AssertionError) as error:
-                errors.append(f"{runs[run].name} was not finished: {error}")
+                errors.append(f"{runs[run].name} was aborted: {error}")
                 continue
             failures += result.failures
             elapsed_s = time.monotonic() - started
-            print(f"  {runs[run].name}: {result.played} cases played, at {elapsed_s:.0f} s", flush=True)
+            print(f"  {runs[run].name}: {result.executed} cases run, at {elapsed_s:.0f} s", flush=True)
     return failures, errors
 
 
@@ -79,7 +81,7 @@ def main() -> int:
     options = parse_args()
     programs = Programs(os.path.abspath(options.velodrome), "redis-server", options.redis8)
     cases, errors = choose_cases(options, programs)
-    failures, unfinished = play(options, programs, cases)
+    failures, unfinished = run_topologies(options, programs, cases)
     errors += unfinished
     known = read_known_failures()
     new = [failure for failure in failures if not any(it.covers(failure) for it in known)]

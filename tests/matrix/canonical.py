@@ -1,4 +1,4 @@
-"""Removes from replies what Redis leaves open: the moment, and the order of hash tables."""
+"""Normalises what Redis leaves unspecified in replies: times, and the order of hash tables."""
 
 import re
 import time
@@ -15,13 +15,13 @@ SMALL_HASH_FIELDS_MAX = 128
 SMALL_HASH_VALUE_LEN_MAX = 64
 INTEGER = re.compile(rb"0|-?[1-9]\d{0,17}")
 LONG_NUMBER = re.compile(rb"-?(\d+\.\d{10,}(e[-+]\d+)?|\d{18,19}|\d(\.\d+)?e\+1[78])")
-# Of XINFO: times, and how Redis stores a stream.
+# XINFO fields that report times or Redis's internal layout.
 INCIDENTAL_FIELDS = (b"radix-tree-keys", b"radix-tree-nodes", b"seen-time", b"idle")
 LATER_FIELDS = re.compile(rb"active-time|inactive|idmp-.*|pids-.*|iids-.*")
 
 
 def canonical(command: str, reply: Reply, *, ordered: bool = True) -> Reply:
-    """Not `ordered` if a collection that is small may have been large: Redis then has lost its order."""
+    """Pass `ordered=False` if a small collection may once have been large: Redis then no longer keeps its order."""
     rule = (
         (None if ordered else UNORDERED_RULES.get(command))
         or RULES.get(command)
@@ -39,7 +39,7 @@ def through_lua(reply: Reply) -> Reply:
 
 
 def type_of(reply: Reply) -> Reply:
-    """What is compared of a request marked `?`."""
+    """The only part of the reply that is compared for a request marked `?`."""
     return Frame(b"+", reply.kind if isinstance(reply, Frame) else type(reply).__name__.encode())
 
 
@@ -121,7 +121,7 @@ def _expiry_time(per_second: int) -> Callable[[Reply], Reply]:
         if not isinstance(reply, int) or reply < 0:
             return reply
         if reply > ABSOLUTE_FROM_S * per_second:
-            # A node keeps time by a monotonic clock, from which the system's may drift.
+            # A node uses a monotonic clock, which may drift from the wall clock.
             return round(reply, -2) if per_second == 1000 else reply
         return b"in about %d s" % (round((reply / per_second - time.time()) / TTL_STEP_S) * TTL_STEP_S)
 

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from matrix.resp import OK, QUEUED, Connection, Frame, Reply, Words, as_bytes, elements_of, error_of
 from matrix.table import Instance, Mode, slot_of
-from matrix.topologies import CLUSTER_PORT_OFFSET, Deployment
+from matrix.topologies import Deployment
+from node import CLUSTER_PORT_OFFSET
 
 NO_REPLY = Frame(b"+", b"(no reply)")
 PIPELINED_CASES_MAX = 32
@@ -17,7 +18,7 @@ BLOCKED_POLLS_MAX = 50
 
 @dataclasses.dataclass(frozen=True)
 class Client:
-    """A plain client stays with one node. A cluster client begins there and follows MOVED."""
+    """A plain client stays on one node. A cluster client starts there and follows MOVED."""
 
     node: int = 0
     cluster: bool = False
@@ -30,7 +31,7 @@ class Client:
         return deployment.ports[self.node] + (CLUSTER_PORT_OFFSET if self.cluster else 0)
 
 
-class Player:
+class Executor:
     """Sends cases in one mode, and returns one reply for each of their requests."""
 
     def __init__(self, deployment: Deployment, client: Client, mode: Mode, protocol: int) -> None:
@@ -44,25 +45,25 @@ class Player:
         for connection in self._connections.values():
             connection.close()
 
-    def play(self, instances: list[Instance]) -> dict[Instance, list[Reply]]:
+    def execute(self, instances: list[Instance]) -> dict[Instance, list[Reply]]:
         replies: dict[Instance, list[Reply]] = {}
         pending = {instance: self._first_port(instance) for instance in instances}
         for _ in range(REDIRECTS_MAX):
             for port in sorted(set(pending.values())):
-                replies |= self._play_at(port, [it for it in pending if pending[it] == port])
+                replies |= self._execute_at(port, [it for it in pending if pending[it] == port])
             if not self._client.cluster:
                 break
-            # The whole case is sent again, so a write that was not redirected shows as done twice.
+            # The whole case is resent, so a write that was applied instead of redirected shows up twice.
             pending = {it: moved for it in pending if (moved := _redirect(it, replies[it]))}
         return replies
 
     def _first_port(self, instance: Instance) -> int:
-        # For cluster clients, commands on all keys cover those of one node, and so does a connection's state.
+        # For cluster clients, keyspace-wide commands and connection state apply to one node only.
         if self._client.cluster and instance.keys and (instance.case.isolated or instance.case.session):
             return self._deployment.cluster_port_of(slot_of(instance.prefix))
         return self._client.port(self._deployment)
 
-    def _play_at(self, port: int, instances: list[Instance]) -> dict[Instance, list[Reply]]:
+    def _execute_at(self, port: int, instances: list[Instance]) -> dict[Instance, list[Reply]]:
         if port not in self._connections:
             self._connections[port] = Connection(port, self._protocol)
         shared = self._connections[port]
@@ -117,9 +118,9 @@ class Player:
 
 
 def _in_transaction(connection: Connection, instance: Instance) -> list[Reply]:
-    """The elements of EXEC's reply. If it has none, why each request was not run."""
-    begun, *queued, result = connection.pipeline([("MULTI",), *instance.requests, ("EXEC",)])
-    assert begun == OK, f"{instance.case}: MULTI answered {begun!r}"
+    """The elements of EXEC's reply or, if the transaction was aborted, the error for each request."""
+    multi_reply, *queued, result = connection.pipeline([("MULTI",), *instance.requests, ("EXEC",)])
+    assert multi_reply == OK, f"{instance.case}: MULTI returned {multi_reply!r}"
     if isinstance(result, list) and len(result) == len(queued) == queued.count(QUEUED):
         return result
     return [result if reply == QUEUED else reply for reply in queued]

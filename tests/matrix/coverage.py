@@ -1,4 +1,4 @@
-"""Holds the cases against the node's command table, so that no command or option is left out."""
+"""Checks the cases against the node's command table, so that every command and option is covered."""
 
 import collections
 from collections.abc import Iterator
@@ -9,19 +9,19 @@ from matrix.topologies import Deployment
 
 
 def gaps(node: Deployment, redis7: Deployment, redis8: Deployment, cases: list[Case]) -> Iterator[str]:
-    """What the table lacks, a line each."""
+    """Describes each command or option that the cases do not cover."""
     ours = _syntax(node)
     in_redis = _syntax(redis7).keys() | _syntax(redis8).keys()
     uses = collections.defaultdict(list)
     for case in cases:
         for request in case.requests:
-            if "!" not in request.marks or case.refused:
+            if "!" not in request.marks or case.rejected:
                 uses[request.command].append((case, request))
     for command, (options, has_keys) in sorted(ours.items()):
         if command not in uses:
             yield f"{command} has no request that succeeds"
             continue
-        # A standalone Redis refuses the commands of Redis Cluster.
+        # A standalone Redis rejects the commands of Redis Cluster.
         is_comparable = command in in_redis and not command.startswith(("cluster|", "asking", "readonly", "readwrite"))
         if is_comparable and all(case.reference is Reference.SINGLE_SHARD for case, _ in uses[command]):
             yield f"{command} is not compared with Redis"

@@ -1,4 +1,4 @@
-"""Differences that a run has found, and the list of those that are known."""
+"""The differences found in a run, and the list of known failures."""
 
 import collections
 import dataclasses
@@ -6,7 +6,7 @@ import enum
 import fnmatch
 from collections.abc import Iterator
 
-from matrix.table import FOLDER, lines_of
+from matrix.table import DIRECTORY, lines_of
 
 SHOWN_LEN_MAX = 400
 
@@ -46,7 +46,7 @@ class Failure:
 
 @dataclasses.dataclass(frozen=True)
 class KnownFailure:
-    """One command of one line of known_failures.txt. Each field holds patterns as in a shell."""
+    """One command of one line of known_failures.txt. The fields are glob patterns."""
 
     line: int
     topologies: tuple[str, ...]
@@ -71,7 +71,7 @@ class KnownFailure:
 
 def read_known_failures() -> list[KnownFailure]:
     known = []
-    for number, line in lines_of(FOLDER / "known_failures.txt"):
+    for number, line in lines_of(DIRECTORY / "known_failures.txt"):
         topologies, modes, layout, aspect, found, expected, commands = map(str.strip, line.split(" | "))
         where = tuple(topologies.split()), tuple(modes.split())
         known += [

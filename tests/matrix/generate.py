@@ -1,16 +1,16 @@
-"""Random cases for long runs by hand, from the grammar of the commands that have keys."""
+"""Random cases for long manual runs, generated from the grammar of the commands that take keys."""
 
 import random
 
-from grammar import Grammar
-from histories import Differences, name_of
+from command_grammar import Grammar
 from matrix.canonical import TTL_STEP_S
 from matrix.resp import Reply, error_of
 from matrix.table import Case, Reference, Request
 from matrix.topologies import Deployment
+from redis_differential import Differences, name_of
 
 REQUESTS_MAX = 6
-# The fixtures that commands of each group meet; the others meet all of them.
+# The fixtures used with each command group. Generic commands use all of them.
 FIXTURES = {
     "string": ("string", "string2", "number", "volatile"),
     "bitmap": ("string", "binary", "number"),
@@ -22,16 +22,16 @@ FIXTURES = {
     "stream": ("stream", "stream2", "queue", "queue2"),
 }
 # KEYS sees other cases, and Redis sorts equal elements in any order.
-LEFT_OUT = {"keys", "sort", "sort_ro"}
-DELIBERATE = Differences().commands
+EXCLUDED = {"keys", "sort", "sort_ro"}
+INTENTIONAL = Differences().commands
 
 
 def random_cases(seed: int, count: int, redis: Deployment, node: Deployment) -> list[Case]:
     grammar = Grammar(redis.nodes[0], node.nodes[0])
-    # Whole steps both as seconds and as milliseconds.
+    # Multiples of TTL_STEP_S, whether read as seconds or as milliseconds.
     grammar.long_times = range(TTL_STEP_S * 1000, TTL_STEP_S * 10_000, TTL_STEP_S * 1000)
     names_of: dict[str, list[str]] = {}
-    for name in sorted(set(grammar.names) - LEFT_OUT):
+    for name in sorted(set(grammar.names) - EXCLUDED):
         names_of.setdefault(grammar.groups[name], []).append(name)
     return [_random_case(number, grammar, names_of) for number in range(seed, seed + count)]
 
@@ -50,8 +50,8 @@ def _random_case(seed: int, grammar: Grammar, names_of: dict[str, list[str]]) ->
     return Case(f"seed {seed}", tuple(requests), reference, generated=True)
 
 
-def is_deliberate(request: Request, found: Reply, expected: Reply) -> bool:
+def is_intentional(request: Request, found: Reply, expected: Reply) -> bool:
     """Whether differences.txt allows these replies to a random request to differ."""
     name = name_of(tuple(word.decode() for word in request.words))
-    has_two_mistakes = name.startswith(("x", "geo")) and error_of(found) and (error_of(expected) or not expected)
-    return bool(has_two_mistakes) or name in DELIBERATE
+    has_two_errors = name.startswith(("x", "geo")) and error_of(found) and (error_of(expected) or not expected)
+    return bool(has_two_errors) or name in INTENTIONAL

@@ -1,4 +1,4 @@
-"""Plays a batch of cases on a deployment, and collects everything that a user could see of it."""
+"""Runs a batch of cases on a deployment, and collects every user-visible result."""
 
 import collections
 import contextlib
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from matrix.canonical import canonical, through_lua, type_of, unordered_pairs
-from matrix.clients import Client, Player
+from matrix.clients import Client, Executor
 from matrix.resp import (
     Connection,
     Reply,
@@ -21,9 +21,10 @@ from matrix.resp import (
     show,
 )
 from matrix.table import Instance, Mode, Reference
-from matrix.topologies import ALL_EVENTS, CLUSTER_PORT_OFFSET, Deployment
+from matrix.topologies import ALL_EVENTS, Deployment
+from node import CLUSTER_PORT_OFFSET
 
-# The cases use no others.
+# The only databases that the cases use.
 DATABASES = (0, 1)
 ATTEMPTS_MAX = 3
 BACKGROUND_SAVES = ("bgsave", "bgrewriteaof")
@@ -59,12 +60,12 @@ class Conditions:
 
 
 def observe(deployment: Deployment, batch: list[Instance], client: Client, conditions: Conditions) -> Observation:
-    """Plays the batch again if a cluster was unavailable, as it rightly is when the machine stalls for a second."""
+    """Retries the batch if the cluster was unavailable, which is expected when the machine stalls for a second."""
     for _ in range(ATTEMPTS_MAX - 1):
         try:
             return _observe_once(deployment, batch, client, conditions)
         except Unavailable as error:
-            print(f"  playing {len(batch)} cases again after {error}", flush=True)
+            print(f"  retrying {len(batch)} cases after {error}", flush=True)
             deployment.await_recovery()
     return _observe_once(deployment, batch, client, conditions)
 
@@ -75,13 +76,13 @@ def _observe_once(deployment: Deployment, batch: list[Instance], client: Client,
         admin = stack.enter_context(Connection(deployment.ports[client.node]))
         _load_fixtures(admin, batch)
         subscriber = stack.enter_context(contextlib.closing(Subscriber(deployment, client, protocol)))
-        # Those of the fixtures may still be on their way.
+        # The fixtures' notifications may still be in flight.
         subscriber.drain(admin)
-        player = stack.enter_context(contextlib.closing(Player(deployment, client, mode, protocol)))
+        executor = stack.enter_context(contextlib.closing(Executor(deployment, client, mode, protocol)))
         settings = {} if conditions.events == ALL_EVENTS else {"notify-keyspace-events": conditions.events}
-        # Unlike filling the node up, a limit below what is in use leaves no free memory by chance.
+        # Filling the node could leave some free memory. A limit below current usage cannot.
         with deployment.configured(settings | ({"maxmemory": "1"} if conditions.full else {})):
-            replies = player.play(batch)
+            replies = executor.execute(batch)
         if any(it.command in BACKGROUND_SAVES for it in batch[0].case.requests):
             deployment.await_background_saves()
         notifications = subscriber.drain(admin)
@@ -169,7 +170,7 @@ class Subscriber:
 
     def close(self) -> None:
         for connection in self._connections:
-            # Closing alone would leave it to chance whether the next PUBLISH counts this subscriber.
+            # After a plain close, the next PUBLISH might still count this subscriber.
             with contextlib.suppress(OSError):
                 connection.send([("RESET",)])
                 while elements_of(connection.read()) is not None:

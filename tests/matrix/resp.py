@@ -36,7 +36,7 @@ def error_of(reply: Reply) -> bytes | None:
 
 
 def elements_of(reply: Reply) -> list[Reply] | None:
-    """The elements of an array, set, map or push; those of a map are keys and values in turn."""
+    """The elements of an array, set, map or push; those of a map are alternating keys and values."""
     inner = reply.value if isinstance(reply, Frame) else reply
     return inner if isinstance(inner, list) else None
 
@@ -127,7 +127,7 @@ class Connection:
             return [self.read() for _ in range(int(rest))]
         if kind in b"~>%":
             elements = [self.read() for _ in range(int(rest) * (2 if kind == b"%" else 1))]
-            # A server may invalidate a client's cache whenever it likes.
+            # Invalidation messages may arrive at any time.
             return self.read() if kind == b">" and elements[0] == b"invalidate" else Frame(kind, elements)
         if kind == b"=":
             return Frame(kind, self._read_string(int(rest)))

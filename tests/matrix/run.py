@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from matrix.clients import Client
 from matrix.failures import Aspect, Cell, Failure
-from matrix.generate import is_deliberate
+from matrix.generate import is_intentional
 from matrix.observe import DATABASES, Address, ByKey, Conditions, Observation, list_keys, observe, read_contents
 from matrix.resp import OK, Connection, Frame, Reply, error_of, show
 from matrix.table import Case, Instance, Layout, Mode, Reference, instances
@@ -22,7 +22,7 @@ REPLICATION_WAIT_MAX_S = 10
 @dataclasses.dataclass
 class Result:
     failures: list[Failure] = dataclasses.field(default_factory=list)
-    played: int = 0
+    executed: int = 0
 
 
 def run_topology(topology: Topology, programs: Programs, cases: list[Case], modes: list[Mode]) -> Result:
@@ -42,7 +42,7 @@ def run_topology(topology: Topology, programs: Programs, cases: list[Case], mode
 
 
 class Comparison:
-    """A deployment under test beside one reference."""
+    """Compares a deployment under test with one reference server."""
 
     def __init__(self, topology: Topology, deployment: Deployment, oracle: Deployment, result: Result) -> None:
         self._topology = topology
@@ -67,27 +67,27 @@ class Comparison:
         for mode, protocol in itertools.product(modes, PROTOCOLS):
             yield Conditions(mode, protocol, self._topology.full)
         if self._topology.filters_events and Mode.PIPELINED in modes:
-            # Notifications take another path through the node, so "" tests the usual one.
+            # Enabling notifications changes the code path, so "" covers the default one.
             for events in ("", "Kg", "E$", "Kl", "Es", "Kh", "Ez", "Kt"):
                 yield Conditions(Mode.PIPELINED, 2, self._topology.full, events)
 
     def _applies(self, case: Case, mode: Mode) -> bool:
-        # When it is full, Redis 7.0 queues no command at all. Redis 8 does, so it cannot be the reference.
-        is_undecided = self._topology.full and mode is Mode.MULTI and case.reference is Reference.REDIS_8
-        return mode in case.modes and not is_undecided
+        # Over maxmemory, Redis 7.0 queues no command at all. Redis 8 does, so it cannot be the reference.
+        lacks_reference = self._topology.full and mode is Mode.MULTI and case.reference is Reference.REDIS_8
+        return mode in case.modes and not lacks_reference
 
     def _compare_getkeys(self, client: Client, chosen: list[Instance]) -> None:
         cell = Cell(self._topology.name, client.kind, client.node, Mode.BARE, 2)
-        asked = [
+        queries = [
             (instance, request, ("COMMAND", subcommand, *words))
             for instance in chosen
             for request, words in zip(instance.case.requests, instance.requests, strict=True)
             for subcommand in ("GETKEYS", "GETKEYSANDFLAGS")
             if "!" not in request.marks and not instance.case.generated
         ]
-        requests = [words for *_, words in asked]
+        requests = [words for *_, words in queries]
         with Connection(client.port(self._deployment)) as ours, Connection(self._oracle.ports[0]) as theirs:
-            replies = zip(asked, ours.pipeline(requests), theirs.pipeline(requests), strict=True)
+            replies = zip(queries, ours.pipeline(requests), theirs.pipeline(requests), strict=True)
         for (instance, request, words), found, expected in replies:
             if found != expected:
                 subject = f"COMMAND {words[1]!s} {request}"
@@ -104,31 +104,31 @@ class Comparison:
             if not batch:
                 return
         found = observe(self._deployment, batch, client, conditions)
-        self._result.played += len(batch)
-        # A case is reported once: after a wrong reply, other contents are no news.
-        settled = set(by_prefix.values()) - set(batch)
+        self._result.executed += len(batch)
+        # Report each case once: after a wrong reply, different contents are expected.
+        reported = set(by_prefix.values()) - set(batch)
         for instance in batch:
             if not self._replies_agree(cell, instance, found.replies[instance], expected.replies[instance]):
-                settled.add(instance)
+                reported.add(instance)
 
-        def compare(aspect: Aspect, ours: ByKey, theirs: ByKey, settled: set[Instance]) -> None:
+        def compare(aspect: Aspect, ours: ByKey, theirs: ByKey, reported: set[Instance]) -> None:
             for address in _differing(ours, theirs):
                 instance = by_prefix.get(address[1].partition(b":")[0] + b":", batch[0])
-                if instance not in settled:
-                    settled.add(instance)
+                if instance not in reported:
+                    reported.add(instance)
                     subject = f"{show(address[1])} in {show(address[0])}"
                     self._fail(cell, instance, aspect, subject, ours.get(address), theirs.get(address))
 
-        compare(Aspect.CONTENTS, found.contents, expected.contents, settled)
-        compare(Aspect.NOTIFICATIONS, found.notifications, expected.notifications, settled)
+        compare(Aspect.CONTENTS, found.contents, expected.contents, reported)
+        compare(Aspect.NOTIFICATIONS, found.notifications, expected.notifications, reported)
         if self._topology.nodes > 1:
             for port in self._deployment.ports:
                 primary = _with_coarse_expiry(found.contents)
-                # The run has failed by then, and need not wait for each further difference.
-                has_differed = any(it.aspect is Aspect.REPLICA for it in self._result.failures)
-                wait_s = REPLICATION_WAIT_MAX_S / (200 if has_differed else 1)
+                # After one replica failure the run has failed anyway, so do not wait long for the rest.
+                has_failed = any(it.aspect is Aspect.REPLICA for it in self._result.failures)
+                wait_s = REPLICATION_WAIT_MAX_S / (200 if has_failed else 1)
                 compare(Aspect.REPLICA, _read_replica(port, batch, primary, wait_s), primary, set())
-        if self._topology.logged:
+        if self._topology.has_aof:
             self._deployment.restart()
             with Connection(self._deployment.ports[0]) as connection:
                 recovered = read_contents(connection, list_keys(connection), batch)
@@ -138,15 +138,15 @@ class Comparison:
         if found == expected:
             return True
         differing = [it for it in zip(instance.case.requests, found, expected, strict=True) if it[1] != it[2]]
-        # A refusal explains the other differences, but EXECABORT only says that there was one.
+        # Report a rejection first, as it explains the other differences. EXECABORT only refers to one.
         request, ours, theirs = min(differing, key=lambda it: not error_of(it[1]) or _is_error(it[1], b"EXECABORT"))
         # As in Redis Cluster.
-        is_refused = cell.client == "cluster" and instance.layout is Layout.UNTAGGED
-        is_excused = instance.case.generated and is_deliberate(request, ours, theirs)
-        # A cluster client sends it to every node, and each must accept what the first has done for all.
+        may_be_rejected = cell.client == "cluster" and instance.layout is Layout.UNTAGGED
+        is_excused = instance.case.generated and is_intentional(request, ours, theirs)
+        # Cluster clients send FUNCTION DELETE to every node, so a repeat must succeed after the first has deleted it.
         is_repeated = cell.client == "cluster" and ours == OK and _is_error(theirs, b"ERR Library not found")
         is_excused |= is_repeated
-        if not (is_excused or is_refused and _is_error(ours, b"CROSSSLOT", b"ERR SORT: BY and GET")):
+        if not (is_excused or may_be_rejected and _is_error(ours, b"CROSSSLOT", b"ERR SORT: BY and GET")):
             self._fail(cell, instance, Aspect.REPLY, str(request), ours, theirs, request.command)
         return False
 
@@ -178,14 +178,14 @@ def _is_one_request(instance: Instance) -> bool:
     return len(instance.requests) == 1 and not instance.case.isolated
 
 
-def _is_error(reply: Reply, *beginnings: bytes) -> bool:
-    return (error_of(reply) or b"").startswith(beginnings)
+def _is_error(reply: Reply, *prefixes: bytes) -> bool:
+    return (error_of(reply) or b"").startswith(prefixes)
 
 
 def _check_marks(reference: Observation) -> None:
-    """A request that fails by accident tests nothing, so the table says which ones fail."""
+    """Checks the `!` marks against the reference, because a request that fails by accident tests nothing."""
     wrong = {
-        f"{instance.case.origin}: the reference answers {request} with {show(reply)}"
+        f"{instance.case.origin}: the reference replies to {request} with {show(reply)}"
         for instance, replies in reference.replies.items()
         for request, reply in zip(instance.case.requests, replies, strict=True)
         if ("!" in request.marks) != bool(error_of(reply) or reply == Frame(b"+", b"-")) and not instance.case.generated
@@ -206,7 +206,7 @@ def _with_coarse_expiry(contents: ByKey) -> ByKey:
 
 
 def _read_replica(port: int, batch: list[Instance], primary: ByKey, wait_s: float) -> ByKey:
-    """What a node's own replicas hold, once they have caught up with their primaries."""
+    """The contents of a node's local replicas, once they have caught up with their primaries."""
     pending: list[Address] = [*{*primary, *((DATABASES[0], key) for it in batch for key in it.keys)}]
     contents: ByKey = {}
     deadline = time.monotonic() + wait_s

@@ -1,11 +1,11 @@
 """The table of cases: reads `cases/*.txt` and `fixtures.txt`, and gives their keys names.
 
-A case is a line of requests, separated by ` ; ` and quoted as in a shell. `$name` is a key of this
-case alone; if `fixtures.txt` has that name, the key holds that data when the case begins. A mark
-before a request changes what is expected:
+A case is a line of requests, separated by ` ; ` and quoted as in a shell. `$name` is a key private to the
+case; if `fixtures.txt` has that name, the key starts with that data. A mark before a request changes what is
+expected:
 
     !   it fails; any other request must succeed on the reference
-    ?   only the type of its reply is compared, as it describes the server or the moment
+    ?   only the type of its reply is compared, as it describes the server or the current time
     ~   it has no reply
     &   the second of two: another connection sends it while the first is blocked
 
@@ -15,7 +15,7 @@ A line in brackets sets options for the cases below it:
     modes=A,B        the only modes in which these requests can be sent
     session          it changes its connection, so it gets a new one
     isolated         it reads or changes all keys, so no other case's keys exist meanwhile
-    refused          it cannot succeed here, or would stop the node: its refusal counts as coverage
+    rejected         it cannot succeed here, or would stop the node: its error reply counts as coverage
 """
 
 import binascii
@@ -29,7 +29,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 
-FOLDER = pathlib.Path(__file__).parent
+DIRECTORY = pathlib.Path(__file__).parent
 PLACEHOLDER = re.compile(rb"\$([a-z]\w*)")
 SLOTS = 16384
 CONTAINERS = {"acl", "client", "cluster", "command", "config", "function", "latency", "memory", "object", "pubsub"}
@@ -86,8 +86,8 @@ class Case:
     modes: frozenset[Mode] = frozenset(Mode)
     session: bool = False
     isolated: bool = False
-    refused: bool = False
-    # Made by the grammar, so it may meet what differences.txt lists.
+    rejected: bool = False
+    # Randomly generated, so it may hit an intentional difference from differences.txt.
     generated: bool = False
 
     @functools.cached_property
@@ -128,7 +128,7 @@ def instances(cases: list[Case], owner: Callable[[int], int], owners: int) -> li
     """Each case with a hash tag, and without one if it has several keys. `owner` maps slots."""
     found = []
     for case in cases:
-        # Of the text, so that a case has the same keys whichever others are played.
+        # Hash the text, so that a case's keys do not depend on which other cases run.
         stem = hashlib.sha1(f"{case.origin.partition(':')[0]} {case}".encode()).hexdigest()[:12].encode()
         found.append(Instance(case, Layout.TAGGED, b"{%b}:" % stem))
         if len(case.keys) > 1:
@@ -136,7 +136,7 @@ def instances(cases: list[Case], owner: Callable[[int], int], owners: int) -> li
             suffixes = (b".%d" % number for number in range(SLOTS))
             suffix = next(it for it in suffixes if owners == 1 or owner(slot_of(first + it)) != owner(slot_of(second)))
             found.append(Instance(case, Layout.UNTAGGED, stem + b":", suffix))
-    assert len({it.prefix for it in found}) == len(found), "a case stands twice in the table"
+    assert len({it.prefix for it in found}) == len(found), "a case appears twice in the table"
     return found
 
 
@@ -147,7 +147,7 @@ def slot_of(key: bytes) -> int:
 
 def read_cases() -> list[Case]:
     cases = []
-    for path in sorted((FOLDER / "cases").glob("*.txt")):
+    for path in sorted((DIRECTORY / "cases").glob("*.txt")):
         section = Case("", ())
         for number, line in lines_of(path):
             if line.startswith("["):
@@ -160,7 +160,7 @@ def read_cases() -> list[Case]:
 
 @functools.cache
 def fixtures() -> dict[bytes, tuple[Request, ...]]:
-    rows = (line.split(": ", 1) for _, line in lines_of(FOLDER / "fixtures.txt"))
+    rows = (line.split(": ", 1) for _, line in lines_of(DIRECTORY / "fixtures.txt"))
     return {name.encode(): _requests(text) for name, text in rows}
 
 
@@ -175,7 +175,7 @@ def lines_of(path: pathlib.Path) -> Iterator[tuple[int, str]]:
 
 def _section(line: str) -> Case:
     options = dict(option.partition("=")[::2] for option in line.strip("[]").split())
-    unknown = options.keys() - {"reference", "modes", "session", "isolated", "refused"}
+    unknown = options.keys() - {"reference", "modes", "session", "isolated", "rejected"}
     assert not unknown, f"unknown options in {line}"
     return Case(
         origin="",
@@ -184,7 +184,7 @@ def _section(line: str) -> Case:
         modes=frozenset(map(Mode, options.get("modes", ",".join(Mode)).split(","))),
         session="session" in options,
         isolated="isolated" in options,
-        refused="refused" in options,
+        rejected="rejected" in options,
     )
 
 
@@ -204,7 +204,7 @@ def _expanded(token: str) -> list[bytes]:
         numbers = range(int(series[1]))
         return [it.replace("#", str(number)).encode() for number in numbers for it in parts]
     if dump := re.fullmatch(r"<(\w+)-dump>", token):
-        dumps = dict(line.split(": ") for _, line in lines_of(FOLDER / "dumps.txt"))
+        dumps = dict(line.split(": ") for _, line in lines_of(DIRECTORY / "dumps.txt"))
         return [bytes.fromhex(dumps[dump[1]])]
     if repeated := re.fullmatch(r"<(.)\*(\d+)>", token):
         return [repeated[1].encode() * int(repeated[2])]

@@ -9,10 +9,8 @@ from collections.abc import Callable, Iterator
 from harness import eventually
 from matrix.resp import Connection, as_bytes, as_list
 from matrix.table import SLOTS, Reference, slot_of
-from node import Node, Shape
-from nodes import Nodes
+from node import CLUSTER_PORT_OFFSET, Cluster, Node, NodeConfig
 
-CLUSTER_PORT_OFFSET = 10_000
 SLOTS_PER_GROUP = 32
 SAVE_WAIT_MAX_S = 60
 ALL_EVENTS = "KEA"
@@ -23,20 +21,20 @@ class Topology:
     name: str
     shards: int
     nodes: int = 1
-    # It has an append-only log, and is restarted after each batch of cases.
-    logged: bool = False
+    # The append-only log is enabled, and the node restarts after each batch of cases.
+    has_aof: bool = False
     # It is over its memory limit under noeviction while the cases run.
     full: bool = False
     # The cases also run with one class of keyspace events at a time.
     filters_events: bool = False
 
 
-# The longest first, as they run side by side.
+# Longest first, because they run in parallel.
 TOPOLOGIES = (
     Topology("cluster", shards=2, nodes=3),
     Topology("cluster-full", shards=2, nodes=3, full=True),
     Topology("shards-16", shards=16),
-    Topology("shards-4-log", shards=4, logged=True),
+    Topology("shards-4-log", shards=4, has_aof=True),
     Topology("shards-4", shards=4, filters_events=True),
     Topology("shards-4-full", shards=4, full=True),
     Topology("shards-1", shards=1),
@@ -79,7 +77,7 @@ class Deployment:
         self._owners = [distinct.index(owner) for owner in owners]
 
     def owner(self, slot: int) -> int:
-        """The number of a slot's node in a cluster, else that of its shard, as it was at the start."""
+        """The index of a slot's initial owner: its node in a cluster, otherwise its shard."""
         return self._owners[slot // SLOTS_PER_GROUP]
 
     @property
@@ -97,7 +95,7 @@ class Deployment:
 
     @contextlib.contextmanager
     def configured(self, settings: dict[str, str]) -> Iterator[None]:
-        """Changes settings on all nodes for a while."""
+        """Temporarily changes settings on all nodes."""
         with contextlib.ExitStack() as stack:
             for (name, value), port in itertools.product(settings.items(), self.ports):
                 connection = stack.enter_context(Connection(port))
@@ -119,39 +117,37 @@ class Deployment:
             node.restart()
 
     def server_logs(self) -> str:
-        return "\n".join(f"== port {node.port}\n{node.tail()}" for node in self.nodes)
+        return "\n".join(f"== port {node.port}\n{node.process.log_tail()}" for node in self.nodes)
 
 
 VELODROME_FLAGS = [f"--notify-keyspace-events={ALL_EVENTS}", "--eviction=noeviction", "--max-memory=1gb"]
 VELODROME_FLAGS += ["--log-level=warn"]
-# Redis times blocked clients out at this frequency.
+# --hz is how often Redis checks the timeouts of blocked clients.
 REDIS_FLAGS = ["--notify-keyspace-events", ALL_EVENTS, "--hz", "500"]
 
 
 @contextlib.contextmanager
 def deploy(topology: Topology, programs: Programs) -> Iterator[Deployment]:
     if topology.nodes > 1:
-        # With this, READONLY reads the replica on the node that is asked.
+        # With this, READONLY reads the replica on the connected node.
         flags = [*VELODROME_FLAGS, "--read-preference=nearest"]
-        # Without a rule, the node of a cluster refuses SAVE.
+        # A cluster node rejects SAVE unless it has a snapshot schedule.
         flags += ["--save=86400 1"]
-        cluster = Nodes(programs.velodrome, topology.nodes, lambda _: flags)
-        assert cluster.shape.shards == topology.shards
-        with contextlib.closing(cluster):
-            yield Deployment(cluster.nodes, cluster.wait_until_complete)
+        with Cluster(programs.velodrome, topology.nodes, shards=topology.shards, flags=lambda _: flags) as cluster:
+            yield Deployment(cluster.nodes, cluster.wait_until_healthy)
     else:
-        flags = VELODROME_FLAGS + (["--appendonly=yes"] if topology.logged else [])
-        shape = Shape(velodrome=programs.velodrome, shards=topology.shards)
-        with contextlib.closing(Node(shape, flags)) as node:
+        flags = VELODROME_FLAGS + (["--appendonly=yes"] if topology.has_aof else [])
+        config = NodeConfig(velodrome=programs.velodrome, shards=topology.shards)
+        with Node(config, flags) as node:
             yield Deployment([node])
 
 
 @contextlib.contextmanager
 def deploy_reference(reference: Reference, programs: Programs) -> Iterator[Deployment]:
     if reference is Reference.SINGLE_SHARD:
-        node = Node(Shape(velodrome=programs.velodrome), VELODROME_FLAGS)
+        node = Node(NodeConfig(velodrome=programs.velodrome), VELODROME_FLAGS)
     else:
         program = programs.redis7 if reference is Reference.REDIS_7 else programs.redis8
-        node = Node(Shape(redis=program), REDIS_FLAGS)
-    with contextlib.closing(node):
+        node = Node(NodeConfig(redis=program), REDIS_FLAGS)
+    with node:
         yield Deployment([node])

@@ -1,7 +1,7 @@
 """Workloads on lists, streams, sorted sets, hashes, scripts and blocked clients.
 
-They run beside the strings of `load.py`. Each sends requests through a `Session`, which records
-the outcome, and afterwards compares these records with what the cluster holds.
+They run alongside the string workload of `load.py`. Each sends requests through a `Session`, which records the
+outcome, and afterwards checks these records against the cluster's data.
 """
 
 import functools
@@ -13,7 +13,7 @@ from workloads.counters import Counters
 from workloads.large import LargeList, LargeMap
 from workloads.queues import Queues
 from workloads.replicas import differing_replicas
-from workloads.session import Session, Violation, Workload, insist
+from workloads.session import Session, Violation, Workload, call_with_retry
 from workloads.streams import Streams
 from workloads.transfers import Transfers
 
@@ -26,7 +26,7 @@ class Workloads:
 
     def __init__(self, load: Load) -> None:
         self._load = load
-        self._insist = functools.partial(insist, load)
+        self._query = functools.partial(call_with_retry, load)
         shared: list[Workload] = [
             Queues(load.name),
             Streams(load.name),
@@ -41,12 +41,12 @@ class Workloads:
         ]
         self._workloads = shared + large
         for workload in self._workloads:
-            workload.prepare(self._insist)
+            workload.prepare(self._query)
         self._blocked = BlockedClients(load)
         steps = [it.step for it in shared for _ in range(CLIENTS)] + [it.step for it in large]
         self._sessions = [Session(load, number) for number in range(len(steps))]
         for session, step in zip(self._sessions, steps, strict=True):
-            load.begin(functools.partial(session.repeat, step))
+            load.spawn(functools.partial(session.repeat, step))
 
     @property
     def operations(self) -> int:
@@ -56,14 +56,14 @@ class Workloads:
         for session in self._sessions:
             yield from session.violations
         for workload in self._workloads:
-            yield from workload.violations(self._insist)
-        yield from self._blocked.violations(self._insist)
-        readers = [request for workload in self._workloads for request in workload.readers()]
-        yield from differing_replicas(self._load, readers)
+            yield from workload.violations(self._query)
+        yield from self._blocked.violations(self._query)
+        read_requests = [request for workload in self._workloads for request in workload.read_requests()]
+        yield from differing_replicas(self._load, read_requests)
 
     def close(self) -> None:
         """Deletes the data, as the next round may use the same cluster."""
         self._blocked.close()
         for workload in self._workloads:
-            for request in workload.readers():
-                self._insist("DEL", request[2] if request[0] == "XINFO" else request[1])
+            for request in workload.read_requests():
+                self._query("DEL", request[2] if request[0] == "XINFO" else request[1])

@@ -1,13 +1,13 @@
-"""Clients that are blocked for a whole round: each must be served in the end, or get an error."""
+"""Clients that stay blocked for a whole round. Each must eventually be served or receive an error."""
 
 import dataclasses
-import subprocess
 import time
 from collections.abc import Iterator
 
 from client import Connection
 from load import Load
-from workloads.session import Ask, Violation
+from node import ServerProcess
+from workloads.session import Query, Violation
 
 CLIENTS = 12
 WAKE_S_MAX = 10
@@ -19,7 +19,7 @@ class BlockedClient:
     key: str
     is_list: bool
     node: int
-    process: subprocess.Popen[bytes]
+    process: ServerProcess
 
 
 class BlockedClients:
@@ -32,20 +32,20 @@ class BlockedClients:
             connection.send(("BLPOP", key, 0) if is_list else ("XREAD", "BLOCK", 0, "STREAMS", key, 0))
             self._clients.append(BlockedClient(connection, key, is_list, node, load.cluster.processes[node]))
 
-    def violations(self, ask: Ask) -> Iterator[Violation]:
+    def violations(self, query: Query) -> Iterator[Violation]:
         for client in self._clients:
-            ask(*(("RPUSH", client.key, "wake") if client.is_list else ("XADD", client.key, "*", "wake", 1)))
+            query(*(("RPUSH", client.key, "wake") if client.is_list else ("XADD", client.key, "*", "wake", 1)))
         deadline_s = time.monotonic() + WAKE_S_MAX
         for client in self._clients:
             client.connection.socket.settimeout(max(0.1, deadline_s - time.monotonic()))
             try:
-                # A node that shuts down ends all waits with nil.
-                if client.connection.read() is None and client.process.poll() is None:
-                    yield "a wait without timeout returned nil", f"{client.key} at node {client.node}"
+                # A node that shuts down unblocks its clients with nil.
+                if client.connection.read() is None and client.process.is_running():
+                    yield "a blocking command without timeout returned nil", f"{client.key} at node {client.node}"
             except TimeoutError:
                 yield "a blocked client was not woken", f"{client.key} at node {client.node}"
             except OSError:
-                # Its node has ended.
+                # Its node has exited.
                 continue
 
     def close(self) -> None:

@@ -5,17 +5,17 @@ import dataclasses
 import math
 from collections.abc import Iterator
 
-from workloads.session import TAGS, Ask, Call, Session, Violation, Words
+from workloads.session import TAGS, Call, Query, Session, Violation, Words
 
 BLOCK_S = 0.05
 
 
 @dataclasses.dataclass
 class Queue:
-    """What clients have done to one list."""
+    """The recorded operations on one list."""
 
     key: str
-    # The list that LMOVE takes its elements to; None if they are popped.
+    # The destination of LMOVE, or None if elements are popped.
     destination: str | None = None
     pushes: dict[str, Call] = dataclasses.field(default_factory=dict)
     # Their replies are elements, or None.
@@ -33,40 +33,40 @@ class Queue:
             call = session.call("LPOP", self.key)
         elif (call := session.call("BLPOP", self.key, BLOCK_S)).reply:
             if call.reply[0] != self.key:
-                session.violations.append(("popped from a list not named", f"{self.key}: {call}"))
+                session.violations.append(("popped from the wrong list", f"{self.key}: {call}"))
             call = dataclasses.replace(call, reply=call.reply[1])
         self.pops.append(call)
 
-    def violations(self, left: list[str], moved: list[str]) -> Iterator[Violation]:
-        """`left` is in the list at the end, and `moved` in its destination."""
+    def violations(self, remaining: list[str], moved: list[str]) -> Iterator[Violation]:
+        """Checks the records against the final contents: `remaining` in the list, `moved` in its destination."""
         taken = {call.reply: call for call in self.pops if call.reply}
         delivered = [call.reply for call in self.pops if call.reply]
         unknown = sum(call.is_unknown for call in self.pops)
-        present = collections.Counter((moved if self.destination else delivered) + left)
-        for element, times in (collections.Counter(delivered + left) | present).items():
+        present = collections.Counter((moved if self.destination else delivered) + remaining)
+        for element, times in (collections.Counter(delivered + remaining) | present).items():
             if times > 1:
                 yield "element delivered twice", f"{self.key} {element}"
-            if element not in self.pushes or self.pushes[element].is_refused:
-                yield "refused push happened", f"{self.key} {element}"
+            if element not in self.pushes or self.pushes[element].is_rejected:
+                yield "rejected push applied", f"{self.key} {element}"
         if self.destination:
             for element in taken.keys() - set(moved):
                 yield "acknowledged move undone", f"{self.key} {taken[element]}"
             if len(moved) > len(delivered) + unknown:
-                yield "refused move happened", f"{self.key}: {len(moved)} moved, {len(delivered)} acknowledged"
+                yield "rejected move applied", f"{self.key}: {len(moved)} moved, {len(delivered)} acknowledged"
         lost = [it for it, call in self.pushes.items() if call.is_acknowledged and it not in present]
-        # A pop without a reply may have taken one; a move leaves it in the destination.
+        # A pop without a reply may have removed an element. A move always leaves it in the destination.
         if len(lost) > (0 if self.destination else unknown):
             yield "element lost", f"{self.key}: {len(lost)}, such as {lost[0]}: {self.pushes[lost[0]]}"
-        yield from self.disorder(moved + left)
+        yield from self.order_violations(moved + remaining)
 
-    def disorder(self, elements: list[str]) -> Iterator[Violation]:
+    def order_violations(self, elements: list[str]) -> Iterator[Violation]:
         """An element may not follow one whose push began after its own was acknowledged."""
         latest_s = -math.inf
         for element in elements:
             if push := self.pushes.get(element):
                 if push.is_acknowledged and push.ended_s < latest_s:
                     yield "elements out of order", f"{self.key} {element}: {push}"
-                latest_s = max(latest_s, push.began_s)
+                latest_s = max(latest_s, push.started_s)
 
 
 class Queues:
@@ -75,7 +75,7 @@ class Queues:
         self._queues = [Queue(f"{tag}popped") for tag in tags]
         self._queues += [Queue(f"{tag}source", f"{tag}destination") for tag in tags]
 
-    def prepare(self, ask: Ask) -> None:
+    def prepare(self, query: Query) -> None:
         """Lists begin empty."""
 
     def step(self, session: Session) -> None:
@@ -85,10 +85,10 @@ class Queues:
         else:
             queue.pop(session, blocks=session.rng.random() < 0.7)
 
-    def violations(self, ask: Ask) -> Iterator[Violation]:
+    def violations(self, query: Query) -> Iterator[Violation]:
         for queue in self._queues:
-            moved = ask("LRANGE", queue.destination, 0, -1) if queue.destination else []
-            yield from queue.violations(ask("LRANGE", queue.key, 0, -1), moved)
+            moved = query("LRANGE", queue.destination, 0, -1) if queue.destination else []
+            yield from queue.violations(query("LRANGE", queue.key, 0, -1), moved)
 
-    def readers(self) -> list[Words]:
+    def read_requests(self) -> list[Words]:
         return [("LRANGE", key, 0, -1) for it in self._queues for key in (it.key, it.destination) if key]

@@ -1,19 +1,19 @@
-"""Compares what each node's replicas hold with what the primaries do."""
+"""Checks that each node's replicas converge to their primaries."""
 
 from collections.abc import Iterator
 from typing import Any
 
-from client import Connection, Refused
+from client import Connection, ErrorReply
 from load import Load
-from workloads.session import Violation, Words, insist
+from workloads.session import Violation, Words, call_with_retry
 
 CATCH_UP_S_MAX = 20
 
 
-def differing_replicas(load: Load, readers: list[Words]) -> Iterator[Violation]:
+def differing_replicas(load: Load, read_requests: list[Words]) -> Iterator[Violation]:
     """Needs `--read-preference nearest`, with which READONLY reads the node's own replica."""
-    expected = {tuple(request): _comparable(request, insist(load, *request)) for request in readers}
-    for node in load.cluster.alive():
+    expected = {tuple(request): _comparable(request, call_with_retry(load, *request)) for request in read_requests}
+    for node in load.cluster.running():
         differing = list(expected)
 
         def has_caught_up(node: int = node, differing: list[tuple[Any, ...]] = differing) -> bool:
@@ -29,7 +29,7 @@ def differing_replicas(load: Load, readers: list[Words]) -> Iterator[Violation]:
 
 
 def _comparable(request: Words, reply: Any) -> Any:
-    """Each node has its own order for the fields of a large hash."""
-    if request[0] == "HGETALL" and not isinstance(reply, Refused):
+    """The field order of a large hash differs between nodes."""
+    if request[0] == "HGETALL" and not isinstance(reply, ErrorReply):
         return dict(zip(reply[::2], reply[1::2], strict=True))
     return reply

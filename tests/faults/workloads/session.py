@@ -1,4 +1,4 @@
-"""A client that records the outcome of each request, and what a workload must offer."""
+"""A client that records the outcome of each request, and the interface of a workload."""
 
 import dataclasses
 import enum
@@ -7,26 +7,26 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol, TypeAlias
 
-from client import Connection, Refused
-from load import Load, describe
-from nodes import Stuck
+from client import Connection, ErrorReply
+from cluster import RecoveryTimeout
+from load import Load, describe_error
 
 PAUSE_S, PAUSE_AFTER_ERROR_S = 0.01, 0.05
-INSIST_S_MAX = 60
-# Keys of each kind, each with a hash tag of its own, so that every node is primary of some.
+RETRY_S_MAX = 60
+# Hash tags per workload: enough that every node is primary for some.
 TAGS = 6
 
 Words: TypeAlias = Sequence[str | float]
-# Its kind, and what shows it.
+# Kind and description.
 Violation: TypeAlias = tuple[str, str]
 # Returns the reply to a request that must succeed.
-Ask: TypeAlias = Callable[..., Any]
+Query: TypeAlias = Callable[..., Any]
 
 
 class Outcome(enum.Enum):
     ACKNOWLEDGED = enum.auto()
-    # It must not have happened.
-    REFUSED = enum.auto()
+    # The request must have had no effect.
+    REJECTED = enum.auto()
     # No reply, or UNCERTAIN.
     UNKNOWN = enum.auto()
 
@@ -36,7 +36,7 @@ class Call:
     outcome: Outcome
     # None unless it was acknowledged.
     reply: Any = None
-    began_s: float = 0
+    started_s: float = 0
     ended_s: float = 0
     node: int = 0
 
@@ -45,8 +45,8 @@ class Call:
         return self.outcome is Outcome.ACKNOWLEDGED
 
     @property
-    def is_refused(self) -> bool:
-        return self.outcome is Outcome.REFUSED
+    def is_rejected(self) -> bool:
+        return self.outcome is Outcome.REJECTED
 
     @property
     def is_unknown(self) -> bool:
@@ -54,7 +54,7 @@ class Call:
 
 
 class Session:
-    """Every second one stays with its node; the others move on when their connection fails."""
+    """Even-numbered sessions are sticky. The others pick another node after a connection failure."""
 
     def __init__(self, load: Load, number: int) -> None:
         self.number = number
@@ -69,10 +69,10 @@ class Session:
 
     def repeat(self, step: Callable[["Session"], None]) -> None:
         try:
-            while not self._load.is_over.is_set():
+            while not self._load.stop_event.is_set():
                 step(self)
         except (TypeError, ValueError, LookupError):
-            self.violations.append(("reply of another form", traceback.format_exc(limit=-1)))
+            self.violations.append(("unexpected reply type", traceback.format_exc(limit=-1)))
         self._disconnect()
 
     def unique_value(self) -> str:
@@ -87,29 +87,29 @@ class Session:
 
     def _exchange(self, requests: list[Words]) -> Call:
         time.sleep(PAUSE_S)
-        load, node, began_s = self._load, self._node, time.monotonic()
+        load, node, started_s = self._load, self._node, time.monotonic()
         self.calls += 1
-        outcome = Outcome.REFUSED
+        outcome = Outcome.REJECTED
         try:
-            timeout_s = load.loyal_timeout_s if self._is_sticky else load.timeout_s
+            timeout_s = load.sticky_timeout_s if self._is_sticky else load.timeout_s
             self._connection = self._connection or Connection(load.cluster.address(node), timeout_s)
             outcome = Outcome.UNKNOWN
             self._connection.send(*requests)
             *_, reply = (self._connection.read() for _ in requests)
         except OSError as failure:
-            error = describe(failure)
+            error = describe_error(failure)
             self._disconnect()
             if not self._is_sticky:
                 self._node = self.rng.choice(load.nodes)
         else:
-            # An error among the replies of EXEC leaves open what the other commands did.
-            errors = [it for it in (reply if isinstance(reply, list) else [reply]) if isinstance(it, Refused)]
+            # After an error inside EXEC's reply, the outcome of the other commands is unknown.
+            errors = [it for it in (reply if isinstance(reply, list) else [reply]) if isinstance(it, ErrorReply)]
             if not errors:
-                return Call(Outcome.ACKNOWLEDGED, reply, began_s, time.monotonic(), node)
+                return Call(Outcome.ACKNOWLEDGED, reply, started_s, time.monotonic(), node)
             error = str(errors[0])
-            if isinstance(reply, Refused) and "UNCERTAIN" not in error:
-                outcome = Outcome.REFUSED
-        call = Call(outcome, None, began_s, time.monotonic(), node)
+            if isinstance(reply, ErrorReply) and "UNCERTAIN" not in error:
+                outcome = Outcome.REJECTED
+        call = Call(outcome, None, started_s, time.monotonic(), node)
         load.errors[error[:60]] += 1
         time.sleep(PAUSE_AFTER_ERROR_S)
         return call
@@ -121,27 +121,27 @@ class Session:
 
 
 class Workload(Protocol):
-    def prepare(self, ask: Ask) -> None:
-        """Creates the data that it begins with."""
+    def prepare(self, query: Query) -> None:
+        """Creates the initial data."""
 
     def step(self, session: Session) -> None:
-        """Sends a request or a few, and records what came of them."""
+        """Sends one or a few requests and records their outcomes."""
 
-    def violations(self, ask: Ask) -> Iterator[Violation]:
+    def violations(self, query: Query) -> Iterator[Violation]:
         """Compares its records with the data, once all clients have stopped."""
 
-    def readers(self) -> list[Words]:
-        """For each of its keys, a request that reads all of it."""
+    def read_requests(self) -> list[Words]:
+        """For each of its keys, a request that reads the whole value."""
 
 
-def insist(load: Load, *words: str | float) -> Any:
-    """Repeats a request until a node answers it."""
-    deadline_s = time.monotonic() + INSIST_S_MAX
+def call_with_retry(load: Load, *words: str | float) -> Any:
+    """Retries a request until it succeeds."""
+    deadline_s = time.monotonic() + RETRY_S_MAX
     while True:
         try:
-            with Connection(load.cluster.address(load.cluster.alive()[0]), 30) as connection:
+            with Connection(load.cluster.address(load.cluster.running()[0]), 30) as connection:
                 return connection.call(*words)
-        except (OSError, Refused) as error:
+        except (OSError, ErrorReply) as error:
             if time.monotonic() > deadline_s:
-                raise Stuck(f"{words[:2]} fails for {INSIST_S_MAX} s: {error}") from error
+                raise RecoveryTimeout(f"{words[:2]} fails for {RETRY_S_MAX} s: {error}") from error
         time.sleep(0.2)

@@ -1,10 +1,10 @@
-"""Scripts and transactions on three keys with one hash tag: each is applied wholly or not at all."""
+"""Scripts and transactions on three keys with one hash tag: each must be atomic."""
 
 import collections
 import dataclasses
 from collections.abc import Iterator
 
-from workloads.session import TAGS, Ask, Call, Session, Violation, Words
+from workloads.session import TAGS, Call, Query, Session, Violation, Words
 
 TRANSFER = """
 redis.call('hincrby', KEYS[1], 'n', -ARGV[1])
@@ -48,8 +48,8 @@ class Account:
         for line, call in self.transfers.items():
             if call.is_acknowledged and not lines[line]:
                 yield "transfer lost", f"{self.ledger} {line}: {call}"
-            if lines[line] > (0 if call.is_refused else 1):
-                yield "transfer done twice or though refused", f"{self.ledger} {line}: {call}"
+            if lines[line] > (0 if call.is_rejected else 1):
+                yield "duplicate or rejected transfer applied", f"{self.ledger} {line}: {call}"
 
 
 class Transfers:
@@ -57,7 +57,7 @@ class Transfers:
         tags = [f"{{{name}:t{number}}}" for number in range(TAGS)]
         self._accounts = [Account(f"{tag}debit", f"{tag}credit", f"{tag}ledger") for tag in tags]
 
-    def prepare(self, ask: Ask) -> None:
+    def prepare(self, query: Query) -> None:
         """Accounts begin at zero."""
 
     def step(self, session: Session) -> None:
@@ -67,15 +67,15 @@ class Transfers:
         else:
             account.transfer(session, by_script=roll < 0.75)
 
-    def violations(self, ask: Ask) -> Iterator[Violation]:
+    def violations(self, query: Query) -> Iterator[Violation]:
         for account in self._accounts:
-            debited = -int(ask("HGET", account.debit, "n") or 0)
-            credited = int(ask("ZSCORE", account.credit, "n") or 0)
-            yield from account.violations(debited, credited, ask("LRANGE", account.ledger, 0, -1))
+            debited = -int(query("HGET", account.debit, "n") or 0)
+            credited = int(query("ZSCORE", account.credit, "n") or 0)
+            yield from account.violations(debited, credited, query("LRANGE", account.ledger, 0, -1))
 
-    def readers(self) -> list[Words]:
-        readers: list[Words] = []
+    def read_requests(self) -> list[Words]:
+        read_requests: list[Words] = []
         for it in self._accounts:
-            readers += [("HGETALL", it.debit), ("ZRANGE", it.credit, 0, -1, "WITHSCORES")]
-            readers += [("LRANGE", it.ledger, 0, -1)]
-        return readers
+            read_requests += [("HGETALL", it.debit), ("ZRANGE", it.credit, 0, -1, "WITHSCORES")]
+            read_requests += [("LRANGE", it.ledger, 0, -1)]
+        return read_requests
