@@ -1,6 +1,5 @@
 //! Integration tests of the client against real nodes.
 
-mod node;
 #[allow(dead_code)]
 #[path = "../examples/service.rs"]
 mod service;
@@ -16,11 +15,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use node::Node;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use velodrome_client::{Builder, Cache, EncryptionKeys, Error, Ttl, redis};
+use velodrome_launcher::{LocalCluster, Node, Shape, binary_path, info, info_number, say};
 
+const TWO_SHARDS: Shape = Shape { shards: 2, driver: "auto" };
 const HOUR: Ttl = Ttl::minutes(60);
 /// Timeout of every wait; shorter than the near cache's maximum age.
 const DEADLINE: Duration = Duration::from_secs(8);
@@ -35,8 +35,12 @@ fn user(name: &str) -> User {
     User { name: name.into(), age: 30 }
 }
 
-fn open(node: &Node, shape: impl FnOnce(Builder) -> Builder) -> Cache {
-    shape(Cache::builder(&node.address())).build().expect("an address")
+fn start_node() -> Node {
+    Node::start(TWO_SHARDS, &[])
+}
+
+fn open(url: &str, shape: impl FnOnce(Builder) -> Builder) -> Cache {
+    shape(Cache::builder(url)).build().expect("an address")
 }
 
 /// Generous timeouts, for busy machines.
@@ -58,9 +62,9 @@ async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
 
 #[tokio::test]
 async fn set_get_remove_and_expire() {
-    let node = Node::start();
+    let node = start_node();
     for shape in [patient, near] {
-        let cache = open(&node, shape);
+        let cache = open(&node.url(), shape);
         assert_eq!(cache.get::<User>("u").await.unwrap(), None);
         cache.set("u", &user("Ada"), HOUR).await.unwrap();
         assert_eq!(cache.get("u").await.unwrap(), Some(user("Ada")));
@@ -77,8 +81,8 @@ async fn set_get_remove_and_expire() {
 /// 1,000 callers on four clients request a value while it is being loaded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stampede_loads_once() {
-    let node = Node::start();
-    let caches: Vec<_> = (0..4).map(|_| open(&node, patient)).collect();
+    let node = start_node();
+    let caches: Vec<_> = (0..4).map(|_| open(&node.url(), patient)).collect();
     let (asked, all_asked) = watch::channel(0);
     let loads = Arc::new(AtomicUsize::new(0));
     let callers: Vec<_> = (0..1000)
@@ -104,8 +108,8 @@ async fn a_stampede_loads_once() {
 
 #[tokio::test]
 async fn a_failed_load_is_not_cached() {
-    let node = Node::start();
-    let cache = open(&node, patient);
+    let node = start_node();
+    let cache = open(&node.url(), patient);
     let load = async |result: Result<Option<u8>, &'static str>| {
         cache
             .optionally_get_with("k", HOUR.missing(Duration::from_secs(60)), move || async move {
@@ -126,8 +130,8 @@ async fn a_failed_load_is_not_cached() {
 
 #[tokio::test]
 async fn a_load_survives_cancellation_but_not_invalidation() {
-    let node = Node::start();
-    let cache = open(&node, patient);
+    let node = start_node();
+    let cache = open(&node.url(), patient);
     for is_removed in [false, true] {
         let (go, mut may_go) = watch::channel(false);
         let (started, mut has_started) = watch::channel(false);
@@ -159,10 +163,10 @@ async fn a_load_survives_cancellation_but_not_invalidation() {
 
 #[tokio::test]
 async fn waiting_for_a_load_is_bounded() {
-    let node = Node::start();
-    let cache = open(&node, |it| patient(it).load_timeout(Duration::from_secs(2)));
+    let node = start_node();
+    let cache = open(&node.url(), |it| patient(it).load_timeout(Duration::from_secs(2)));
     // The lease of a process that crashed while loading the value.
-    node.ask(0, "SET k L0123456789abcdef");
+    assert_eq!(say(&mut node.connect(), "SET k L0123456789abcdef"), "+OK");
     let load = async { Ok::<_, Error>(Some(1)) };
     assert_eq!(cache.optionally_get_with("k", HOUR, || load).await.unwrap(), Some(1));
     assert_eq!(cache.get("k").await.unwrap(), Some(1));
@@ -172,8 +176,8 @@ async fn waiting_for_a_load_is_bounded() {
 
 #[tokio::test]
 async fn a_stale_value_is_served_while_one_caller_loads() {
-    let node = Node::start();
-    let caches = [open(&node, patient), open(&node, near)];
+    let node = start_node();
+    let caches = [open(&node.url(), patient), open(&node.url(), near)];
     let ttl = Ttl::seconds(0).stale(Duration::from_secs(600));
     caches[0].set("k", &1, ttl).await.unwrap();
     let (go, may_go) = watch::channel(false);
@@ -204,9 +208,9 @@ async fn a_stale_value_is_served_while_one_caller_loads() {
 
 #[tokio::test]
 async fn a_cache_outage_falls_back_to_the_source() {
-    let node = Node::start();
-    let port = node.ports[0];
-    let cache = open(&node, |it| it.near_bytes(1 << 20));
+    let node = start_node();
+    let port = node.port;
+    let cache = open(&node.url(), |it| it.near_bytes(1 << 20));
     let loads = Arc::new(AtomicUsize::new(0));
     let read = async || {
         let loads = Arc::clone(&loads);
@@ -226,7 +230,7 @@ async fn a_cache_outage_falls_back_to_the_source() {
     assert!(cache.get::<u8>("k").await.is_err());
     let save = async { Ok::<_, Error>(()) };
     cache.write_through("k", &1, HOUR, save).await.expect("the source accepts the write");
-    let _node = Node::start_at(port);
+    let _node = Node::start_at(TWO_SHARDS, port);
     eventually("the cache is used again", async || {
         let before = loads.load(Ordering::Relaxed);
         assert_eq!(read().await, Some(1));
@@ -239,8 +243,8 @@ async fn a_cache_outage_falls_back_to_the_source() {
 /// value or nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_through_never_leaves_a_stale_value() {
-    let node = Node::start();
-    let caches = [open(&node, patient), open(&node, near)];
+    let node = start_node();
+    let caches = [open(&node.url(), patient), open(&node.url(), near)];
     for round in 0..100 {
         let source = Arc::new(Mutex::new(0));
         let work = (0..8).map(|i| {
@@ -279,24 +283,27 @@ async fn write_through_never_leaves_a_stale_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn near_cache_is_invalidated_by_every_change() {
-    let node = Node::start();
-    let (reader, writer) = (open(&node, near), open(&node, patient));
+    let node = start_node();
+    let (reader, writer) = (open(&node.url(), near), open(&node.url(), patient));
     for i in 0..500 {
         writer.set("k", &i, HOUR).await.unwrap();
         // A read that races with the write must not cache the old value.
         eventually("the new value", async || reader.get("k").await.unwrap() == Some(i)).await;
     }
-    let asked = node.info(0, "keyspace_hits");
+    let asked = info_number(&mut node.connect(), "keyspace_hits");
     for _ in 0..1000 {
         assert_eq!(reader.get("k").await.unwrap(), Some(499));
     }
-    assert!(node.info(0, "keyspace_hits") <= asked + 1, "reads bypassed the near cache");
+    assert!(
+        info_number(&mut node.connect(), "keyspace_hits") <= asked + 1,
+        "reads bypassed the near cache"
+    );
 
     // A change during a disconnection must be noticed too.
-    node.ask(0, "CLIENT KILL TYPE normal SKIPME yes");
+    assert!(say(&mut node.connect(), "CLIENT KILL TYPE normal SKIPME yes").starts_with(':'));
     writer.set("k", &1, HOUR).await.unwrap();
     eventually("the new value", async || reader.get("k").await.unwrap() == Some(1)).await;
-    node.ask(0, "FLUSHALL");
+    assert_eq!(say(&mut node.connect(), "FLUSHALL"), "+OK");
     eventually("a miss", async || reader.get::<u64>("k").await.unwrap().is_none()).await;
 }
 
@@ -338,8 +345,8 @@ async fn near_cache_drops_a_value_invalidated_on_arrival() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
-    let cluster = Node::start_cluster();
-    let (reader, writer) = (open(&cluster, near), open(&cluster, patient));
+    let cluster = LocalCluster::start(3, &[]);
+    let (reader, writer) = (open(&cluster.url(0), near), open(&cluster.url(0), patient));
     let addresses = cluster.ports.iter().map(|port| format!("redis://127.0.0.1:{port}"));
     let addresses = addresses.collect::<Vec<_>>().join(",");
     let knows_all = near(Cache::builder(&addresses)).build().unwrap();
@@ -359,13 +366,14 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
         true
     };
     assert!(write(1).await && write(2).await);
-    let commands: Vec<_> = (0..3).map(|node| cluster.info(node, "cmdstat_set")).collect();
+    let stats = |node| info(&mut cluster.connect(node), "commandstats");
+    let commands: Vec<_> = (0..3).map(|node| stats(node)["cmdstat_set"].clone()).collect();
     assert!(
-        commands.iter().all(|calls| *calls > 0),
+        commands.iter().all(|calls| !calls.starts_with("calls=0,")),
         "each node is contacted directly: {commands:?}"
     );
     // Kill the seed node.
-    let pid = cluster.info(0, "process_id").to_string();
+    let pid = info_number(&mut cluster.connect(0), "process_id").to_string();
     assert!(Command::new("kill").args(["-9", &pid]).status().expect("kill").success());
     eventually("the client works again", async || write(3).await).await;
     assert!(write(4).await);
@@ -373,8 +381,8 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
 
 #[tokio::test]
 async fn write_behind_saves_the_last_value_of_each_key() {
-    let node = Node::start();
-    let cache = open(&node, patient);
+    let node = start_node();
+    let cache = open(&node.url(), patient);
     let table = Arc::new(Mutex::new(HashMap::new()));
     let fails = Arc::new(Mutex::new(true));
     let (saved, is_down) = (Arc::clone(&table), Arc::clone(&fails));
@@ -411,13 +419,14 @@ async fn write_behind_saves_the_last_value_of_each_key() {
 
 #[tokio::test]
 async fn encrypted_values_need_the_key() {
-    let node = Node::start();
-    let encrypted = open(&node, |it| patient(it).encrypt(EncryptionKeys::new(1, &[7; 32])));
+    let node = start_node();
+    let encrypted = open(&node.url(), |it| patient(it).encrypt(EncryptionKeys::new(1, &[7; 32])));
     encrypted.set("u", &user("Ada"), HOUR).await.unwrap();
-    let redis::Value::BulkString(bytes) = node.ask(0, "GET u") else { panic!("no value") };
+    let bytes: Option<Vec<u8>> = redis::cmd("GET").arg("u").query(&mut node.connect()).unwrap();
+    let bytes = bytes.expect("a value");
     assert!(!bytes.windows(3).any(|part| part == b"Ada"));
     assert_eq!(encrypted.get("u").await.unwrap(), Some(user("Ada")));
-    let plain = open(&node, patient);
+    let plain = open(&node.url(), patient);
     assert_eq!(plain.get::<User>("u").await.unwrap(), None);
     // A client that cannot decrypt the value treats it as a miss and overwrites it.
     let load = async { Ok::<_, Error>(Some(user("Eve"))) };
@@ -428,14 +437,14 @@ async fn encrypted_values_need_the_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_examples_work() {
-    sqlite::run(&Node::start().address()).await.unwrap();
-    service::run(&node::binary(), 1.5).await.unwrap();
+    sqlite::run(&start_node().url()).await.unwrap();
+    service::run(&binary_path(), 1.5).await.unwrap();
 }
 
 #[tokio::test]
 async fn typed_readers_share_one_decoded_value() {
-    let node = Node::start();
-    let cache = open(&node, near);
+    let node = start_node();
+    let cache = open(&node.url(), near);
     let users = cache.typed::<User>("user:", HOUR);
     let load = async || Ok::<_, Error>(user("Ada"));
     assert_eq!(*users.get_with(1, load).await.unwrap(), user("Ada"));
@@ -457,8 +466,8 @@ async fn typed_readers_share_one_decoded_value() {
 
 #[tokio::test]
 async fn get_many_and_set_many() {
-    let cluster = Node::start_cluster();
-    for cache in [open(&cluster, patient), open(&cluster, near), Cache::in_memory()] {
+    let cluster = LocalCluster::start(3, &[]);
+    for cache in [open(&cluster.url(0), patient), open(&cluster.url(0), near), Cache::in_memory()] {
         let keys = || (0..1000).map(|i| format!("k{i}"));
         cache.set_many(keys().zip(0..).skip(1), HOUR).await.unwrap();
         let found = cache.get_many::<usize>(keys()).await.unwrap();
@@ -474,8 +483,8 @@ async fn get_many_and_set_many() {
 
 #[tokio::test]
 async fn in_memory_cache_behaves_like_a_server() {
-    let node = Node::start();
-    for cache in [Cache::in_memory(), open(&node, patient)] {
+    let node = start_node();
+    for cache in [Cache::in_memory(), open(&node.url(), patient)] {
         let ttl = HOUR.missing(Duration::from_secs(60));
         let load = async |value: Option<u8>| {
             cache.optionally_get_with("k", ttl, move || async move { Ok::<_, Error>(value) }).await
@@ -505,8 +514,9 @@ async fn in_memory_cache_behaves_like_a_server() {
 #[tokio::test]
 async fn connection_exposes_redis_rs() {
     use redis::AsyncCommands;
-    for node in [Node::start(), Node::start_cluster()] {
-        let mut connection = open(&node, patient).connection().await.unwrap();
+    let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
+    for url in [node.url(), cluster.url(0)] {
+        let mut connection = open(&url, patient).connection().await.unwrap();
         let letters: usize = connection.rpush("letters", &["a", "b"]).await.unwrap();
         assert_eq!(letters, 2);
         let pipeline = redis::pipe().lpop("letters", None).llen("letters").clone();
@@ -528,7 +538,7 @@ fn tls_installs_a_crypto_provider() {
 #[tokio::test]
 async fn deprecated_names_still_work() {
     use velodrome_client::{Keys, Options};
-    let node = Node::start();
+    let node = start_node();
     let options = Options {
         timeout: DEADLINE,
         patience: DEADLINE,
@@ -537,7 +547,7 @@ async fn deprecated_names_still_work() {
         keys: Some(Keys::new(1, &[7; 32])),
         certificates: None,
     };
-    let cache = Cache::with_options(&node.address(), options).unwrap();
+    let cache = Cache::with_options(&node.url(), options).unwrap();
     let load = async { Ok::<_, Error>(Some(1)) };
     assert_eq!(cache.get_or_load("k", HOUR, load).await.unwrap(), Some(1));
     let load = async { std::fs::read_to_string("/nonexistent").map(Some) };

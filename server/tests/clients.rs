@@ -1,15 +1,15 @@
 //! Tests commands and their replies with a real client, the `redis` crate. Tests of raw bytes are
 //! in `wire.rs`.
 
-mod node;
-
 use std::collections::{BTreeMap, HashMap};
 
-use node::{DEADLINE, Node, Shape, connect, info_number, on_every_shape, say, text_of};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use redis::{Connection, ConnectionLike, ProtocolVersion, Value};
+use velodrome_launcher::{
+    DEADLINE, Node, Shape, connect, info_number, on_every_shape, say, text_of,
+};
 
 const KEY_LEN_MAX: usize = 65_535;
 
@@ -92,7 +92,7 @@ fn slow_commands_are_found(shape: Shape) {
     let entry = entries.split(']').find(|entry| entry.contains("[\"KEYS\" \"*\""));
     assert!(entry.is_some(), "{entries}");
     assert!(entries.contains("\"*\"] \"127.0.0.1:"), "its client is named: {entries}");
-    let fields = node::info(&mut connection, "commandstats");
+    let fields = velodrome_launcher::info(&mut connection, "commandstats");
     for command in ["keys", "mget"] {
         let figures = &fields[&format!("cmdstat_{command}")];
         assert!(figures.starts_with("calls=1,usec=") && !figures.contains(",usec=0,"), "{figures}");
@@ -105,9 +105,11 @@ fn a_pause_removes_nothing(shape: Shape) {
     let mut connection = node.connect();
     let set = "SET one v PX 100|SET other v PX 100|CLIENT PAUSE 600000 WRITE";
     set.split('|').for_each(|request| check(&mut connection, &[(request, "+OK")]));
-    node::eventually("the keys expire", || say(&mut connection, "GET other") == "nil");
+    velodrome_launcher::eventually("the keys expire", || {
+        say(&mut connection, "GET other") == "nil"
+    });
     check(&mut connection, &[("DBSIZE", ":2"), ("CLIENT UNPAUSE", "+OK")]);
-    node::eventually("the key is removed", || say(&mut connection, "DBSIZE") == ":0");
+    velodrome_launcher::eventually("the key is removed", || say(&mut connection, "DBSIZE") == ":0");
 }
 
 /// Sends commands on one connection and compares the replies. `a|b` accepts either.
@@ -187,7 +189,9 @@ fn an_expired_key_disappears(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut connection = node.connect();
     check(&mut connection, &[("SET brief v PX 20", "+OK")]);
-    node::eventually("the key expires", || say(&mut connection, "GET brief") == "nil");
+    velodrome_launcher::eventually("the key expires", || {
+        say(&mut connection, "GET brief") == "nil"
+    });
     check(&mut connection, &[("TTL brief", ":-2"), ("DBSIZE", ":0")]);
 }
 
@@ -255,7 +259,7 @@ fn commands_about_the_connection(shape: Shape) {
     assert!(say(&mut two, "HELLO 3").starts_with('{'));
     check(&mut two, &[("SELECT 2", "+OK"), ("RESET", "+RESET"), ("CLIENT GETNAME", "nil")]);
     assert!(say(&mut two, "CLIENT INFO").contains("db=0 "));
-    let fields = node::info(&mut two, "");
+    let fields = velodrome_launcher::info(&mut two, "");
     assert_eq!(fields["multiplexing_api"], shape.driver);
     assert_eq!(fields["shards"], shape.shards.to_string());
     assert_eq!((&*fields["loading"], &*fields["connected_clients"]), ("0", "2"));
@@ -617,7 +621,7 @@ fn two_hundred_connections(shape: Shape) {
     assert_eq!(info_number(&mut connections[0], "connected_clients"), CONNECTIONS as u64);
     let mut last = connections.pop().unwrap();
     drop(connections);
-    node::eventually("closed connections are counted off", || {
+    velodrome_launcher::eventually("closed connections are counted off", || {
         info_number(&mut last, "connected_clients") == 1
     });
 }

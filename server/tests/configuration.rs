@@ -3,10 +3,10 @@
 //! Errors that prevent a start go to standard error, with their place and exit code 1.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 fn velodrome(args: &[&str], env: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_velodrome"));
+    let mut command = velodrome_launcher::binary();
     command.args(args).env_clear().envs(env.iter().copied());
     command.output().expect("the binary runs")
 }

@@ -1,7 +1,5 @@
 //! Tests what survives a restart, with the real binary, real files and `kill -9`.
 
-mod node;
-
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
@@ -10,12 +8,14 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use node::{Node, Shape, binary, eventually, free_port, info, info_number, on_every_shape, say};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use redis::Commands;
 use rustix::process::Signal;
 use tempfile::TempDir;
+use velodrome_launcher::{
+    Node, Shape, binary, eventually, free_port, info, info_number, on_every_shape, say,
+};
 
 /// How often a node under load is killed, in each shape. `VELODROME_KILLS` sets another number.
 fn kills() -> u64 {
@@ -337,7 +337,7 @@ impl Drop for Small {
 #[test]
 fn a_snapshot_that_finds_no_space_says_so() {
     // Only then are snapshots written past the page cache.
-    if !node::io_uring_allowed() {
+    if !velodrome_launcher::io_uring_allowed() {
         return;
     }
     let Some(small) = Small::mount() else {

@@ -1,7 +1,5 @@
 //! Tests what a cluster of three real nodes keeps when they are killed and started again.
 
-mod node;
-
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use node::{Node, Shape, binary, eventually, free_port, say};
 use redis::{Commands, Connection};
 use rustix::process::Signal;
 use tempfile::TempDir;
+use velodrome_launcher::{Node, Shape, binary, eventually, free_port, say};
 
 const NODES: usize = 3;
 const WRITERS: usize = 6;

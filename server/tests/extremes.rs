@@ -5,19 +5,17 @@
 //! overflow, so arithmetic that would wrap in a release fails here. `VELODROME_SEEDS=100` runs longer, and
 //! `VELODROME_SEED=n` repeats one seed.
 
-mod node;
-mod peer;
 mod seeds;
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
-use node::{DEADLINE, Node, Shape, binary_after};
-use peer::request;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use velodrome_launcher::raw::request;
+use velodrome_launcher::{DEADLINE, Node, Shape, binary_after};
 use velodrome_protocol::command::{Arg, COMMANDS, Spec, flags};
 use velodrome_protocol::resp::{ReplyParser, Value};
 
@@ -129,7 +127,7 @@ fn start(shards: usize) -> Node {
     let shape = Shape { shards, ..Shape::PLAIN };
     let node = Node::start_as(&|| binary_after(ALLOCATION_CAP), shape, &args);
     // Audit lines would bury the cause of a failure.
-    assert_eq!(node::say(&mut node.connect(), "CONFIG SET loglevel warning"), "+OK");
+    assert_eq!(velodrome_launcher::say(&mut node.connect(), "CONFIG SET loglevel warning"), "+OK");
     node
 }
 

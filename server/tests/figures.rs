@@ -1,8 +1,6 @@
 //! Tests what the node measures: how long commands wait and run, what clients do, what more memory would bring.
 
-mod node;
-
-use node::{Node, Shape, binary, eventually, info, info_number, on_every_shape, say};
+use velodrome_launcher::{Node, Shape, binary, eventually, info, info_number, on_every_shape, say};
 
 on_every_shape! {
     commands_are_timed_with_their_wait,

@@ -3,14 +3,11 @@
 //! The node's memory for them must stay within `--client-memory-max`, and other clients must still
 //! be served.
 
-mod node;
-mod peer;
-
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 
-use node::{Node, Shape, binary_after, on_every_shape};
-use peer::{Peer, request};
+use velodrome_launcher::raw::{Peer, request};
+use velodrome_launcher::{Node, Shape, binary_after, on_every_shape};
 
 on_every_shape! {
     strangers_that_never_read,

@@ -1,13 +1,11 @@
 //! Tests HTTP from outside: what it answers, whom it refuses, and that nobody can harm the node with it.
 
-mod node;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use node::{DEADLINE, Node, Shape, free_port, say};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use velodrome_launcher::{DEADLINE, Node, Shape, free_port, say};
 
 /// A node with HTTP.
 struct Web {
@@ -42,7 +40,8 @@ impl Web {
 
     fn new_key(&self, name: &str, role: &str) -> String {
         let address = self.node.address().to_string();
-        node::new_api_key(&[name, "--role", role, "--connect", &address]).expect("a key")
+        velodrome_launcher::new_api_key(&[name, "--role", role, "--connect", &address])
+            .expect("a key")
     }
 
     fn connect(&self) -> TcpStream {
@@ -236,7 +235,8 @@ fn keys_open_what_their_role_allows() {
     let web = Web::start(&["--requirepass=secret"]);
     let roles = ["read", "write", "admin"];
     let keys = roles.map(|role| web.new_key(role, role));
-    let mut redis = node::connect(&format!("redis://:secret@{}/", web.node.address()));
+    let mut redis =
+        velodrome_launcher::connect(&format!("redis://:secret@{}/", web.node.address()));
     say(&mut redis, "SET k v");
     let wrong = format!("X-API-Key: vk_{:064}", 0);
     for (method, path, needs) in [
@@ -284,7 +284,10 @@ fn keys_open_what_their_role_allows() {
     // They are the passwords of users, wherever these log in.
     let address = web.node.address();
     assert_eq!(
-        say(&mut node::connect(&format!("redis://read:{}@{address}/", keys[0])), "GET n"),
+        say(
+            &mut velodrome_launcher::connect(&format!("redis://read:{}@{address}/", keys[0])),
+            "GET n"
+        ),
         "nil"
     );
     let with_name = format!("Authorization: Bearer read:{}", keys[0]);
@@ -301,7 +304,8 @@ fn who_may_no_longer_log_in_is_gone_at_once() {
     let session = web.ask("POST", "/session", r#"{"key": "secret"}"#);
     let cookie = session.header("set-cookie").expect("a cookie").split(';').next().unwrap();
     let cookie = format!("Cookie: {cookie}");
-    let mut redis = node::connect(&format!("redis://:secret@{}/", web.node.address()));
+    let mut redis =
+        velodrome_launcher::connect(&format!("redis://:secret@{}/", web.node.address()));
     assert_eq!(say(&mut redis, "ACL DELUSER grafana"), ":1");
     assert_eq!(web.status("GET", "/stats", &[&key]), 401);
     page.read_to_end(&mut Vec::new()).expect("the page ends");

@@ -1,13 +1,11 @@
 //! `velodrome data import`, from one node into another.
 
-mod node;
-
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::Output;
 use std::thread;
 
-use node::{Node, Shape, binary, say};
+use velodrome_launcher::{Node, Shape, binary, say};
 
 fn import(from: &str, to: &Node, flags: &[&str]) -> Output {
     let to = to.address().to_string();
@@ -85,7 +83,7 @@ fn keys_of_a_memcached_whose_clock_is_wrong_keep_their_time_to_live() {
 #[test]
 fn an_import_that_cannot_work_says_what_to_do() {
     let to = Node::start(Shape::PLAIN, &[]);
-    let closed = format!("redis://127.0.0.1:{}", node::free_port());
+    let closed = format!("redis://127.0.0.1:{}", velodrome_launcher::free_port());
     let folder = tempfile::tempdir().expect("a temporary folder");
     let foreign = folder.path().join("note");
     std::fs::write(&foreign, "{}").expect("a file");

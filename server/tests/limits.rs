@@ -2,18 +2,15 @@
 //!
 //! A client that is refused is told why, and new clients are served as soon as there is room again.
 
-mod node;
-mod peer;
-
 use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use node::{
+use velodrome_launcher::raw::Peer;
+use velodrome_launcher::{
     DEADLINE, Node, Shape, binary_without, connect, eventually, info, info_number, on_every_shape,
     say,
 };
-use peer::Peer;
 
 on_every_shape! {
     a_client_too_many_is_told,
@@ -28,12 +25,12 @@ const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 #[test]
 fn connections_are_shared_out_with_io_uring() {
-    node::on("io_uring", 16, connections_are_shared_out);
+    velodrome_launcher::on("io_uring", 16, connections_are_shared_out);
 }
 
 #[test]
 fn connections_are_shared_out_with_epoll() {
-    node::on("epoll", 16, connections_are_shared_out);
+    velodrome_launcher::on("epoll", 16, connections_are_shared_out);
 }
 
 /// Opens fifty connections on sixteen shards a hundred times. Each shard must get two to five.

@@ -1,39 +1,21 @@
 //! `velodrome local` and the sub-commands that ask a node, as an operator uses them, and redis-rs'
 //! cluster client on the nodes that `local` starts.
 
-mod node;
-
 use std::process::Output;
 
-use node::{Node, eventually, free_port, info_number};
 use redis::cluster::ClusterClient;
 use rustix::process::{Pid, Signal, kill_process};
+use velodrome_launcher::{LocalCluster, Node, eventually, info_number};
 
 fn velodrome(args: &[&str]) -> Output {
-    node::binary().args(args).env_clear().output().expect("the binary runs")
+    velodrome_launcher::binary().args(args).env_clear().output().expect("the binary runs")
 }
 
 /// Starts a cluster, and returns the ports of its nodes.
 fn start(count: usize, flags: &[&str]) -> (Node, Vec<u16>) {
-    let first = free_port().to_string();
-    let count_text = count.to_string();
-    let args = ["local", "--nodes", &count_text, "--port", &first, "--", "--driver", "epoll"];
-    // Tests run side by side, and both would take the same ports.
-    let others = ["--http-port", "0", "--memcached-port", "0"];
-    let local = Node::bare(&[&args[..], &others, flags].concat());
-    local.wait_for_log("Ctrl-C ends all nodes");
-    let port = |number: usize| {
-        let line = local.wait_for_log(&format!("node-{number}  127.0.0.1:"));
-        line.rsplit_once(':').expect("a port").1.parse().expect("a port")
-    };
-    let ports = (1..=count).map(port).collect();
-    (local, ports)
-}
-
-/// Removes the logs, which are kept after a failure.
-fn remove_logs(local: &Node) {
-    let line = local.wait_for_log("Logs: ");
-    std::fs::remove_dir_all(line.trim_start_matches("Logs: ")).expect("a folder with logs");
+    let LocalCluster { parent, ports } =
+        LocalCluster::start(count, &[&["--driver", "epoll"], flags].concat());
+    (parent, ports)
 }
 
 fn answers(port: u16) -> bool {
@@ -56,14 +38,14 @@ fn a_node_is_asked_and_ends_with_its_parent() {
     check(&["cluster", "leave", "node-1"], 1, "this node is alone");
     check(&["cluster", "status", "--password-file", "/nonexistent"], 2, "/nonexistent");
     check(&["keys", "--tree"], 0, "There are no keys.");
-    let mut client = node::connect(&format!("redis://{address}/"));
-    node::say(&mut client, "MSET user:1 a user:2 b other c");
+    let mut client = velodrome_launcher::connect(&format!("redis://{address}/"));
+    velodrome_launcher::say(&mut client, "MSET user:1 a user:2 b other c");
     check(&["keys", "--tree"], 0, "  user:\n");
     check(&["keys", "--tree", "user:", "--json"], 0, "\"name\": \"2\"");
     check(&["keys", "--big", "--count", "1"], 0, "memory  db  key\n");
     check(&["keys"], 2, "--big|--hot|--tree");
     check(&["top", "--once", "--json"], 0, "\"items\":3,");
-    node::say(&mut client, "ACL SETUSER ops on >secret ~* +@all -gauges");
+    velodrome_launcher::say(&mut client, "ACL SETUSER ops on >secret ~* +@all -gauges");
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("password");
     std::fs::write(&file, "secret\n").expect("a file");
@@ -82,11 +64,10 @@ fn a_node_is_asked_and_ends_with_its_parent() {
     local.signal(Signal::KILL);
     local.killed_by();
     eventually("the node ends with its parent", || !answers(ports[0]));
-    remove_logs(&local);
 }
 
 fn kill(port: u16) {
-    let mut client = node::connect(&format!("redis://127.0.0.1:{port}/"));
+    let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{port}/"));
     let pid = Pid::from_raw(info_number(&mut client, "process_id") as i32).expect("a process");
     kill_process(pid, Signal::KILL).expect("the node runs");
 }
@@ -94,23 +75,30 @@ fn kill(port: u16) {
 #[test]
 fn the_last_of_three_nodes_says_so_answers_reads_and_goes_on() {
     let (mut local, ports) = start(3, &[]);
-    let mut client = node::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
+    let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
     let keys = || (0..20).map(|number| format!("k{number}"));
-    keys().for_each(|key| assert_eq!(node::say(&mut client, &format!("SET {key} 1")), "+OK"));
+    keys().for_each(|key| {
+        assert_eq!(velodrome_launcher::say(&mut client, &format!("SET {key} 1")), "+OK")
+    });
     // Two of three copies are enough for a write, and the third may be the one that is left.
-    eventually("all copies have it", || node::say(&mut client, "WAIT 2 1000") == ":2");
+    eventually("all copies have it", || {
+        velodrome_launcher::say(&mut client, "WAIT 2 1000") == ":2"
+    });
     let moved = ports.iter().filter(|port| {
-        let mut client = node::connect(&format!("redis://127.0.0.1:{}/", *port + 10_000));
-        node::say(&mut client, "MGET {a}1 {a}2").starts_with("-MOVED 15495 ")
+        let mut client =
+            velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", *port + 10_000));
+        velodrome_launcher::say(&mut client, "MGET {a}1 {a}2").starts_with("-MOVED 15495 ")
     });
     assert_eq!(moved.count(), 2, "only one node has both keys");
 
     ports[1..].iter().for_each(|port| kill(*port));
     eventually("the others count as down", || info_number(&mut client, "cluster_nodes_down") == 2);
-    assert!(node::say(&mut client, "CLUSTER INFO").contains("cluster_state:fail"));
+    assert!(velodrome_launcher::say(&mut client, "CLUSTER INFO").contains("cluster_state:fail"));
     let mut ask_all = |first: &str| {
-        assert_eq!(node::say(&mut client, first), "+OK");
-        keys().for_each(|key| assert_eq!(node::say(&mut client, &format!("GET {key}")), "\"1\""));
+        assert_eq!(velodrome_launcher::say(&mut client, first), "+OK");
+        keys().for_each(|key| {
+            assert_eq!(velodrome_launcher::say(&mut client, &format!("GET {key}")), "\"1\"")
+        });
     };
     ask_all("READONLY");
     ask_all("CLIENT CONSISTENCY ONE");
@@ -120,13 +108,12 @@ fn the_last_of_three_nodes_says_so_answers_reads_and_goes_on() {
         let output = velodrome(&["cluster", "forget", name, "--connect", &address]);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
     }
-    assert_eq!(node::say(&mut client, "CLIENT CONSISTENCY DEFAULT"), "+OK");
+    assert_eq!(velodrome_launcher::say(&mut client, "CLIENT CONSISTENCY DEFAULT"), "+OK");
     eventually("the last node goes on alone", || {
-        keys().all(|key| node::say(&mut client, &format!("SET {key} 2")) == "+OK")
+        keys().all(|key| velodrome_launcher::say(&mut client, &format!("SET {key} 2")) == "+OK")
     });
     local.signal(Signal::INT);
     assert_eq!(local.ended().code, Some(0));
-    remove_logs(&local);
 }
 
 #[test]
@@ -158,13 +145,12 @@ fn a_cluster_client_works_while_a_node_dies() {
         let (code, text) = doctor();
         code == Some(1) && text.contains("Down: node-2.")
     });
-    let mut first = node::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
-    let stats = node::say(&mut first, "CLUSTER STATS");
+    let mut first = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
+    let stats = velodrome_launcher::say(&mut first, "CLUSTER STATS");
     assert_eq!(stats.matches("uptimeMs").count(), 2, "{stats}");
     eventually("the client works again", || {
         work(2).inspect_err(|error| println!("{error}")).is_ok()
     });
     local.signal(Signal::INT);
     assert_eq!(local.ended().code, Some(0));
-    remove_logs(&local);
 }

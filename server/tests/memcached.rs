@@ -1,13 +1,10 @@
 //! Tests the port for memcached's clients from outside, in all three protocols.
 
-mod node;
-mod peer;
-
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use node::{DEADLINE, Node, Shape, free_port, on_every_shape, say};
-use peer::Peer;
+use velodrome_launcher::raw::Peer;
+use velodrome_launcher::{DEADLINE, Node, Shape, free_port, on_every_shape, say};
 
 on_every_shape! {
     keys_of_all_shards_in_one_line,

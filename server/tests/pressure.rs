@@ -3,17 +3,14 @@
 //! The limits must hold all the time, by `/proc` and by INFO, and well-behaved clients must still
 //! be served.
 
-mod node;
-mod peer;
-
 use std::io::Write;
 use std::net::TcpStream;
 
-use node::{Node, Shape, eventually, info, info_number, on_every_shape, say};
-use peer::{Peer, bulk, request};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use socket2::{Domain, SockAddr, Socket, Type};
+use velodrome_launcher::raw::{Peer, bulk, request};
+use velodrome_launcher::{Node, Shape, eventually, info, info_number, on_every_shape, say};
 
 on_every_shape! {
     slow_readers_are_bounded,

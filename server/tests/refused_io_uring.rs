@@ -5,13 +5,11 @@
 
 #![allow(unsafe_code)]
 
-mod node;
-
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use node::{Node, Shape, binary, free_port, info, say};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
+use velodrome_launcher::{Node, Shape, binary, free_port, info, say};
 
 const CALLS: [(&str, i64); 3] =
     [("io_uring_setup", 425), ("io_uring_enter", 426), ("io_uring_register", 427)];

@@ -1,11 +1,9 @@
 //! Resident memory stays near the limit while values of different types replace each other.
 
-mod node;
-
 use std::ops::Range;
 
-use node::{Node, Shape, eventually, info_number, say};
 use redis::{Connection, Pipeline};
+use velodrome_launcher::{Node, Shape, eventually, info_number, say};
 
 const MEBIBYTE: usize = 1 << 20;
 const LIMIT: usize = 64 * MEBIBYTE;

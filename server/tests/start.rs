@@ -3,19 +3,16 @@
 //! A node that cannot start explains why in one line on standard error and exits with 1. A node
 //! that is asked to stop answers the requests it has received, and exits with 0.
 
-mod node;
-mod peer;
-
 use std::net::{Ipv6Addr, TcpListener, TcpStream};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::process::Command;
 
-use node::{
+use rustix::process::Signal;
+use velodrome_launcher::raw::{Peer, bulk, request};
+use velodrome_launcher::{
     Node, Shape, binary, binary_after, binary_without, connect, eventually, free_port, info,
     on_every_shape, say,
 };
-use peer::{Peer, bulk, request};
-use rustix::process::Signal;
 
 on_every_shape! {
     signals_stop_a_node,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// The server may use all of them, and none may use it.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine net protocol tls"),
-    ("client", ""),
+    ("client", "launcher"),
     ("engine", "collections"),
     ("engine/collections", ""),
     ("net", ""),
@@ -33,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/process", "config engine tuning"),
     ("server/storage", "engine process"),
     ("server/tls", "config"),
+    ("tests/launcher", "net"),
     ("tuning", ""),
 ];
 

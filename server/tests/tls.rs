@@ -1,16 +1,13 @@
 //! Encryption, as clients, operators and other nodes meet it: who gets in, and what happens when
 //! certificates are replaced.
 
-mod node;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use node::{DEADLINE, Node, Shape, binary, eventually, free_port, on_every_shape, say};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use redis::{ClientTlsConfig, Connection, TlsCertificates};
 use rustix::process::Signal;
@@ -18,6 +15,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
+use velodrome_launcher::{
+    DEADLINE, LocalCluster, Node, Shape, binary, eventually, free_port, on_every_shape, say,
+};
 
 /// An authority, and a folder with its certificate (`ca.pem`) and those that it has signed.
 struct Authority {
@@ -322,20 +322,11 @@ fn what_is_missing_is_said_at_the_start() {
 fn nodes_of_a_cluster_encrypt_what_they_tell_each_other() {
     let authority = Authority::new();
     let trusted = authority.path("ca.pem").display().to_string();
-    let first = free_port().to_string();
-    let flags =
-        ["local", "--nodes", "3", "--port", &first, "--", "--driver", "epoll", "--http-port", "0"];
-    let tls = ["--tls-cluster", "yes", "--tls-ca-cert-file", &trusted];
+    let flags = ["--driver", "epoll", "--tls-cluster", "yes", "--tls-ca-cert-file", &trusted];
     let own = authority.flags();
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
-    let mut local = Node::bare(&[&flags[..], &tls, &own].concat());
-    local.wait_for_log("Ctrl-C ends all nodes");
-    let port = |number: usize| {
-        let line = local.wait_for_log(&format!("node-{number}  127.0.0.1:"));
-        line.rsplit_once(':').unwrap().1.parse::<u16>().unwrap()
-    };
-    let ports = [1, 2, 3].map(port);
-    let mut clients = ports.map(|port| node::connect(&format!("redis://127.0.0.1:{port}/")));
+    let mut cluster = LocalCluster::start(3, &[&flags[..], &own].concat());
+    let mut clients = [0, 1, 2].map(|node| cluster.connect(node));
     // Larger than what is encrypted at a time, and small enough for slow machines.
     let value = "x".repeat(200_000);
     for key in 0..30 {
@@ -343,8 +334,6 @@ fn nodes_of_a_cluster_encrypt_what_they_tell_each_other() {
         let got: String = redis::cmd("GET").arg(key).query(&mut clients[(key + 1) % 3]).unwrap();
         assert!(got == value);
     }
-    local.signal(Signal::INT);
-    assert_eq!(local.ended().code, Some(0));
-    let logs = local.wait_for_log("Logs: ");
-    let _ = std::fs::remove_dir_all(Path::new(logs.trim_start_matches("Logs: ")));
+    cluster.parent.signal(Signal::INT);
+    assert_eq!(cluster.parent.ended().code, Some(0));
 }

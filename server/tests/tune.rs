@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 const SWAPPINESS: &str = "proc/sys/vm/swappiness";
 const SOMAXCONN: &str = "proc/sys/net/core/somaxconn";
 
 fn velodrome(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_velodrome"));
+    let mut command = velodrome_launcher::binary();
     command.args(args).env_clear().output().expect("the binary runs")
 }
 

@@ -1,17 +1,15 @@
 //! Tests users and their rights from outside, in every protocol.
 
-mod node;
-mod peer;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use node::{
-    DEADLINE, Node, Shape, connect, eventually, free_port, new_api_key, on_every_shape, say,
-};
-use peer::Peer;
 use rustix::process::Signal;
+use velodrome_launcher::raw::Peer;
+use velodrome_launcher::{
+    DEADLINE, LocalCluster, Node, Shape, connect, eventually, free_port, new_api_key,
+    on_every_shape, say,
+};
 
 on_every_shape! {
     rights_are_enforced,
@@ -283,15 +281,8 @@ fn a_file_gets_users_with_new_keys() {
 
 #[test]
 fn three_nodes_share_their_users() {
-    let first = free_port().to_string();
-    let args = ["local", "--nodes", "3", "--port", &first, "--", "--driver=epoll", "--http-port=0"];
-    let mut local = Node::bare(&args);
-    local.wait_for_log("Ctrl-C ends all nodes");
-    let url = |number: usize| {
-        let line = local.wait_for_log(&format!("node-{number}  127.0.0.1:"));
-        line.rsplit_once("  ").expect("an address").1.to_owned()
-    };
-    let urls: Vec<String> = (1..=3).map(url).collect();
+    let LocalCluster { parent: mut local, ports } = LocalCluster::start(3, &["--driver=epoll"]);
+    let urls: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let mut admins: Vec<_> = urls.iter().map(|url| connect(&format!("redis://{url}/"))).collect();
     assert_eq!(say(&mut admins[0], "ACL SETUSER ann on >pw ~a* +@all"), "+OK");
     for (url, admin) in urls.iter().zip(&mut admins) {

@@ -2,11 +2,8 @@
 //!
 //! A peer gets every reply to its valid requests, then the error, then the end of the connection.
 
-mod node;
-mod peer;
-
-use node::{Node, Shape, eventually, info_number, on_every_shape, say};
-use peer::{Peer, bulk, request};
+use velodrome_launcher::raw::{Peer, bulk, request};
+use velodrome_launcher::{Node, Shape, eventually, info_number, on_every_shape, say};
 
 on_every_shape! {
     inline_requests,

@@ -1,45 +1,45 @@
 //! A raw connection to a node. It does not know the protocol, so the tests compare exact bytes.
 
-// Each test binary uses its own part of this module.
-#![allow(dead_code)]
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use crate::node::DEADLINE;
+use crate::wait::DEADLINE;
 
-pub(crate) struct Peer(TcpStream);
+/// A TCP connection with a deadline on every read and write.
+pub struct Peer(TcpStream);
 
 impl Peer {
-    pub(crate) fn connect(address: SocketAddr) -> Peer {
+    /// Connects to a node.
+    pub fn connect(address: SocketAddr) -> Peer {
         let stream = TcpStream::connect_timeout(&address, DEADLINE).expect("the node listens");
         Peer::of(stream)
     }
 
     /// Wraps a connected socket.
-    pub(crate) fn of(stream: TcpStream) -> Peer {
+    pub fn of(stream: TcpStream) -> Peer {
         stream.set_nodelay(true).expect("a socket option");
         stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         stream.set_write_timeout(Some(DEADLINE)).expect("a timeout");
         Peer(stream)
     }
 
-    pub(crate) fn send(&mut self, bytes: &[u8]) {
+    /// Sends all of these bytes.
+    pub fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).expect("the node takes bytes");
     }
 
     /// Sends bytes that the node may refuse by closing the connection.
-    pub(crate) fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    pub fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.0.write_all(bytes)
     }
 
     /// Stops sending but keeps reading.
-    pub(crate) fn shut_down_sending(&mut self) {
+    pub fn shut_down_sending(&mut self) {
         self.0.shutdown(Shutdown::Write).expect("a connected socket");
     }
 
     /// Sends bytes from a separate thread, then stops sending.
-    pub(crate) fn send_beside(&mut self, bytes: Vec<u8>) {
+    pub fn send_beside(&mut self, bytes: Vec<u8>) {
         let mut stream = self.0.try_clone().expect("a descriptor");
         std::thread::spawn(move || {
             stream.write_all(&bytes).expect("the node takes bytes");
@@ -48,20 +48,20 @@ impl Peer {
     }
 
     /// Expects exactly these bytes next.
-    pub(crate) fn expect(&mut self, expected: &[u8]) {
+    pub fn expect(&mut self, expected: &[u8]) {
         let found = self.take(expected.len());
         assert_eq!(found.escape_ascii().to_string(), expected.escape_ascii().to_string());
     }
 
     /// Reads the next `len` bytes; fewer if the node closes the connection.
-    pub(crate) fn take(&mut self, len: usize) -> Vec<u8> {
+    pub fn take(&mut self, len: usize) -> Vec<u8> {
         let mut found = Vec::with_capacity(len);
         (&mut self.0).take(len as u64).read_to_end(&mut found).expect("bytes in time");
         found
     }
 
     /// Reads the next line without its end; empty if the node has closed the connection.
-    pub(crate) fn line(&mut self) -> String {
+    pub fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             let byte = self.take(1);
@@ -74,7 +74,7 @@ impl Peer {
     }
 
     /// Expects these bytes and then the end of the connection.
-    pub(crate) fn expect_last(&mut self, expected: &[u8]) {
+    pub fn expect_last(&mut self, expected: &[u8]) {
         let mut found = Vec::new();
         // If the peer was still sending, the connection ends with a reset after the last bytes.
         let end = self.0.read_to_end(&mut found);
@@ -84,7 +84,7 @@ impl Peer {
     }
 
     /// Waits until the node closes the connection, and ignores what it sends before.
-    pub(crate) fn wait_for_end(&mut self) {
+    pub fn wait_for_end(&mut self) {
         let end = std::io::copy(&mut self.0, &mut std::io::sink());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
         assert!(end.as_ref().err().is_none_or(reset), "{end:?}");
@@ -92,7 +92,7 @@ impl Peer {
 }
 
 /// Encodes a request as an array of bulk strings.
-pub(crate) fn request(args: &[&[u8]]) -> Vec<u8> {
+pub fn request(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         bytes.extend(format!("${}\r\n", arg.len()).into_bytes());
@@ -103,7 +103,7 @@ pub(crate) fn request(args: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Encodes a bulk string.
-pub(crate) fn bulk(value: &[u8]) -> Vec<u8> {
+pub fn bulk(value: &[u8]) -> Vec<u8> {
     let mut bytes = format!("${}\r\n", value.len()).into_bytes();
     bytes.extend_from_slice(value);
     bytes.extend_from_slice(b"\r\n");

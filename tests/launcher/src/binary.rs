@@ -1,0 +1,48 @@
+//! The binary under test, and commands that run it under restrictions.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The path of the binary. Cargo builds it for the server's tests, and so for `cargo test --workspace`.
+pub fn binary_path() -> PathBuf {
+    let path =
+        std::env::var_os("CARGO_BIN_EXE_velodrome").map(PathBuf::from).unwrap_or_else(|| {
+            let test = std::env::current_exe().expect("the path of this test");
+            test.ancestors().nth(2).expect("target/debug").join("velodrome")
+        });
+    assert!(path.exists(), "{} is missing: run `cargo build` first", path.display());
+    path
+}
+
+/// A command that runs the binary.
+pub fn binary() -> Command {
+    Command::new(binary_path())
+}
+
+/// The binary, started by a shell that first runs `prepare`, such as `ulimit -n 40`.
+pub fn binary_after(prepare: &str) -> Command {
+    let mut shell = Command::new("/bin/sh");
+    let script = format!("{prepare} && exec \"$0\" \"$@\"");
+    shell.args(["-c", &script]).arg(binary_path());
+    shell
+}
+
+/// The same, without a capability by which root could undo the restriction, such as `sys_resource`.
+pub fn binary_without(capability: &str, prepare: &str) -> Command {
+    let shell = binary_after(prepare);
+    if !rustix::process::geteuid().is_root() {
+        return shell;
+    }
+    let mut command = Command::new("setpriv");
+    command.arg(format!("--bounding-set=-{capability}"));
+    command.arg(shell.get_program()).args(shell.get_args());
+    command
+}
+
+/// Runs `velodrome api-key` with these arguments, as the default user with the password `secret`.
+pub fn new_api_key(args: &[&str]) -> Result<String, String> {
+    let output = binary().arg("api-key").args(args).env("VELODROME_REQUIREPASS", "secret").output();
+    let output = output.expect("it runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text").trim().to_owned();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}

@@ -1,0 +1,231 @@
+//! One `velodrome` process, started and stopped by a test.
+
+use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+
+use redis::Connection;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+use tempfile::TempDir;
+
+use crate::binary::binary;
+use crate::client::connect;
+use crate::output::Output;
+use crate::ports::free_port;
+use crate::shape::Shape;
+use crate::wait::DEADLINE;
+
+/// How many ports are tried if other processes take them first.
+const PORTS_TRIED_MAX: usize = 8;
+
+/// The exit code and output of a process.
+#[derive(Debug)]
+pub struct Ended {
+    /// `None` if a signal ended the process.
+    pub code: Option<i32>,
+    /// All of its standard output.
+    pub stdout: String,
+    /// All of its standard error.
+    pub stderr: String,
+}
+
+impl Ended {
+    /// Expects exit code 1 and a single line on standard error that contains all `parts`.
+    pub fn check_refused(&self, parts: &[&str]) {
+        self.check_failed(1, parts);
+    }
+
+    /// The same with another exit code.
+    pub fn check_failed(&self, code: i32, parts: &[&str]) {
+        assert_eq!(self.code, Some(code), "{self:?}");
+        assert_eq!(self.stderr.lines().count(), 1, "{self:?}");
+        assert!(self.stderr.starts_with("velodrome: "), "{self:?}");
+        for part in parts {
+            assert!(self.stderr.contains(part), "{part} is not in {self:?}");
+        }
+    }
+}
+
+/// A running node, its folder and its output.
+pub struct Node {
+    child: Child,
+    exited: Option<ExitStatus>,
+    folder: TempDir,
+    stdout: Arc<Output>,
+    stderr: Arc<Output>,
+    /// The RESP port; 0 for [`Node::bare`].
+    pub port: u16,
+}
+
+impl Node {
+    /// Starts a node and waits until it is ready.
+    pub fn start(shape: Shape, args: &[&str]) -> Node {
+        Node::start_as(&binary, shape, args)
+    }
+
+    /// Starts a node on a given port, such as that of a stopped one, and waits until it is ready.
+    pub fn start_at(shape: Shape, port: u16) -> Node {
+        let node = Node::spawn(binary(), shape, &[], port);
+        node.wait_for_log("is ready");
+        node
+    }
+
+    /// Starts a node with a command that may restrict it.
+    pub fn start_as(command: &dyn Fn() -> Command, shape: Shape, args: &[&str]) -> Node {
+        for _ in 0..PORTS_TRIED_MAX {
+            let mut node = Node::spawn(command(), shape, args, free_port());
+            let Err(log) = node.stdout.wait_for("is ready") else { return node };
+            let ended = node.ended();
+            let port_lost = ended.stderr.contains(&node.port.to_string());
+            assert!(port_lost, "the node does not start: {ended:?}\n{log}");
+        }
+        panic!("others take every free port first");
+    }
+
+    /// Starts a node without waiting for it.
+    pub fn spawn(mut command: Command, shape: Shape, args: &[&str], port: u16) -> Node {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        command
+            .args(["--shards", &shape.shards.to_string(), "--driver", shape.driver])
+            .args(["--resp-port", &port.to_string()])
+            .arg("--unix-socket")
+            .arg(folder.path().join("socket"))
+            .args(["--log-format", "json"])
+            .args(args);
+        Node::around(command, folder, port)
+    }
+
+    /// Runs the binary with only these arguments, without waiting for it.
+    pub fn bare(args: &[&str]) -> Node {
+        let mut command = binary();
+        command.args(args);
+        Node::around(command, tempfile::tempdir().expect("a temporary folder"), 0)
+    }
+
+    fn around(mut command: Command, folder: TempDir, port: u16) -> Node {
+        // A test that wants another port gives its flag, which outweighs the variable.
+        command
+            .env_clear()
+            .env("TMPDIR", folder.path())
+            .env("VELODROME_HTTP_PORT", "0")
+            .env("VELODROME_MEMCACHED_PORT", "0")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the binary starts");
+        let stdout = Output::collect(child.stdout.take().expect("piped"));
+        let stderr = Output::collect(child.stderr.take().expect("piped"));
+        Node { child, exited: None, folder, stdout, stderr, port }
+    }
+
+    /// The address for RESP clients.
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.port))
+    }
+
+    /// The same as a `redis://` URL.
+    pub fn url(&self) -> String {
+        format!("redis://{}", self.address())
+    }
+
+    /// The path of its Unix socket.
+    pub fn unix_socket(&self) -> PathBuf {
+        self.folder.path().join("socket")
+    }
+
+    /// Opens a RESP2 connection.
+    pub fn connect(&self) -> Connection {
+        connect(&self.url())
+    }
+
+    /// Opens a RESP3 connection.
+    pub fn connect_resp3(&self) -> Connection {
+        connect(&format!("{}/?protocol=resp3", self.url()))
+    }
+
+    /// Waits for the first log line that contains `part`.
+    pub fn wait_for_log(&self, part: &str) -> String {
+        let found = self.stdout.wait_for(part);
+        found.unwrap_or_else(|log| panic!("{part} is not in the log:\n{log}"))
+    }
+
+    /// Sends the process a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).expect("the node runs");
+    }
+
+    /// Waits until the node ends by itself.
+    pub fn ended(&mut self) -> Ended {
+        let code = self.wait_for_exit().code();
+        Ended { code, stdout: self.stdout.all(), stderr: self.stderr.all() }
+    }
+
+    /// Waits until the node ends, and returns the signal that killed it.
+    pub fn killed_by(&mut self) -> Option<i32> {
+        let signal = self.wait_for_exit().signal();
+        // The test killed it on purpose, so `Drop` must not report a crash.
+        self.exited = signal.map(|_| ExitStatus::from_raw(0)).or(self.exited);
+        signal
+    }
+
+    /// Waits until the node is ready; false if it ended before.
+    pub fn is_ready(&self) -> bool {
+        self.stdout.wait_for("is ready").is_ok()
+    }
+
+    /// A field of `/proc/PID/status` in bytes, such as `VmRSS` (current) or `VmHWM` (peak).
+    pub fn memory_bytes(&self, field: &str) -> usize {
+        let path = format!("/proc/{}/status", self.child.id());
+        let status = std::fs::read_to_string(path).expect("the node runs");
+        let line = status.lines().find(|line| line.starts_with(field)).expect("a memory figure");
+        line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 1024
+    }
+
+    /// How many file descriptors the node has open.
+    pub fn descriptors(&self) -> usize {
+        let folder = format!("/proc/{}/fd", self.child.id());
+        std::fs::read_dir(folder).expect("the node runs").count()
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    fn wait_for_exit(&mut self) -> ExitStatus {
+        if let Some(status) = self.exited {
+            return status;
+        }
+        let process = pidfd_open(self.pid(), PidfdFlags::empty()).expect("a child of this process");
+        let timeout = Timespec { tv_sec: DEADLINE.as_secs() as i64, tv_nsec: 0 };
+        let mut ends = [PollFd::new(&process, PollFlags::IN)];
+        let count = poll(&mut ends, Some(&timeout)).expect("poll");
+        assert_eq!(count, 1, "the node does not end");
+        let status = self.child.wait().expect("it has ended");
+        self.exited = Some(status);
+        status
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let status = match self.exited {
+            Some(status) => Some(status),
+            None => {
+                let before = self.child.try_wait().ok().flatten();
+                let _ = self.child.kill();
+                let _ = self.child.wait();
+                before
+            }
+        };
+        // Rust's panics end with 101.
+        let crashed = status.is_some_and(|status| !matches!(status.code(), Some(0..=100)));
+        if std::thread::panicking() || crashed {
+            println!("the node printed:\n{}\n{}", self.stdout.so_far(), self.stderr.so_far());
+        }
+        let ended = status.map(|status| (status.code(), status.signal()));
+        assert!(!crashed || std::thread::panicking(), "the node has crashed: {ended:?}");
+    }
+}

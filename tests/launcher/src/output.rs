@@ -1,0 +1,61 @@
+//! Collects what a process prints.
+
+use std::io::{BufRead, BufReader, Read};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Instant;
+
+use crate::wait::DEADLINE;
+
+/// The output of a process so far.
+#[derive(Default)]
+pub(crate) struct Output {
+    /// The lines, and whether the output has ended.
+    state: Mutex<(Vec<String>, bool)>,
+    changed: Condvar,
+}
+
+impl Output {
+    /// Collects lines in a separate thread until the output ends.
+    pub(crate) fn collect(from: impl Read + Send + 'static) -> Arc<Output> {
+        let output = Arc::new(Output::default());
+        let shared = Arc::clone(&output);
+        std::thread::spawn(move || {
+            for line in BufReader::new(from).lines().map_while(Result::ok) {
+                shared.state.lock().unwrap().0.push(line);
+                shared.changed.notify_all();
+            }
+            shared.state.lock().unwrap().1 = true;
+            shared.changed.notify_all();
+        });
+        output
+    }
+
+    /// Returns the first line that contains `part`, or as an error all lines if none does in time.
+    pub(crate) fn wait_for(&self, part: &str) -> Result<String, String> {
+        let until = Instant::now() + DEADLINE;
+        let mut state = self.state.lock().unwrap();
+        loop {
+            if let Some(line) = state.0.iter().find(|line| line.contains(part)) {
+                return Ok(line.clone());
+            }
+            let left = until.saturating_duration_since(Instant::now());
+            if state.1 || left.is_zero() {
+                return Err(state.0.join("\n"));
+            }
+            state = self.changed.wait_timeout(state, left).unwrap().0;
+        }
+    }
+
+    /// The output so far.
+    pub(crate) fn so_far(&self) -> String {
+        self.state.lock().unwrap().0.join("\n")
+    }
+
+    /// The whole output, once it has ended.
+    pub(crate) fn all(&self) -> String {
+        let state = self.state.lock().unwrap();
+        let waited = self.changed.wait_timeout_while(state, DEADLINE, |state| !state.1).unwrap();
+        assert!(!waited.1.timed_out(), "an ended process still prints");
+        waited.0.0.join("\n")
+    }
+}

@@ -1,0 +1,19 @@
+//! Ports for tests that run in parallel.
+
+use std::net::TcpListener;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A port that nobody uses. Below 32,768, so that the system gives it to no outgoing connection
+/// before the server takes it.
+pub fn free_port() -> u16 {
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    // Programs that run at the same time begin at different ones, and several nodes take the next ports, too.
+    let first = std::process::id().wrapping_mul(97);
+    let ports = std::iter::repeat_with(|| {
+        let port = first.wrapping_add(TRIED.fetch_add(1, Relaxed).wrapping_mul(41)) % 20_000;
+        11_000 + u16::try_from(port).expect("below 20,000")
+    });
+    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    ports.take(20_000).find(is_free).expect("a free port")
+}
