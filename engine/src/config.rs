@@ -11,39 +11,40 @@ use crate::limits::{
 use crate::memory::page_len;
 use crate::refused::StartError;
 
-/// What an engine may hold.
+/// Capacity limits of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Memory for segments, index and large values together, in bytes.
+    /// Total memory for segments, index and large values, in bytes.
     pub memory_bytes_max: u64,
-    /// Items in all databases together, if limited.
+    /// Total number of items in all databases, if limited.
     pub items_max: Option<u64>,
-    /// Length of one value in bytes.
+    /// Maximum length of one value in bytes.
     pub value_len_max: usize,
-    /// Values with a mapping of their own. The system limits the number of mappings per process.
+    /// Maximum number of values with their own mapping, since the kernel limits mappings per
+    /// process (`vm.max_map_count`).
     pub large_values_max: usize,
 }
 
-/// Everything needed to make an engine.
+/// Configuration for [`Engine::new`](crate::Engine::new).
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What the engine may hold.
+    /// Capacity limits.
     pub limits: Limits,
     /// Segment length in bytes, a power of two. `Config::segment_len_for` proposes one.
     pub segment_len: usize,
     /// Address space to reserve, in bytes. The memory limit can never be raised above it.
     pub address_space_bytes: u64,
-    /// Which items are evicted when a limit is reached. `Engine::set_policy` changes it.
+    /// The eviction policy. `Engine::set_policy` changes it.
     pub policy: Policy,
-    /// Which values are stored packed. `Engine::set_compression` changes it.
+    /// Compression settings. `Engine::set_compression` changes them.
     pub compression: Compression,
-    /// A clock that measures the time spent on compression. No decision depends on it.
+    /// Clock for timing compression. Used for statistics only.
     pub clock_ns: fn() -> u64,
     /// The first version: `Version::at_start`, or the last one of an earlier run.
     pub start: Version,
     /// Seed for random sampling.
     pub seed: u64,
-    /// Hashes keys.
+    /// The key hasher.
     pub hasher: KeyHasher,
     /// Computes a key's slot. It must agree with the slot that callers put into `Key`, because
     /// records do not store it.
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_of_any_size_is_possible() {
+    fn any_machine_size_gives_a_valid_address_space() {
         for machine_bytes in [4 << 20, ADDRESS_SPACE_BYTES_MAX, 512 << 30, u64::MAX] {
             let address_space_bytes = Config::address_space_for(machine_bytes);
             let wide = Config { address_space_bytes, ..config(4 << 20) };
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_configurations_are_refused_with_the_numbers() {
+    fn invalid_configurations_are_rejected_with_their_values() {
         assert!(config(2 << 20).check().is_ok());
         assert!(config(1 << 20).check().expect_err("small").to_string().contains("1048576"));
         let uneven = Config { segment_len: 100_000, ..config(4 << 20) };

@@ -1,7 +1,7 @@
-//! The engine: one shard's data, its parts and its settings.
+//! The `Engine`: one shard's dataset, its components and its settings.
 //!
-//! Between two calls, `accounted_bytes` is at most the memory limit, and every live record is in
-//! the index exactly once.
+//! Invariants between calls: `accounted_bytes` is at most the memory limit, and every live record
+//! is in the index exactly once.
 
 use core::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::refused::StartError;
 use crate::stats::{Stats, Work};
 use crate::top_keys::{BigKeys, Sketches};
 
-/// One shard's data.
+/// One shard's dataset.
 #[derive(Debug)]
 pub struct Engine<E: Effects> {
     pub(crate) effects: E,
@@ -32,10 +32,10 @@ pub struct Engine<E: Effects> {
     pub(crate) limits: Limits,
     /// The memory limit can never be raised above this.
     pub(crate) address_space_bytes: u64,
-    /// The most bytes that writes may use now: the memory limit or, after it was lowered, what was
-    /// held at that moment.
+    /// The effective limit for writes: the memory limit or, after that was lowered, the usage at
+    /// that moment.
     pub(crate) ceiling: u64,
-    /// Bytes beyond the ceiling that deadlines have taken in a full store.
+    /// Bytes above the ceiling, used to add TTLs while memory is full.
     pub(crate) overdraft: u64,
     pub(crate) index: Index,
     pub(crate) segments: Segments,
@@ -44,7 +44,8 @@ pub struct Engine<E: Effects> {
     pub(crate) field_hints: FieldHints,
     /// Reads hide expired keys and fields, but do not remove them.
     pub(crate) is_expiry_paused: bool,
-    /// By how much the system's wall clock is ahead of the engine's time.
+    /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
+    /// ahead.
     pub(crate) ahead_ms: i64,
     pub(crate) versions: SlotVersions,
     pub(crate) loaded: LoadedDeadlines,
@@ -59,23 +60,23 @@ pub struct Engine<E: Effects> {
     pub(crate) packing: Packing,
     pub(crate) rng: SmallRng,
     pub(crate) counters: Stats,
-    /// Buffer in which longer values are put together before they are written.
+    /// Scratch buffer in which values are assembled before they are written.
     pub(crate) scratch: Vec<u8>,
-    /// A value that the caller has already collected in memory and that may be stored without a
-    /// copy.
+    /// A large value that the caller has already received into a mapping, and that can be stored
+    /// zero-copy.
     pub(crate) offered: Option<Arc<LargeValue>>,
 }
 
 impl<E: Effects> Engine<E> {
-    /// Makes an empty engine.
+    /// Creates an empty engine.
     ///
     /// # Errors
-    /// If the configuration is impossible or the system refuses the address space.
+    /// If the configuration is invalid or the address space cannot be reserved.
     pub fn new(config: Config, effects: E) -> Result<Self, StartError> {
         config.check()?;
         let bytes = config.address_space_bytes;
         let refused = |cause| StartError::Reserve { bytes, cause };
-        // Segments that are partly filled or partly walked take addresses beyond the memory limit.
+        // Partly filled and partly evacuated segments need address space beyond the memory limit.
         let spare = (SPARE_SEGMENTS * config.segment_len) as u64;
         let reserved = (bytes + spare).min(ADDRESS_SPACE_BYTES_MAX);
         let mut segments = Segments::reserve(config.segment_len, reserved).map_err(refused)?;
@@ -124,22 +125,22 @@ impl<E: Effects> Engine<E> {
         &mut self.effects
     }
 
-    /// Makes keys for this engine.
+    /// The hasher that builds a `Key` for this engine.
     pub fn hasher(&self) -> &KeyHasher {
         &self.hasher
     }
 
-    /// What the engine may hold.
+    /// The current limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// Changes the limits. After the memory limit is lowered, `maintain` and every write that needs
-    /// room move towards it step by step. Until it is reached, the engine holds no more than it
-    /// does now plus a small reserve.
+    /// Changes the limits. After the memory limit is lowered, `maintain` and allocating writes
+    /// converge on it incrementally. Until then, usage never exceeds its current level plus a small
+    /// reserve.
     ///
     /// # Errors
-    /// If the limits are impossible, or beyond the reserved address space.
+    /// If the limits are invalid or exceed the reserved address space.
     pub fn set_limits(&mut self, limits: Limits) -> Result<(), StartError> {
         limits.check()?;
         let (memory_bytes, max) = (limits.memory_bytes_max, self.address_space_bytes);
@@ -157,13 +158,14 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Which items are evicted when a limit is reached.
+    /// The eviction policy.
     pub fn policy(&self) -> Policy {
         self.policy.kind
     }
 
-    /// Changes the eviction policy. `maintain` then resets the access field of every item, step by
-    /// step. Until an item's turn comes, the new policy reads the value that the old one left.
+    /// Changes the eviction policy. `maintain` then resets the access field of every item
+    /// incrementally. Until it reaches an item, the new policy reads the value that the old one
+    /// left.
     pub fn set_policy(&mut self, policy: Policy) {
         if policy != self.policy.kind {
             self.policy.set(policy);
@@ -173,14 +175,16 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Sets whether slots are copies of another node's. A copy changes only by `apply`, `replace_range`
-    /// and `drop_slot`: its items are neither evicted nor removed when they expire, though reads hide
-    /// them then. Totals, scans, random keys and `flush` leave copies out.
+    /// Marks slots as replica slots or as primary slots. A replica slot changes only through
+    /// `apply`, `replace_range` and `drop_slot`: its items are neither evicted nor removed when
+    /// they expire, though reads hide expired ones. Totals, scans, random keys and `flush` exclude
+    /// replica slots.
     pub fn set_copy(&mut self, slots: Range<u16>, is_copy: bool, now_ms: u64) {
         if is_copy && !self.policy.has_copies {
             self.gets_memory(self.segments.segment_len() as u64);
         }
-        // From the first copy on, a segment is not emptied without room for all its items.
+        // With replica slots, a segment is evacuated only if all of its items fit elsewhere, so
+        // free that much first.
         while is_copy
             && !self.policy.has_copies
             && self.lacks_segment()
@@ -194,26 +198,26 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Raises the versions of slots whose primary this node has become. They will be above all that
-    /// the old primary gave, also to writes that never arrived here, because clients use versions as
-    /// tokens. Call it before the first write.
+    /// Bumps the versions of slots for which this node was promoted to primary. Clients use
+    /// versions as tokens, so they must exceed every version that the old primary assigned, even to
+    /// writes that were never replicated. Call it before the first write.
     pub fn renew_versions(&mut self, slots: Range<u16>, wall_ms: u64) {
         slots.for_each(|slot| self.versions.renew(slot, wall_ms));
     }
 
-    /// Whether the slot is held as a copy of another node's.
+    /// Whether this node is a replica for the slot.
     pub fn is_copy(&self, slot: u16) -> bool {
         self.index.is_copy(slot)
     }
 
-    /// Milliseconds since the key was last used, if the policy tracks that. Does not count as a
-    /// use.
+    /// Milliseconds since the key was last accessed, if the policy tracks that. Does not count as
+    /// an access.
     pub fn idle_ms(&self, key: &Key<'_>, now_ms: u64) -> Option<u64> {
         let access = self.segments.record(self.find(key)?).shape().access();
         Some(self.policy.idle_ms(access, now_ms))
     }
 
-    /// How often the key was used, on the logarithmic scale of `lfu`. Does not count as a use.
+    /// The key's logarithmic LFU counter. Does not count as an access.
     pub fn frequency(&self, key: &Key<'_>) -> Option<u32> {
         let access = self.segments.record(self.find(key)?).shape().access();
         Some(self.policy.lfu.counter(access))
@@ -230,20 +234,21 @@ impl<E: Effects> Engine<E> {
         self.segments.totals().charged_bytes() + self.index_bytes() + self.large.bytes()
     }
 
-    /// Memory of the index's tables, what expiry knows and the ghost.
+    /// Memory of the index tables, the expiry structures and the S3-FIFO ghost queue.
     #[inline]
     fn index_bytes(&self) -> u64 {
         let expiry = self.wheel.bytes() + self.field_hints.bytes();
         (self.index.footprint.bytes() + expiry + self.policy.ghost.bytes()) as u64
     }
 
-    /// Memory of large values that only clients still need and that no longer count against the
-    /// limit: values replaced while they are being sent, and those of abandoned requests.
+    /// Memory of large values that only clients still reference and that no longer count against
+    /// the limit: values replaced while being sent, and those of abandoned requests.
     pub fn pinned_bytes(&self) -> u64 {
         self.large.pinned_bytes()
     }
 
-    /// Number of items in a database, without copies. Expired items count until they are removed.
+    /// Number of items in a database, excluding replica slots. Expired items count until they are
+    /// removed.
     pub fn len(&self, db: u8) -> u64 {
         self.directory(db).map_or(0, Directory::len)
     }
@@ -253,7 +258,7 @@ impl<E: Effects> Engine<E> {
         self.len(db) == 0
     }
 
-    /// Number of items in a database that have a deadline, without copies.
+    /// Number of items with a TTL in a database, excluding replica slots.
     pub fn len_with_deadline(&self, db: u8) -> u64 {
         self.directory(db).map_or(0, Directory::deadlines)
     }

@@ -1,7 +1,7 @@
 //! Keys and their hashes.
 //!
-//! Hashes depend on random secrets, so that nobody can choose keys that collide. All nodes of a
-//! cluster share the secrets: ranges of hashes then mean the same on each of them.
+//! Hashes are keyed with random secrets, to resist hash flooding. All nodes of a cluster share the
+//! secrets, so a hash range covers the same keys on every node.
 
 use core::hash::Hasher as _;
 
@@ -12,9 +12,8 @@ use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SLOT_COUNT};
 
 /// Hashes keys with the cluster's secrets, and maps databases to stores.
 ///
-/// Items are kept in *stores*, one for each database. Two databases are swapped by exchanging their
-/// stores, however many items they hold. That is why a `KeyHash` and a record contain the store, not
-/// the number of the database.
+/// Items are kept in *stores*, one per database. `SWAPDB` exchanges two stores in O(1). That is why
+/// a `KeyHash` and a record contain the store, not the database number.
 #[derive(Clone, Debug)]
 pub struct KeyHasher {
     shared: SharedSeed,
@@ -26,8 +25,8 @@ pub struct KeyHasher {
 }
 
 impl KeyHasher {
-    /// Makes a hasher from two random secrets. Engines that copy ranges from each other need the
-    /// same ones.
+    /// Creates a hasher from two random secrets. Engines that resynchronise from each other need
+    /// the same ones.
     pub fn new(secrets: [u64; 2]) -> Self {
         let numbers = core::array::from_fn(|number| number as u8);
         let [seed, shared] = secrets;
@@ -45,7 +44,7 @@ impl KeyHasher {
         Key { bytes, fragment: self.fragment(bytes), slot, db, store: self.store(db) }
     }
 
-    /// A secret for the names inside collections.
+    /// The seed for hashing members and fields of collections.
     pub(crate) fn secret(&self) -> u64 {
         self.seed
     }
@@ -67,7 +66,7 @@ impl KeyHasher {
         self.stores[db as usize]
     }
 
-    /// The database that has this store now.
+    /// The database currently mapped to this store.
     #[inline]
     pub(crate) fn database(&self, store: u8) -> u8 {
         self.databases[store as usize % DATABASES_MAX]
@@ -92,7 +91,7 @@ pub struct Key<'a> {
     pub slot: u16,
     /// Database number, below `DATABASES_MAX`.
     pub db: u8,
-    /// The store that the database had when the key was made.
+    /// The database's store at the time the key was created.
     pub(crate) store: u8,
 }
 
@@ -104,7 +103,7 @@ impl Key<'_> {
     }
 }
 
-/// The part of a key that the index stores. Different keys may have the same.
+/// The part of a key that the index stores. Different keys may collide.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyHash {
     pub(crate) slot: u16,
@@ -117,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_bytes_and_the_secrets_decide_on_the_fragment() {
+    fn fragment_depends_only_on_bytes_and_secrets() {
         let fragment = |secrets, db| KeyHasher::new(secrets).key(db, 5, b"user:1").fragment;
         assert_eq!(fragment([1, 2], 0), fragment([1, 2], 1));
         assert_ne!(fragment([1, 2], 0), fragment([1, 3], 0));
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_exchange_their_stores() {
+    fn swap_exchanges_stores() {
         let mut hasher = KeyHasher::new([1, 2]);
         let hashes = |hasher: &KeyHasher| [0, 1, 2].map(|db| hasher.key(db, 5, b"user:1").hash());
         let before = hashes(&hasher);
@@ -133,6 +132,10 @@ mod tests {
         hasher.swap(1, 1);
         assert_eq!(hashes(&hasher), [before[2], before[1], before[0]]);
         assert_eq!([0, 1, 2].map(|db| hasher.database(hasher.store(db))), [0, 1, 2]);
-        assert_eq!(hasher.hash(before[0].store, 5, b"user:1"), before[0], "as its record says");
+        assert_eq!(
+            hasher.hash(before[0].store, 5, b"user:1"),
+            before[0],
+            "matches the hash of its record"
+        );
     }
 }

@@ -1,22 +1,23 @@
-//! One shard's data: items, index, expiry and eviction.
+//! One shard's dataset: items, index, expiry and eviction.
 //!
 //! The engine does no I/O. Time, bytes and randomness are passed in as arguments, and it knows
 //! nothing of sockets, files, threads, clocks or other shards.
 //!
-//! | folder | |
+//! | module | purpose |
 //! |---|---|
-//! | `ops/` | the operations on keys: get, set, delete, scan |
-//! | `change/` | every change of state, with its effects and versions, and their replay |
-//! | `index/` | finds the address of a key's record |
-//! | `memory/` | segments, the records in them, and large values |
-//! | `expiry/` | removes items and fields of hashes whose deadline has passed |
-//! | `eviction/` | removes items when memory is needed |
-//! | `compression/` | values that are stored packed |
+//! | `ops/` | operations on keys: get, set, delete, scan |
+//! | `change/` | all mutations, with their effects and versions, and their replay |
+//! | `index/` | maps a key to the address of its record |
+//! | `memory/` | segments, records and large values |
+//! | `expiry/` | active expiry of keys and hash fields |
+//! | `eviction/` | eviction and compaction |
+//! | `compression/` | transparent compression of values |
 //! | `top_keys/` | hot keys and big keys |
-//! | `forecast/` | how many reads would hit with more or less memory |
-//! | `log.rs` | the bytes of files that survive a restart |
+//! | `hit_ratio/` | estimates the hit ratio at other memory sizes |
+//! | `aof.rs` | file format of the append-only log and of snapshots |
 //!
-//! `engine.rs` joins these parts. `upkeep.rs` does a little background work on every turn.
+//! `engine.rs` joins these modules. `maintenance.rs` does a bounded amount of background work on
+//! every turn.
 
 mod change;
 mod compression;

@@ -5,25 +5,25 @@
 pub const SLOT_COUNT: usize = 16384;
 /// Number of databases.
 pub const DATABASES_MAX: usize = 16;
-/// Longest key. In small segments the limit is an eighth of a segment.
+/// Longest key. With small segments the limit is an eighth of a segment.
 pub const KEY_LEN_BYTES_MAX: usize = 65_535;
-/// Longest value, whatever the configuration says.
+/// Longest value, regardless of configuration.
 pub const VALUE_LEN_BYTES_MAX: usize = 512 << 20;
-/// Longest collection. A frame of the log has to hold it.
+/// Longest collection. It must fit in one frame of the append-only log.
 pub const COLLECTION_LEN_BYTES_MAX: usize = 960 << 20;
-/// Most bytes of records in a frame of the log, enough for the longest value.
+/// Maximum payload of a frame of the append-only log, enough for the longest value.
 pub const FRAME_BYTES_MAX: usize = 1 << 30;
 
-/// Items that one bounded step may touch.
+/// Items that one bounded step of maintenance or eviction may touch.
 pub const STEP_ITEMS_MAX: usize = 256;
-/// Bytes that one bounded step may copy or release. It may finish the record that it has begun.
+/// Bytes that one bounded step may copy or release. It may overshoot to finish the current record.
 pub const STEP_BYTES_MAX: usize = 64 << 10;
-/// Tables that one bounded step may free or make.
+/// Tables that one bounded step may allocate or free.
 pub const STEP_TABLES_MAX: usize = 256;
 
 /// Tables that one bounded step may move into gaps.
 pub const MOVED_TABLES_MAX: usize = 16;
-/// Gaps behind the last table of a size that one bounded step may remove.
+/// Trailing gaps of a size class that one bounded step may remove.
 pub const CLOSED_GAPS_MAX: usize = 64;
 /// Tables that one bounded step may check to find one to shrink.
 pub const TRIM_LOOKS_MAX: usize = 64;
@@ -41,32 +41,30 @@ pub const MEMORY_BYTES_MIN: u64 = 2 << 20;
 /// Address space of one engine: 36 bits of 2-byte units.
 pub const ADDRESS_SPACE_BYTES_MAX: u64 = 128 << 30;
 
-/// Longest dead record whose place a new record may take.
+/// Longest dead record that is put on a free list for reuse.
 pub const REUSED_RECORD_BYTES_MAX: usize = 4096;
 /// While memory is plentiful, segments are compacted only if this many segments' worth of bytes are
 /// dead.
 pub const COMPACT_SEGMENTS_MIN: u64 = 4;
-/// Compaction waits this long for writes that take the places of dead records.
+/// How long compaction is delayed so that writes can reuse dead records.
 pub const COMPACT_WAIT_MS_MAX: u64 = 3000;
 
-/// A key or an inline value may take one part in this many of a segment. Longer values get their
-/// own mapping.
+/// A key or an inline value may take 1/N of a segment. Longer values get their own mapping.
 pub const SEGMENT_SHARE: usize = 8;
-/// One part in this many of a segment is kept free, so that a write waits for at most one bounded
-/// step.
+/// 1/N of a segment is kept free, so that a write waits for at most one bounded step.
 pub const RESERVE_SHARE: usize = 4;
-/// The longest value must leave room for this many segments.
+/// The longest value must leave enough memory for this many segments.
 pub const OTHERS_SEGMENTS_MIN: u64 = 4;
 /// Free segments that stay resident for reuse.
 pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// Segments that may be in use beyond the limit, because they are not fully charged: two unsealed
 /// ones per queue, the front one of each queue, and those waiting to be released.
 pub const SPARE_SEGMENTS: usize = 20;
-/// Near the limit, a write walks past this many times its own length of old records.
+/// Near the limit, a write scans this many times its own length of old records to reclaim memory.
 pub const CLEAN_PACE: usize = 6;
-/// Segments considered when the next one to be emptied is chosen.
+/// Segments considered when choosing the next one to evacuate.
 pub const VICTIM_CANDIDATES_MAX: usize = 256;
-/// Records sampled to estimate how much the segment that is due would free.
+/// Records sampled to estimate how much the least recently used segment would free.
 pub const DUE_SAMPLES_MAX: usize = 32;
 /// Records sampled to estimate how much a candidate segment would free.
 pub const VICTIM_SAMPLES_MAX: usize = 6;
@@ -86,23 +84,23 @@ pub const BRANCH_FANOUT: usize = 16;
 pub const FRAGMENT_BITS: u32 = 28;
 /// Buckets of a small table.
 pub const SMALL_TABLE_BUCKETS_MAX: usize = 32;
-/// The most that one change can add to the index and the wheel while all tables are small: a
+/// The most that one change can add to the index and the timing wheel while all tables are small: a
 /// directory, a page, a table and their bookkeeping.
 pub const SMALL_GROWTH_BYTES_MAX: u64 = 12 << 10;
 /// The most that one change can add once there are larger tables: a page, and a branch with its
 /// sixteen tables.
 pub const INDEX_GROWTH_BYTES_MAX: u64 = 48 << 10;
 
-/// Up to this many items, the least worthy item is always found exactly.
+/// Up to this many items, eviction is exact instead of sampled.
 pub const EXACT_ITEMS_MAX: u64 = 128;
 /// Items sampled to evict a single item.
 pub const EVICTION_SAMPLES: usize = 16;
-/// Eviction candidates remembered between evictions.
+/// Eviction candidates kept in the pool between evictions.
 pub const EVICTION_POOL_MAX: usize = 16;
-/// Items sampled to find the worth up to which items are evicted with their segment.
+/// Items sampled to find the cutoff: the score up to which items are evicted with their segment.
 pub const CUTOFF_SAMPLES: usize = 96;
 
-/// Number of remembered pairs of access tick and wall time.
+/// Checkpoints that map access ticks to wall time, for idle times.
 pub const IDLE_MOMENTS_MAX: usize = 128;
 
 /// Ages above this count as equal: half the range of the access clock.
@@ -110,23 +108,23 @@ pub const AGE_TICKS_MAX: u32 = 1 << 19;
 
 /// Items that one scan call visits at most.
 pub const SCAN_ITEMS_MAX: usize = 256;
-/// Random cells tried to find an occupied one.
+/// Random cells probed to find an occupied one.
 pub const SAMPLE_DRAWS_MAX: usize = 8;
 /// Attempts to find a random live key.
 pub const RANDOM_TRIES_MAX: usize = 64;
 
-/// Length of the wheel's shortest tick in milliseconds, a power of two.
+/// Length of the timing wheel's shortest tick in milliseconds, a power of two.
 pub const WHEEL_TICK_MS: u64 = 1024;
 /// Levels of the wheel. 64^7 ticks cover 48 bits of milliseconds.
 pub const WHEEL_LEVELS: usize = 7;
-/// Latest deadline, in milliseconds since the epoch.
+/// Latest expiry time, in milliseconds since the Unix epoch.
 pub const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
-/// Fields of hashes that one bounded step may remove.
+/// Hash fields that one bounded step may expire.
 pub const EXPIRED_FIELDS_MAX: usize = 64;
-/// The wheel may have one stale entry for every two items with a deadline, plus this many.
+/// The wheel may have one stale entry for every two items with a TTL, plus this many.
 pub const WHEEL_STALE_MAX: u64 = 4096;
 
-/// Accesses are counted in parts of this length: 30 seconds, half the window.
+/// Accesses are counted in intervals of this length: 30 seconds, half the window.
 pub const HOT_PART_MS: u64 = 30_000;
 /// Number of samples after which the average distance between samples doubles.
 pub const HOT_STAGE_MAX: u32 = 128;
@@ -136,10 +134,9 @@ pub const HOT_DISTANCE_MAX: u32 = 128;
 pub const HOT_NAME_BYTES_MAX: usize = 256;
 /// A key is hot if it gets at least one in this many accesses.
 pub const HOT_SHARE_MIN: u64 = 100;
-/// Number of big keys remembered.
+/// Capacity of the list of big keys.
 pub const BIG_KEYS_MAX: usize = 128;
-/// Interval at which the next big key is checked for whether it still exists. All are checked
-/// within ten seconds.
+/// Interval between revalidations of big keys, one at a time. A full pass takes under ten seconds.
 pub const BIG_KEY_CHECK_MS: u64 = 64;
 /// Index memory per item: its entry and a share of the free cells.
 pub const INDEX_SHARE_BYTES: usize = 9;
@@ -148,9 +145,9 @@ pub const PREFETCH_RECORD_BYTES_MAX: usize = 2048;
 /// With fewer items, the index fits in a core's cache, and walks do not prefetch it.
 pub const PREFETCH_WALK_ITEMS_MIN: u64 = 100_000;
 
-/// The longest values that the shard packs itself, so that packing one takes at most 200 us. Times
-/// were measured with text and with text mixed with random bytes; the slower one counts. LZ4 takes
-/// 58 us for this length.
+/// The longest values that the shard compresses inline, chosen so that one takes at most 200 us.
+/// Times were measured with text and with text mixed with random bytes; the slower one counts. LZ4
+/// takes 58 us for this length.
 pub const LZ4_SHARD_BYTES_MAX: usize = 64 << 10;
 /// Zstandard up to level 3: 98 us.
 pub const ZSTD_FAST_SHARD_BYTES_MAX: usize = 32 << 10;
@@ -163,21 +160,21 @@ pub const ZSTD_SLOW_SHARD_BYTES_MAX: usize = 4 << 10;
 pub const GZIP_SHARD_BYTES_MAX: usize = 16 << 10;
 /// Gzip above level 6: 69 us, but 171 us for twice the length.
 pub const GZIP_SLOW_SHARD_BYTES_MAX: usize = 8 << 10;
-/// The longest values that are packed at all, so that unpacking one takes at most 500 us. LZ4 takes
-/// 322 us for this length.
+/// The longest values that are compressed at all, so that decompressing one takes at most 500 us.
+/// LZ4 takes 322 us for this length.
 pub const LZ4_RAW_BYTES_MAX: usize = 1 << 20;
 /// Zstandard: 435 us.
 pub const ZSTD_RAW_BYTES_MAX: usize = 512 << 10;
 /// Gzip: 325 us.
 pub const GZIP_RAW_BYTES_MAX: usize = 128 << 10;
-/// A value stays raw unless packing saves one part in this many.
+/// A value stays uncompressed unless compression saves at least 1/N of it.
 pub const PACKED_GAIN_SHARE: usize = 8;
-/// Highest Zstandard level. Higher ones need tens of megabytes to pack anything.
+/// Highest Zstandard level. Higher ones need tens of megabytes to compress anything.
 pub const ZSTD_LEVEL_MAX: u8 = 19;
 /// Highest gzip level.
 pub const GZIP_LEVEL_MAX: u8 = 9;
-/// The most memory for packing on a shard, for the longest values that it packs itself. LZ4's
-/// table.
+/// Maximum memory of a shard's compression context, for the longest values that it compresses
+/// inline. This is LZ4's table.
 pub const LZ4_CONTEXT_BYTES_MAX: usize = 16 << 10;
 /// Zstandard's context, up to level 3.
 pub const ZSTD_FAST_CONTEXT_BYTES_MAX: usize = 532 << 10;
@@ -187,17 +184,17 @@ pub const ZSTD_CONTEXT_BYTES_MAX: usize = 152 << 10;
 pub const ZSTD_SLOW_CONTEXT_BYTES_MAX: usize = 108 << 10;
 /// Gzip's context.
 pub const GZIP_CONTEXT_BYTES_MAX: usize = 376 << 10;
-/// Memory for unpacking Zstandard on a shard.
+/// Memory for decompressing Zstandard on a shard.
 pub const ZSTD_UNPACK_BYTES_MAX: usize = 94 << 10;
-/// Memory for unpacking gzip on a shard. LZ4 needs none.
+/// Memory for decompressing gzip on a shard. LZ4 needs none.
 pub const GZIP_UNPACK_BYTES_MAX: usize = 48 << 10;
-/// The most memory that a `Packer` needs at a time, for values of any length. Zstandard's highest
-/// level takes the most.
+/// Peak memory of a `Compressor`, for values of any length. Zstandard's highest level takes the
+/// most.
 pub const PACKER_BYTES_MAX: usize = 10 << 20;
-/// Codecs may take one part in this many of a shard's memory limit. If they need more, values are
-/// packed by the worker or stay raw.
+/// Codecs may take 1/N of a shard's memory limit. If they need more, values are compressed by the
+/// worker or stay uncompressed.
 pub const CODEC_MEMORY_SHARE: u64 = 8;
-/// Values that may wait for the worker. Further ones stay raw.
+/// Values that may be queued for the compression worker. Further ones stay uncompressed.
 pub const PACK_QUEUE_MAX: usize = 256;
-/// Values of one engine that the worker may have at the same time.
+/// Compression jobs in flight per engine.
 pub const PACK_JOBS_MAX: usize = 4;

@@ -1,24 +1,24 @@
-//! The bytes of the files that survive a restart: the log and its snapshots.
+//! File format of the append-only log (AOF) and of snapshots.
 //!
-//! A file is a head and then frames. A frame holds what several shards changed at about the same time. One
-//! checksum covers it, so it is recovered as a whole or not at all.
+//! A file is a header followed by frames. A frame contains what several shards changed at about the
+//! same time. One checksum covers it, so it is recovered atomically.
 //!
 //! ```text
-//! head    magic 8 │ run 8 │ first frame 8 │ checksum 4 │ zero 4
+//! header  magic 8 │ run ID 8 │ first frame 8 │ checksum 4 │ zero 4
 //! frame   magic 4 │ checksum 4 │ length 8 │ number 8 │ synced 8 │ records │ zeros to a multiple of 8
-//! record  length 4 │ effect, or a note: 0xffffffff │ bytes of the server's own
+//! record  length 4 │ effect, or 0xffffffff │ metadata, opaque to the engine
 //! ```
 //!
-//! Numbers are little-endian. Frames are numbered without gaps, from one file to the next. `run` is a
-//! random number that each start of a node draws. It is part of every checksum, so what another run left
-//! on the disk is never taken for a frame.
+//! Integers are little-endian. Frames are numbered consecutively, across files. The run ID is a
+//! random number chosen at each start of a node. It is part of every checksum, so stale data from
+//! another run is never mistaken for a frame.
 //!
-//! `synced` is the last frame that was known to be on the disk when this one was written. A power failure
-//! may keep any part of what was written after it. So if frame 7 is unreadable and a later one says that
-//! 7 was synced, the disk has lost data. If none says so, 7 was never finished.
+//! `synced` is the last frame that was known to be durable when this one was written. A power
+//! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
+//! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
 //!
-//! A snapshot ends with an empty frame. Its `synced` is the last frame of the log that must be repeated
-//! after it.
+//! A snapshot ends with an empty frame, whose `synced` is the last frame of the append-only log
+//! that must be replayed after it.
 
 use core::ops::RangeInclusive;
 
@@ -27,27 +27,27 @@ use crate::limits::FRAME_BYTES_MAX;
 
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
 const FRAME_MAGIC: [u8; 4] = *b"vfrm";
-/// Bytes of a frame before its records.
+/// Length of a frame's header.
 pub const FRAME_HEAD_LEN: usize = 32;
 /// Frames begin at multiples of this.
 pub const FRAME_ALIGNMENT: usize = 8;
-/// What a note begins with. No effect does.
+/// Marks a metadata record. No encoded effect starts with these bytes.
 const NOTE: [u8; 4] = [0xff; 4];
 
-/// What a file begins with.
+/// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHead {
-    /// The run of the node that wrote it.
+    /// The run ID of the node that wrote it.
     pub run: u64,
     /// The number of its first frame.
     pub first: u64,
 }
 
 impl FileHead {
-    /// Bytes of a head.
+    /// Length of the encoded header.
     pub const LEN: usize = 32;
 
-    /// The head's bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
         bytes[..8].copy_from_slice(&FILE_MAGIC);
@@ -58,7 +58,7 @@ impl FileHead {
         bytes
     }
 
-    /// The head that `bytes` begin with, if they do.
+    /// Decodes the header at the start of `bytes`; `None` if it is truncated or corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::LEN] = bytes.first_chunk()?;
         let head = Self { run: word(&bytes[8..]), first: word(&bytes[16..]) };
@@ -66,12 +66,12 @@ impl FileHead {
     }
 }
 
-/// Appends a change to the records of a frame.
+/// Appends an effect to the records of a frame.
 pub fn push_effect(effect: &Effect<'_>, records: &mut Vec<u8>) {
     push(records, |records| effect.encode(records));
 }
 
-/// Appends something that is no change.
+/// Appends a metadata record, which is opaque to the engine.
 pub fn push_note(note: &[u8], records: &mut Vec<u8>) {
     push(records, |records| records.extend([&NOTE, note].concat()));
 }
@@ -84,8 +84,8 @@ fn push(records: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     records[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
-/// The changes in a frame's records, and the notes for `note`. Yields `None` and ends if somebody else wrote
-/// them.
+/// Iterates over the effects in a frame's records, and passes metadata records to `on_metadata`.
+/// Yields `None` and ends at a malformed record.
 pub fn effects<'a>(
     mut records: &'a [u8],
     mut note: impl FnMut(&'a [u8]),
@@ -106,8 +106,8 @@ pub fn effects<'a>(
     })
 }
 
-/// How many bytes at the beginning of `records` are whole records and fit into one frame. At least one
-/// record does.
+/// Length of the longest prefix of `records` that consists of whole records and fits in one frame.
+/// At least one record always fits.
 pub fn fitting(records: &[u8]) -> usize {
     let mut end = 0;
     while let Some(len) = records[end..].first_chunk::<4>() {
@@ -120,7 +120,7 @@ pub fn fitting(records: &[u8]) -> usize {
     end
 }
 
-/// Turns a buffer with `FRAME_HEAD_LEN` free bytes and then records into frame `number`.
+/// Completes frame `number` in a buffer of `FRAME_HEADER_LEN` reserved bytes followed by records.
 ///
 /// # Panics
 /// If the records are longer than `FRAME_BYTES_MAX`.
@@ -136,32 +136,32 @@ pub fn seal(frame: &mut Vec<u8>, run: u64, number: u64, synced: u64) {
     frame[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// A frame that was read.
+/// A decoded frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// Its number.
+    /// The frame's sequence number.
     pub number: u64,
-    /// The last frame that was on the disk when this one was written.
+    /// The last frame that was durable when this one was written.
     pub synced: u64,
-    /// The changes; see [`effects`].
+    /// The encoded records; see [`effects`].
     pub records: &'a [u8],
     /// Its length in the file.
     pub len: usize,
 }
 
-/// What a file has at some place.
+/// The result of reading a frame at some offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// A frame.
+    /// A complete frame with a valid checksum.
     Frame(Frame<'a>),
-    /// Perhaps a frame, but this many bytes are needed to tell.
+    /// Possibly a frame; this many bytes are needed to decide.
     Part(usize),
-    /// No frame.
+    /// Not a valid frame.
     Nothing,
 }
 
 impl<'a> Found<'a> {
-    /// Looks at what `bytes` of a file of this run begin with.
+    /// Reads the frame at the start of `bytes`, from a file with this run ID.
     pub fn read(run: u64, bytes: &'a [u8]) -> Self {
         let Some(head) = bytes.first_chunk::<FRAME_HEAD_LEN>() else {
             return Self::Part(FRAME_HEAD_LEN);
@@ -181,10 +181,10 @@ impl<'a> Found<'a> {
     }
 }
 
-/// Whether frame `number`, which should begin `rest` and does not, was once on the disk. A later frame
-/// remembers that.
+/// Whether frame `number`, which is unreadable at the start of `rest`, had been synced according to
+/// a later frame.
 pub fn was_synced(run: u64, number: u64, rest: &[u8]) -> bool {
-    // A value may look like many frames, and a checksum of each would take long.
+    // A value may contain many frame-like headers, and checksumming each would be slow.
     let is_plausible = |at: &usize| {
         let head = rest[*at..].first_chunk::<FRAME_HEAD_LEN>();
         head.is_some_and(|head| {
@@ -200,7 +200,7 @@ pub fn was_synced(run: u64, number: u64, rest: &[u8]) -> bool {
     })
 }
 
-/// The place and the number of the first frame in `rest` that has one of these numbers.
+/// The offset and the number of the first frame in `rest` whose number is in `numbers`.
 pub fn find(run: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(usize, u64)> {
     (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
         let head = rest[at..].first_chunk::<FRAME_HEAD_LEN>()?;
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_read_back_whole_or_not_at_all() {
+    fn frames_round_trip_and_corruption_is_detected() {
         let mut rng = SmallRng::seed_from_u64(7);
         for len in 0..300 {
             let records: Vec<u8> = (0..len).map(|_| rng.random()).collect();
@@ -245,7 +245,7 @@ mod tests {
             assert_eq!(bytes.len() % FRAME_ALIGNMENT, 0);
             let expected = Frame { number: 5, synced: 3, records: &records, len: bytes.len() };
             assert_eq!(Found::read(RUN, &bytes), Found::Frame(expected));
-            assert_eq!(Found::read(RUN + 1, &bytes), Found::Nothing, "of another run");
+            assert_eq!(Found::read(RUN + 1, &bytes), Found::Nothing, "wrong run ID");
             for len in 0..bytes.len() {
                 let Found::Part(needed) = Found::read(RUN, &bytes[..len]) else { panic!("{len}") };
                 assert!(needed > len && needed <= bytes.len());
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_are_read_back_or_refused() {
+    fn file_headers_round_trip_and_corruption_is_detected() {
         let head = FileHead { run: RUN, first: 9 };
         let mut bytes = head.encode();
         assert_eq!(FileHead::decode(&bytes), Some(head));
@@ -272,13 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn records_end_where_they_make_no_sense() {
+    fn iteration_stops_at_a_malformed_record() {
         let change = Change::Removed { key: b"key", cause: crate::Cause::Deleted };
         let effect = Effect { slot: 3, db: 1, version: Version(8), change };
         let mut records = Vec::new();
         push_effect(&effect, &mut records);
         push_effect(&effect, &mut records);
-        let none = |_: &[u8]| panic!("there is no note");
+        let none = |_: &[u8]| panic!("unexpected metadata record");
         assert!(effects(&records, none).eq([Some(effect); 2]));
         assert_eq!(fitting(&records), records.len());
         assert_eq!(fitting(&records[..records.len() - 1]), records.len() / 2);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_frame_remembers_what_was_synced() {
+    fn a_later_frame_records_what_was_synced() {
         let torn = vec![1; 40];
         let later = |synced| [torn.clone(), frame(9, synced, b"x")].concat();
         assert!(!was_synced(RUN, 7, &torn));

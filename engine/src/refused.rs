@@ -1,11 +1,11 @@
-//! Errors of the engine. Each text tells the client what to do.
+//! Errors of the engine. Each message names the cause and the remedy.
 //!
-//! A refused operation changes no key, but items may have been evicted to make room for it.
+//! A rejected operation changes no key, but items may have been evicted in the attempt.
 
-/// Why an operation was refused.
+/// Why an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The key is longer than any record can hold.
+    /// The key exceeds the maximum key length.
     #[error("key of {len} bytes is longer than the {max} bytes allowed; shorten it")]
     KeyTooLong {
         /// Length of the key.
@@ -23,7 +23,7 @@ pub enum Refused {
         /// Longest value allowed.
         max: usize,
     },
-    /// The collection would be longer than the log can hold, or than a shard's whole memory.
+    /// The collection would exceed what the append-only log can store, or a shard's whole memory.
     #[error(
         "collection of {len} bytes is longer than the {max} bytes allowed; divide it among several keys"
     )]
@@ -33,18 +33,18 @@ pub enum Refused {
         /// Longest collection allowed.
         max: usize,
     },
-    /// There is no room, and nothing is left to evict.
-    #[error("{needed} bytes are needed and {limit} are allowed in all; raise the memory limit")]
+    /// Memory is full, and nothing is left to evict.
+    #[error("cannot allocate {needed} bytes within a limit of {limit}; raise the memory limit")]
     OutOfMemory {
         /// Bytes the operation needs.
         needed: u64,
-        /// Bytes the engine may hold.
+        /// The engine's memory limit.
         limit: u64,
     },
     /// The item limit is reached, and no item may be evicted.
-    #[error("{items_max} items are allowed and none may go; raise the item limit")]
+    #[error("limit of {items_max} items reached and none is evictable; raise the item limit")]
     TooManyItems {
-        /// Items the engine may hold.
+        /// The engine's item limit.
         items_max: u64,
     },
     /// The value is not a 64-bit integer in decimal.
@@ -55,13 +55,13 @@ pub enum Refused {
     Overflow,
 }
 
-/// Why an engine could not be made.
+/// Why an engine could not be created or reconfigured.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The memory limit is too low for a shard.
     #[error("memory limit of {memory_bytes} bytes is below the {min} a shard needs; raise it")]
     MemoryTooSmall {
-        /// The limit that was asked for.
+        /// The limit that was requested.
         memory_bytes: u64,
         /// The lowest limit possible.
         min: u64,
@@ -69,7 +69,7 @@ pub enum StartError {
     /// The segment length is not a power of two within the bounds.
     #[error("segment length {segment_len} must be a power of two from {min} to {max}")]
     SegmentLen {
-        /// The length that was asked for.
+        /// The length that was requested.
         segment_len: usize,
         /// The shortest length allowed.
         min: usize,
@@ -78,21 +78,21 @@ pub enum StartError {
     },
     /// The address space is smaller than the memory limit, or too large to address.
     #[error(
-        "address space of {address_space_bytes} bytes must lie between the memory limit and {max}"
+        "address space of {address_space_bytes} bytes must be between the memory limit and {max}"
     )]
     AddressSpace {
-        /// The length that was asked for.
+        /// The length that was requested.
         address_space_bytes: u64,
         /// The largest address space possible.
         max: u64,
     },
     /// The memory limit was raised above the address space reserved at the start.
     #[error(
-        "memory limit of {memory_bytes} bytes is more than the {max} there are addresses for; \
-         lower it, or start with it"
+        "memory limit of {memory_bytes} bytes exceeds the {max} bytes of reserved address space; \
+         lower it, or restart with it"
     )]
     BeyondAddresses {
-        /// The limit that was asked for.
+        /// The limit that was requested.
         memory_bytes: u64,
         /// The highest limit possible.
         max: u64,
@@ -106,12 +106,12 @@ pub enum StartError {
         max: usize,
     },
     /// The item limit is zero.
-    #[error("an item limit of 0 holds nothing; leave it out for no limit")]
+    #[error("the item limit must be at least 1; omit it for no limit")]
     NoItems,
-    /// The system refused the address space.
+    /// The address space could not be reserved.
     #[error("cannot reserve {bytes} bytes of address space: {cause}; check ulimit -v")]
     Reserve {
-        /// The length that was asked for.
+        /// The length that was requested.
         bytes: u64,
         /// The system's error.
         cause: std::io::Error,

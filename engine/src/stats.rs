@@ -1,6 +1,6 @@
 //! Counters of an engine.
 
-/// The work done by one bounded step.
+/// The work done by one bounded step of maintenance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// Items whose record was read or written.
@@ -30,57 +30,57 @@ pub struct Stats {
     pub hits: u64,
     /// Reads that found no item.
     pub misses: u64,
-    /// Items removed because their deadline passed.
+    /// Items removed because they expired.
     pub expired: u64,
-    /// Items removed because memory or the item limit ran out.
+    /// Items evicted because of the memory limit or the item limit.
     pub evicted: u64,
     /// Items in all databases.
     pub items: u64,
-    /// Those that are copies of another node's.
+    /// Of those, the items in replica slots.
     pub copies: u64,
-    /// Items with a deadline.
+    /// Items with a TTL.
     pub items_with_deadline: u64,
     /// Segments in use.
     pub segments: u64,
     /// Bytes of live records.
     pub live_bytes: u64,
-    /// Bytes of dead records and unused ends in segments in use.
+    /// Bytes of dead records and unused tails in segments in use.
     pub dead_bytes: u64,
-    /// Bytes of the index's tables and the wheel's chunks.
+    /// Bytes of the index tables and the timing wheel's chunks.
     pub index_bytes: u64,
     /// Bytes mapped for large values.
     pub large_bytes: u64,
     /// Memory reserved for codecs.
     pub codec_bytes: u64,
-    /// Bytes of records copied out of segments that were emptied.
+    /// Bytes of records copied out of evacuated segments.
     pub copied_bytes: u64,
     /// Bytes of new records that were not written in place.
     pub written_bytes: u64,
     /// Entries in the expiry wheel, including stale ones.
     pub wheel_entries: u64,
-    /// Writes that had to wait until more memory was reclaimed.
+    /// Writes that stalled until more memory was reclaimed.
     pub stalls: u64,
-    /// Items with a packed value.
+    /// Items with a compressed value.
     pub packed_items: u64,
-    /// Total length of packed values before packing.
+    /// Total length of compressed values before compression.
     pub packed_raw_bytes: u64,
-    /// Total length of packed values as stored.
+    /// Total length of compressed values as stored.
     pub packed_stored_bytes: u64,
-    /// Values packed, on the shard or by the worker.
+    /// Values compressed, on the shard or by the worker.
     pub packs: u64,
-    /// Values left raw because packing would not have saved enough.
+    /// Values left uncompressed because compression would not have saved enough.
     pub poor_packs: u64,
-    /// Values left raw because they were too long or too many were waiting.
+    /// Values left uncompressed because they were too long or the queue was full.
     pub pack_skips: u64,
-    /// Values that wait for the worker.
+    /// Values queued for the compression worker.
     pub pack_waiting: u64,
-    /// Values unpacked.
+    /// Values decompressed.
     pub unpacks: u64,
-    /// Time spent on packing on the shard, in nanoseconds of `Config::clock_ns`.
+    /// Time that the shard spent compressing, in nanoseconds of `Config::clock_ns`.
     pub pack_ns: u64,
-    /// Time spent on unpacking.
+    /// Time spent decompressing.
     pub unpack_ns: u64,
-    /// Time that the worker spent on packing, by its own clock.
+    /// Time that the worker spent compressing, by its own clock.
     pub worker_ns: u64,
     /// The most work that any bounded step did.
     pub longest_step: Work,

@@ -1,6 +1,6 @@
-//! Background work that is done in small steps on every turn.
+//! Background maintenance, done incrementally on every turn.
 //!
-//! Each step is bounded by `STEP_ITEMS_MAX` and `STEP_BYTES_MAX`. `Stats::longest_step` shows the
+//! Each step is bounded by `STEP_ITEMS_MAX` and `STEP_BYTES_MAX`. `Stats::longest_step` reports the
 //! most work that one step did.
 
 use crate::change::Effects;
@@ -10,7 +10,7 @@ use crate::stats::Progress;
 
 /// Items evicted per step after the item limit was lowered.
 const ITEM_STEP: usize = 8;
-/// New huge pages are forbidden while they could exceed the limit by one part in this many.
+/// New huge pages are disabled while they could push resident memory 1/N above the limit.
 const REFILL_SHARE: u64 = 32;
 
 impl<E: Effects> Engine<E> {
@@ -36,7 +36,7 @@ impl<E: Effects> Engine<E> {
     }
 
     fn maintain_step(&mut self, now_ms: u64) -> bool {
-        // Nothing expires before its deadline is right.
+        // Expiry waits until loaded expiry times have been corrected for a clock step.
         if self.correct_step(now_ms) || self.expire_step(now_ms) || self.expire_fields_step(now_ms)
         {
             return true;
@@ -50,7 +50,8 @@ impl<E: Effects> Engine<E> {
         (has_large && self.free_large_step() > 0)
             || (self.segments.is_releasing() && self.release_step() > 0)
             || self.tidy_step()
-            // Defragmentation on the way to a lower limit would move much that is evicted later.
+            // While converging on a lower limit, evict first: defragmentation would move much that
+            // is evicted later.
             || (self.is_beyond() && self.evict_step(now_ms))
             || self.defragment_step()
             || (self.is_short() && self.evict_step(now_ms))
@@ -68,7 +69,7 @@ impl<E: Effects> Engine<E> {
         !self.gets_memory(0) && !self.victim.is_deferred && self.reclaim_step(now_ms)
     }
 
-    /// Keeps memory that is resident but not accounted small beside the limit.
+    /// Bounds memory that is resident but not accounted, relative to the limit.
     fn fit_idle_memory(&mut self) {
         let limit = self.limits.memory_bytes_max + self.effects.spare_bytes();
         self.segments.fit_to_limit(limit);
@@ -76,7 +77,8 @@ impl<E: Effects> Engine<E> {
         if released == 0 && self.segments.has_huge_pages() {
             return;
         }
-        // The kernel fills released ranges again when it collapses their neighbours into huge pages.
+        // The kernel repopulates released ranges when it collapses their neighbours into huge
+        // pages.
         let excess = (self.accounted_bytes() + released).saturating_sub(limit);
         let share = if self.segments.has_huge_pages() { REFILL_SHARE } else { 2 * REFILL_SHARE };
         let are_allowed = released == 0 || excess <= limit / share;
@@ -108,7 +110,7 @@ impl<E: Effects> Engine<E> {
         self.index.items() < before
     }
 
-    /// Frees the ghost's memory when there is nothing to remember.
+    /// Frees the ghost queue's memory when it is not in use.
     fn ghost_step(&mut self) -> bool {
         let wanted = self.policy.kind == Policy::S3Fifo && self.index.items() > 0;
         !wanted && self.policy.ghost.forget_step()

@@ -1,14 +1,13 @@
-//! Checks, with the memory use that the system reports, that codec contexts stay within their
-//! accounted size.
+//! Checks against the process's RSS that codec contexts stay within their accounted size.
 //!
-//! This test is alone in its file, because memory of other tests would count too.
+//! This test has its own binary, because the memory of other tests would count too.
 
 use velodrome_engine::limits::{
     GZIP_CONTEXT_BYTES_MAX, LZ4_CONTEXT_BYTES_MAX, PACKER_BYTES_MAX, ZSTD_FAST_CONTEXT_BYTES_MAX,
 };
 use velodrome_engine::{Codec, Packer};
 
-/// Enough packers that the allocator's own overhead does not matter.
+/// Enough compressors that the allocator's own overhead does not matter.
 const PACKERS: usize = 64;
 
 fn rss_bytes() -> usize {
@@ -29,7 +28,7 @@ fn text(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn contexts_take_what_is_set_apart() {
+fn contexts_match_their_reservation() {
     let raw = text(512 << 10);
     let shard_len = |codec: Codec| codec.shard_len_max();
     for (codec, len, bytes_max) in [

@@ -1,7 +1,6 @@
-//! The process's memory (RSS) stays below 1.05 times the limit plus 64 MiB while values of mixed
-//! sizes are written.
+//! RSS stays below 1.05 times the limit plus 64 MiB while values of mixed sizes are written.
 //!
-//! This test is alone in its file, because memory of other tests would count too.
+//! This test has its own binary, because the memory of other tests would count too.
 
 #[path = "engine/support/mod.rs"]
 mod support;
@@ -53,5 +52,5 @@ fn churn_of_mixed_sizes_stays_within_the_bound() {
         }
     }
     println!("peak {} MiB of {} MiB allowed", peak >> 20, ((limit / 100 * 105) >> 20) + 64);
-    assert!(peak > limit / 2, "the limit was in play");
+    assert!(peak > limit / 2, "the test approached the limit");
 }

@@ -1,4 +1,4 @@
-//! A collection that can be changed.
+//! A mutable collection.
 
 use crate::defragment::ARC_HEADER_LEN;
 use crate::edit::Edit;
@@ -8,28 +8,28 @@ use crate::row::{Kind, Layout, Row, Rows, SCORES_ROW_LEN};
 use crate::tree::{Order, PAGE_LEN_MAX, Rules, Tree, Way, hash};
 use crate::view::View;
 
-/// Longest flat collection that stays one.
+/// Longest collection that is stored flat, inline in its record.
 pub const FLAT_LEN_MAX: usize = 1024;
-/// What a change can add to a collection beside its rows: some pages and branches.
+/// The most that an edit can add to a collection apart from its rows: a few pages and branches.
 const GROWTH_BYTES_MAX: u64 = 16 << 10;
-/// The memory of a collection without its trees: its `Arc`, and its share of the table in which its owner has it.
+/// Memory of a collection without its trees: its `Arc`, and its entry in the owner's table.
 const OWN_BYTES: u64 = (ARC_HEADER_LEN + size_of::<Collection>() + 48) as u64;
 
-/// Redis would keep the collection as a "listpack".
+/// Redis would encode the collection as a "listpack".
 const COMPACT: u8 = 1;
-/// Redis would keep it as a "hashtable" or a "skiplist". It stays one even if it becomes small again.
+/// Redis would encode it as a "hashtable" or a "skiplist". As in Redis, it never converts back.
 pub(crate) const TABLE: u8 = 2;
-/// Redis would keep this set as an "intset".
+/// Redis would encode this set as an "intset".
 pub(crate) const INTEGERS: u8 = 3;
-/// A flag beside these: some fields of the hash expire, or did so once.
+/// A flag combined with the above: some fields of the hash have a TTL, or once had one.
 pub(crate) const DATED: u8 = 0x10;
-/// Most rows of a "listpack", and the longest name or value in one.
+/// Maximum rows of a "listpack", and the longest name or value in one.
 const COMPACT_ROWS_MAX: u64 = 128;
 const COMPACT_LEN_MAX: usize = 64;
 /// Longest page of a "listpack" or an "intset": all rows, each with its lengths and an expiry time.
 pub(crate) const COMPACT_PAGE_LEN_MAX: usize =
     COMPACT_ROWS_MAX as usize * (2 * COMPACT_LEN_MAX + 14);
-/// Most members of an "intset".
+/// Maximum members of an "intset".
 pub(crate) const INTEGERS_MAX: u64 = 512;
 /// Longest "listpack" of a list.
 const COMPACT_LIST_BYTES_MAX: u64 = 8 << 10;
@@ -38,18 +38,19 @@ const COMPACT_LIST_BYTES_MAX: u64 = 8 << 10;
 #[derive(Clone, Debug)]
 pub struct Collection {
     kind: Kind,
-    /// How Redis would keep it. This is the first byte of the flat form, and never a digit, so nobody takes a
-    /// collection for a number.
+    /// The encoding that Redis would use. This is the first byte of the flat form, and never a
+    /// digit, so a collection cannot be mistaken for a number.
     form: u8,
     seed: u64,
     pub(crate) tree: Tree,
-    /// The scores of a sorted set by the hashes of its members, once it has several pages. In a hash whose fields
-    /// expire, their deadlines in order, with the hashes of the fields.
+    /// Secondary index, present once there are several pages. In a sorted set it maps member hashes
+    /// to scores. In a hash with field TTLs it orders field hashes by expiry time.
     pub(crate) scores: Option<Tree>,
 }
 
 impl Collection {
-    /// The collection whose flat form has these bytes; an empty one if there are none. `seed` must be secret.
+    /// Parses a collection from its flat form; empty input gives an empty collection. `seed` must
+    /// be secret.
     #[must_use]
     pub fn read(kind: Kind, seed: u64, flat: &[u8]) -> Self {
         let sorted = (kind == Kind::Set).then(|| sorted_intset(flat)).flatten();
@@ -71,19 +72,19 @@ impl Collection {
         collection
     }
 
-    /// How Redis would keep it, as the first byte of the flat form says.
+    /// The encoding that Redis would use, as stored in the first byte of the flat form.
     #[must_use]
     pub fn form(&self) -> u8 {
         self.form
     }
 
-    /// What it is.
+    /// The collection's type.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// The collection for reading.
+    /// A read-only view.
     #[must_use]
     pub fn view(&self) -> View<'_> {
         let Self { kind, form, seed, tree, scores } = self;
@@ -115,13 +116,13 @@ impl Collection {
         self.view().pages().for_each(|rows| out.extend_from_slice(rows));
     }
 
-    /// The memory that it takes.
+    /// Memory usage in bytes.
     #[must_use]
     pub fn memory(&self) -> u64 {
         OWN_BYTES + self.tree.memory + self.scores.as_ref().map_or(0, |scores| scores.memory)
     }
 
-    /// The same, found by looking at all pages.
+    /// Like `memory`, but recomputed by visiting all pages.
     #[doc(hidden)]
     #[must_use]
     pub fn memory_counted(&self) -> u64 {
@@ -135,8 +136,8 @@ impl Collection {
         GROWTH_BYTES_MAX + 2 * edits_len as u64
     }
 
-    /// Frees about `bytes` of its memory. Returns how much that was; 0 when nothing is left. For collections that nobody
-    /// reads any more.
+    /// Frees about `bytes` of a collection that has no readers left. Returns the number of bytes
+    /// freed; 0 when nothing is left.
     pub fn shed(&mut self, bytes: usize) -> usize {
         match self.tree.shed(bytes) {
             0 => self.scores.as_mut().map_or(0, |scores| scores.shed(bytes)),
@@ -144,7 +145,7 @@ impl Collection {
         }
     }
 
-    /// Makes changes. Bytes that are none end them.
+    /// Applies encoded edits, stopping at the first malformed one.
     pub fn apply(&mut self, mut edits: &[u8]) {
         while let Some((edit, rest)) = Edit::take(self.kind, edits) {
             edits = rest;
@@ -205,11 +206,11 @@ impl Collection {
         }
     }
 
-    /// Writes a field of a hash whose fields expire.
+    /// Writes a field of a hash that has field TTLs.
     fn put_dated(&mut self, row: Row<'_>) {
         let rules = self.rules();
         if self.form & DATED == 0 && !self.tree.root.is_page() {
-            // It is the first one, so there is no need to look for others.
+            // This is the first field with a TTL, so the index starts empty and no scan is needed.
             self.scores = Some(Tree::of(scores_rules(self.kind, self.seed), b""));
         }
         self.forget_deadline(row.name);
@@ -287,7 +288,7 @@ impl Collection {
         }
     }
 
-    /// A sorted set has an index of its scores while it has several pages, and a hash one of its deadlines.
+    /// Builds or drops the secondary index, which exists exactly while there are several pages.
     fn index(&mut self) {
         if !is_indexed(self.kind, self.form) || self.tree.root.is_page() != self.scores.is_some() {
             return;
@@ -314,12 +315,12 @@ impl Collection {
     }
 }
 
-/// Whether a collection of this form has an index beside its pages.
+/// Whether a collection of this form has a secondary index.
 fn is_indexed(kind: Kind, form: u8) -> bool {
     kind == Kind::Sorted || kind == Kind::Hash && form & DATED != 0
 }
 
-/// How the rows of a collection are kept.
+/// The tree configuration for a collection's rows.
 #[inline]
 pub(crate) fn rules_of(kind: Kind, form: u8, seed: u64) -> Rules {
     let order = match kind {
@@ -334,14 +335,14 @@ pub(crate) fn rules_of(kind: Kind, form: u8, seed: u64) -> Rules {
     Rules { layout: kind.into(), order, seed, page_len_max, is_intset }
 }
 
-/// How the index of scores or deadlines is kept.
+/// The tree configuration for the secondary index of scores or expiry times.
 pub(crate) fn scores_rules(kind: Kind, seed: u64) -> Rules {
     let order = if kind == Kind::Sorted { Order::Hash } else { Order::Score };
     Rules { layout: Layout::Scores, order, seed, page_len_max: PAGE_LEN_MAX, is_intset: false }
 }
 
-/// The form of a collection in which this row was written and that has so many rows now. A form of 0 is that of a
-/// new collection.
+/// The form of a collection after `row` was written and it has `rows` rows. A new collection has
+/// form 0.
 pub(crate) fn form_with(kind: Kind, form: u8, row: &Row<'_>, rows: u64) -> u8 {
     if kind == Kind::Hash && (form & DATED != 0 || row.score > 0.0) {
         return form_with(kind, form & !DATED, &Row { score: 0.0, ..*row }, rows) | DATED;
@@ -368,7 +369,7 @@ pub(crate) fn form_with(kind: Kind, form: u8, row: &Row<'_>, rows: u64) -> u8 {
     }
 }
 
-/// The name that Redis has for a collection of this form and length.
+/// The `OBJECT ENCODING` that Redis reports for a collection of this form and length.
 pub(crate) fn encoding(kind: Kind, form: u8, flat_len: u64) -> &'static str {
     match (kind, form) {
         (Kind::List, _) if flat_len > COMPACT_LIST_BYTES_MAX => "quicklist",

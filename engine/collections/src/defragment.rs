@@ -1,16 +1,17 @@
-//! Moves the heap allocations of a collection, a few at a time, so that the allocator can free the pages that they pin.
+//! Moves the heap allocations of a collection, a few at a time, so that the allocator can free the
+//! pages that they pin.
 
 use std::sync::Arc;
 
 use crate::collection::Collection;
 
-/// What the allocation of an `Arc` begins with: its reference counts.
+/// Length of the reference counts at the start of an `Arc` allocation.
 pub(crate) const ARC_HEADER_LEN: usize = 2 * size_of::<usize>();
 
 /// A block of heap memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocation {
-    /// Where it begins.
+    /// Its start address.
     pub address: usize,
     /// Its length, rounded up to the allocator's size class.
     pub len: usize,
@@ -27,7 +28,7 @@ impl Allocation {
     }
 }
 
-/// What allocators hand out for `len` bytes: they have four sizes for each doubling.
+/// The size that allocators round `len` up to: they have four size classes per doubling.
 pub(crate) fn size_class(len: usize) -> usize {
     len.next_multiple_of((len.next_power_of_two() / 8).max(ARC_HEADER_LEN))
 }
@@ -37,14 +38,14 @@ pub trait Relocator {
     /// Visits an allocation. Returns whether it should move.
     fn visit(&mut self, allocation: Allocation) -> bool;
 
-    /// Receives the old and the new place of an allocation that has moved.
+    /// Receives the old and the new location of an allocation that has moved.
     fn moved(&mut self, from: Allocation, to: Allocation);
 
-    /// Whether this step has done enough.
+    /// Whether this step's work budget is exhausted.
     fn is_spent(&self) -> bool;
 }
 
-/// Replaces `value` by the one that `copy` makes of it, if the relocator wants its allocation to move.
+/// Replaces `value` with the result of `copy`, if the relocator decides to move its allocation.
 pub(crate) fn relocate<T>(
     value: &mut T,
     allocation: impl Fn(&T) -> Allocation,
@@ -58,8 +59,9 @@ pub(crate) fn relocate<T>(
     }
 }
 
-/// Visits the allocations of a collection from `cursor` on, which is 0 at first. Returns where to continue; `None` at the
-/// end. Shared allocations stay in place. Neither the rows nor [`Collection::memory`] change.
+/// Visits the allocations of a collection from `cursor` on, which is 0 at first. Returns where to
+/// continue; `None` at the end. Shared allocations stay in place. Neither the rows nor
+/// [`Collection::memory`] change.
 pub fn defragment(
     collection: &mut Arc<Collection>,
     cursor: u64,

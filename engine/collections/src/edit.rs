@@ -1,14 +1,14 @@
-//! Changes of collections as bytes, for the log and for copies on other nodes.
+//! The encoding of collection edits, for the append-only log and replication.
 //!
 //! ```text
-//! 1 │ row              writes a row: in place of the one with its name, or else a new one
-//! 2 │ length │ name    removes the row of this name
-//! 3 │ place │ row      writes a row of a list before the one at this place
-//! 4 │ place │ count    removes rows from this place on
-//! 5 │ deadline │ length │ name    gives the field of this name another deadline, or none if that is 0
+//! 1 │ row                            inserts a row, or replaces the one with the same name
+//! 2 │ length │ name                  removes the row with this name
+//! 3 │ rank │ row                     inserts a list element before this rank
+//! 4 │ rank │ count                   removes rows starting at this rank
+//! 5 │ expiry time │ length │ name    sets a field's expiry time, or removes it if 0
 //! ```
 //!
-//! Random choices are made before, so that whoever repeats an edit gets the same rows.
+//! Random choices are resolved before encoding, so replaying an edit is deterministic.
 
 use crate::row::{Kind, Layout, Row, push_number, take_number};
 
@@ -17,10 +17,10 @@ const REMOVE: u8 = 2;
 const INSERT: u8 = 3;
 const CUT: u8 = 4;
 const DATE: u8 = 5;
-/// Room for the changes of most commands.
+/// Enough for the edits of most commands.
 const USUAL_LEN: usize = 128;
 
-/// Changes of one collection, in their order.
+/// An ordered batch of edits to one collection.
 #[derive(Clone, Debug)]
 pub struct Edits {
     kind: Kind,
@@ -29,31 +29,31 @@ pub struct Edits {
 }
 
 impl Edits {
-    /// No changes.
+    /// An empty batch.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         Self { kind, bytes: Vec::with_capacity(USUAL_LEN), adds: false }
     }
 
-    /// What is changed.
+    /// The type of the collection being edited.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Whether nothing changes.
+    /// Whether there are no edits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Whether something is written, for which there must be room.
+    /// Whether any edit writes data, and so may need more memory.
     #[must_use]
     pub fn adds(&self) -> bool {
         self.adds
     }
 
-    /// The changes as bytes.
+    /// The encoded edits.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
@@ -66,7 +66,7 @@ impl Edits {
         row.push(self.kind.into(), &mut self.bytes);
     }
 
-    /// Gives a field another deadline in milliseconds since 1970, or none if that is 0.
+    /// Sets a field's expiry time in Unix milliseconds, or removes it if 0.
     pub fn date(&mut self, field: &[u8], deadline_ms: u64) {
         self.adds = true;
         self.bytes.push(DATE);
@@ -80,7 +80,7 @@ impl Edits {
         Row::named(name).push(Layout::Named, &mut self.bytes);
     }
 
-    /// Adds an element to a list, before the one that has this place now.
+    /// Inserts a list element before the one that currently has this rank.
     pub fn insert(&mut self, place: u64, element: &[u8]) {
         self.adds = true;
         self.bytes.push(INSERT);
@@ -88,7 +88,7 @@ impl Edits {
         Row::named(element).push(Layout::Named, &mut self.bytes);
     }
 
-    /// Removes `count` rows from this place on.
+    /// Removes `count` rows starting at this rank.
     pub fn cut(&mut self, place: u64, count: u64) {
         self.bytes.push(CUT);
         push_number(place, &mut self.bytes);
@@ -96,7 +96,7 @@ impl Edits {
     }
 }
 
-/// One change.
+/// One decoded edit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Edit<'a> {
     Put(Row<'a>),
@@ -107,7 +107,7 @@ pub(crate) enum Edit<'a> {
 }
 
 impl<'a> Edit<'a> {
-    /// The first change in `bytes`, and what follows it.
+    /// Decodes the first edit in `bytes`. Returns it with the remaining bytes.
     pub(crate) fn take(kind: Kind, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (what, rest) = bytes.split_first()?;
         match *what {

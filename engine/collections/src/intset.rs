@@ -5,8 +5,8 @@ use core::cmp::Ordering;
 use crate::collection::{INTEGERS, INTEGERS_MAX};
 use crate::row::{Kind, Layout, Rows};
 
-/// The flat form of a set with its members in ascending order, if it is an intset and they are not. Earlier releases
-/// write intsets in any order.
+/// Sorts the flat form of an intset; `None` if it is not an intset or already sorted. Earlier
+/// releases write intsets in any order.
 #[must_use]
 pub fn sorted_intset(flat: &[u8]) -> Option<Vec<u8>> {
     let rows = Rows::of(Kind::Set, flat);
@@ -22,14 +22,14 @@ pub fn sorted_intset(flat: &[u8]) -> Option<Vec<u8>> {
     Some(sorted)
 }
 
-/// Sorts the members of a set if Redis would keep them as an intset.
+/// Sorts the members of a set if Redis would encode them as an intset.
 pub fn sort_if_intset<T>(members: &mut [T], name: impl Fn(&T) -> &[u8]) {
     if members.len() as u64 <= INTEGERS_MAX && members.iter().all(|it| is_integer(name(it))) {
         members.sort_unstable_by(|a, b| compare(name(a), name(b)));
     }
 }
 
-/// Whether a member is a 64-bit integer as it is usually written.
+/// Whether a member is a 64-bit integer in canonical decimal form.
 pub(crate) fn is_integer(name: &[u8]) -> bool {
     let digits = name.strip_prefix(b"-").unwrap_or(name);
     (matches!(digits, [b'1'..=b'9', ..]) || name == b"0")
@@ -37,7 +37,7 @@ pub(crate) fn is_integer(name: &[u8]) -> bool {
         && core::str::from_utf8(name).is_ok_and(|text| text.parse::<i64>().is_ok())
 }
 
-/// Compares two integers by their digits. It is a total order of any bytes.
+/// Compares two integers by their digits. It is a total order on arbitrary bytes.
 pub(crate) fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let by_digits = (one.len(), one).cmp(&(other.len(), other));
     match (one.starts_with(b"-"), other.starts_with(b"-")) {

@@ -1,20 +1,20 @@
-//! Lists, sets, hashes and sorted sets in little memory.
+//! Memory-efficient lists, sets, hashes, sorted sets and streams.
 //!
-//! A collection is a sequence of rows, packed one behind the other (`row.rs`):
+//! A collection is a sequence of rows, encoded contiguously (`row.rs`):
 //!
 //! ```text
 //! flat   form │ row │ row │ row …             short collections: the value of an item's record
 //! tree   branch ─► branch ─► page of rows     all others (`tree.rs`)
 //! ```
 //!
-//! Rows of a list stand in their order, those of a sorted set by score and member. A set or a hash that
-//! Redis would keep as a listpack is one page in insertion order, and an intset one page in ascending order. The pages
-//! of larger ones are ordered by the hashes of the names. Fields of a hash may expire: then a second tree has their deadlines in order, as one has the scores of a
-//! sorted set.
+//! Rows of a list are in list order, those of a sorted set are ordered by score and member. A set
+//! or a hash that Redis would encode as a listpack is one page in insertion order, and an intset
+//! one page in ascending order. The pages of larger ones are ordered by the hashes of the names. A
+//! second tree indexes the scores of a sorted set, or the expiry times of hash fields.
 //!
-//! Everything is read through a [`View`], which knows both forms, and changed by [`Edits`], which other nodes
-//! and the log repeat. The flat form of a collection of any length is what leaves the process: it does not
-//! depend on how pages are cut.
+//! Reads go through a [`View`], which handles both forms. Writes are [`Edits`], which replicas and
+//! the append-only log replay. The flat form is the serialisation of a collection of any size: it
+//! does not depend on page boundaries.
 
 mod collection;
 mod defragment;

@@ -1,7 +1,7 @@
-//! A page: some rows of a tree in one piece of memory.
+//! A page: a leaf of the tree, with its rows in one allocation.
 //!
-//! Pages are shared: whoever holds a collection as it was at some moment keeps its pages, and a change then
-//! copies the one that it touches.
+//! Pages are copy-on-write: a snapshot of a collection shares its pages, and an edit copies only
+//! the page that it touches.
 
 use core::ops::Range;
 use std::sync::Arc;
@@ -11,35 +11,36 @@ use crate::intset;
 use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, is_same};
 use crate::tree::{Order, PAGE_LEN_MAX, Rules, compare, hash_in};
 
-/// A page that is shorter than one part in this many of the longest one joins its neighbour.
+/// A page shorter than 1/N of the maximum is merged with its neighbour.
 const LEAST_SHARE: usize = 4;
 
-/// The place behind the last row, for which nobody has to count.
+/// The rank after the last row, which can be located without a scan.
 pub(crate) const END: usize = usize::MAX;
 
-/// Rows, with room for some more.
+/// Encoded rows, with some spare capacity.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     used: usize,
     room: Arc<[u8]>,
 }
 
-/// One change of a page.
+/// One operation on a page.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step<'a> {
-    /// Writes a row in place of the one with its name, or else where it belongs.
+    /// Replaces the row with the same name, or else inserts in order.
     Put(Row<'a>),
-    /// Writes a row in place of another one, which is there.
+    /// Replaces an existing row with another.
     Replace(Row<'a>, Row<'a>),
-    /// Removes the row that is the same.
+    /// Removes the matching row.
     Remove(Row<'a>),
-    /// Writes a row before the one at this place.
+    /// Inserts a row before this rank.
     Insert(usize, Row<'a>),
-    /// Removes the rows at these places.
+    /// Removes the rows in this range of ranks.
     Cut(usize, usize),
 }
 
-/// Where a page was changed. One that is filled from its end or its start is cut there, so that it stays full.
+/// Where a page was changed. A page that grows at its start or end is split there, so that the
+/// other part stays full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Start,
@@ -72,7 +73,7 @@ impl Page {
         ARC_HEADER_LEN + self.room.len()
     }
 
-    /// Moves the page if the relocator wants that and it is not shared.
+    /// Moves the page if the relocator selects it and it is not shared.
     pub(crate) fn defragment(&mut self, relocator: &mut impl Relocator) {
         let copy = |room: &mut Arc<[u8]>| match Arc::strong_count(room) {
             1 => Arc::from(&**room),
@@ -81,7 +82,7 @@ impl Page {
         relocate(&mut self.room, Allocation::of_arc, copy, relocator);
     }
 
-    /// Replaces a part of the rows' bytes.
+    /// Replaces a byte range of the encoded rows.
     fn splice(&mut self, part: Range<usize>, with: &[u8]) {
         let used = self.used;
         let (end, len) = (part.start + with.len(), used - part.len() + with.len());
@@ -100,7 +101,8 @@ impl Page {
         self.used = len;
     }
 
-    /// Changes the page. Returns how many rows more it has, and where it was changed.
+    /// Applies an operation. Returns the change in the number of rows, and where the page was
+    /// changed.
     pub(crate) fn change(&mut self, rules: Rules, step: &Step<'_>) -> (i64, Side) {
         let layout = rules.layout;
         let mut row = Vec::new();
@@ -141,12 +143,13 @@ impl Page {
         (rows, side)
     }
 
-    /// Whether the page is so short that it should join its neighbour.
+    /// Whether the page is short enough to merge with its neighbour.
     pub(crate) fn is_small(&self) -> bool {
         self.used < PAGE_LEN_MAX / LEAST_SHARE
     }
 
-    /// Appends the rows of the next page, if they fit with some room left. Returns whether they do.
+    /// Appends the rows of the next page, if they fit with capacity to spare. Returns whether they
+    /// did.
     pub(crate) fn absorb(&mut self, next: &Self) -> bool {
         let fits = self.used + next.used <= PAGE_LEN_MAX / 4 * 3;
         if fits {
@@ -156,8 +159,8 @@ impl Page {
     }
 }
 
-/// Cuts rows into pages, each with its number of rows. If they are too long for one page because something was
-/// added at one side, the pages at the other side are full.
+/// Splits rows into pages, each with its number of rows. If they overflowed one page because of an
+/// insertion at one side, the pages at the other side are full.
 pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64)> {
     let is_hashed = rules.order == Order::Hash;
     let (mut rows, mut rest) = (Vec::new(), Rows { layout: rules.layout, rest: bytes });
@@ -184,7 +187,7 @@ pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64
     let mut last = None;
     for (hash, row) in rows {
         match parts.last_mut() {
-            // Rows with the same hash stay together, as a search looks into one page only.
+            // Rows with the same hash stay together, because a lookup searches only one page.
             Some((part, len)) if *len + row.len() <= wanted || is_hashed && last == Some(hash) => {
                 part.push(row);
                 *len += row.len();
@@ -200,12 +203,12 @@ pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64
     parts.into_iter().map(|(part, _)| (Page::of(&part.concat()), part.len() as u64)).collect()
 }
 
-/// The room of a page for `len` bytes: what allocators hand out without waste.
+/// The capacity of a page for `len` bytes, rounded up to fill the allocator's size class.
 fn room_for(len: usize) -> usize {
     size_class(len + ARC_HEADER_LEN) - ARC_HEADER_LEN
 }
 
-/// Where a row belongs, and whether the place is that of an older row with its name.
+/// The byte range at which a row belongs, and whether it replaces a row with the same name.
 fn place_for(rules: Rules, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
     let end = rows.len()..rows.len();
     match (rules.order, rules.layout) {
@@ -242,8 +245,8 @@ pub(crate) fn count_before(rules: Rules, bytes: &[u8], row: &Row<'_>) -> u64 {
     before
 }
 
-/// Where the row is that is the same as `row`: in a set or a hash the one with its name, otherwise the one that
-/// has its score as well.
+/// The byte range of the row that matches `row`: by name in a set or a hash, otherwise by name and
+/// score.
 pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<usize>> {
     let is_named = |other: &Row<'_>| is_same(other.name, row.name);
     let found = match layout {
@@ -254,7 +257,8 @@ pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<
     found.map(|(_, part)| part)
 }
 
-/// The rows of an index that have this hash. They are equally long, which is quicker to search than any rows.
+/// The index rows with this hash. They have a fixed length, which makes the search faster than for
+/// other rows.
 pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_>, Range<usize>)> {
     let rows = fetched(bytes).as_chunks::<SCORES_ROW_LEN>().0.iter().enumerate();
     rows.filter(move |(_, row)| row[..4] == hash.to_le_bytes()).filter_map(|(at, row)| {
@@ -262,7 +266,7 @@ pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_
     })
 }
 
-/// The first row that is wanted, and where it is.
+/// The first row that satisfies `is_wanted`, and its byte range.
 #[inline(always)]
 fn seek<'a>(
     layout: Layout,
@@ -279,8 +283,8 @@ fn seek<'a>(
     }
 }
 
-/// Reads a byte of each cache line. A search learns from each row where the next one is, so it would wait for the lines one
-/// by one.
+/// Reads one byte of each cache line. Rows have variable lengths, so a search would otherwise take
+/// its cache misses serially.
 #[inline(always)]
 fn fetched(bytes: &[u8]) -> &[u8] {
     let lines = bytes[..bytes.len().min(PAGE_LEN_MAX)].as_chunks::<64>().0;
@@ -288,7 +292,7 @@ fn fetched(bytes: &[u8]) -> &[u8] {
     bytes
 }
 
-/// The offset of the row at this place.
+/// The byte offset of the row with this rank.
 fn offset_of(layout: Layout, bytes: &[u8], place: usize) -> usize {
     if place == END {
         return bytes.len();

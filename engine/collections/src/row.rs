@@ -1,23 +1,23 @@
-//! Rows: the elements of a collection as bytes.
+//! Rows: the encoded elements of a collection.
 //!
 //! ```text
 //! list     length 1–10 │ element
 //! set      length 1–10 │ member
 //! hash     lengths of field and value 1–10 each │ field │ value
-//!          0x80 0x00 │ deadline 1–10 │ the same      if the field expires
-//! stream   the same with a name, which the commands on streams choose
+//!          0x80 0x00 │ expiry time 1–10 │ the same      if the field expires
+//! stream   like a hash, with names chosen by the stream commands
 //! sorted   score 8 │ length 1–10 │ member
 //! scores   hash of a member 4 │ score 8
 //! ```
 //!
-//! Lengths and deadlines have seven bits a byte, the lowest first; the highest bit says that more follow. So no length
-//! begins with 0x80 0x00. The bytes may come from another node, so any must be accepted: rows end where their bytes
-//! make no sense.
+//! Lengths and expiry times are LEB128 varints, so no length begins with 0x80 0x00. The bytes may
+//! come from another node, so arbitrary input must be safe: decoding stops at the first malformed
+//! row.
 
 use crate::collection::form_with;
 use crate::intset::sorted_intset;
 
-/// What a collection is. The number is the type tag of its item.
+/// The type of a collection. The discriminant is its item's type tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -25,7 +25,7 @@ pub enum Kind {
     Hash = 3,
     /// Elements by position.
     List = 4,
-    /// Members, each once.
+    /// Unique members.
     Set = 5,
     /// Members with scores, ordered by them.
     Sorted = 6,
@@ -58,18 +58,19 @@ impl Kind {
     }
 }
 
-/// What a field that expires begins with.
+/// Marks a hash field that has a TTL.
 const DATED: [u8; 2] = [0x80, 0];
 /// Length of a row that has a hash and a score.
 pub(crate) const SCORES_ROW_LEN: usize = 12;
 
-/// How rows are written.
+/// How rows are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
     Named,
     Pairs,
     Scored,
-    /// The scores of a sorted set by the hashes of its members, or the deadlines of a hash with those of its fields.
+    /// A row of the secondary index: the hash of a member with its score, or of a field with its
+    /// expiry time.
     Scores,
 }
 
@@ -90,7 +91,8 @@ pub struct Row<'a> {
     pub name: &'a [u8],
     /// The value of a hash's field.
     pub value: &'a [u8],
-    /// The score in a sorted set. In a hash, the deadline of the field: milliseconds since 1970, or 0 if it has none.
+    /// The score in a sorted set. In a hash, the field's expiry time in Unix milliseconds, or 0 if
+    /// it has none.
     pub score: f64,
 }
 
@@ -107,7 +109,7 @@ impl<'a> Row<'a> {
         Self { name, value, score: 0.0 }
     }
 
-    /// A field of a hash that expires at this time in milliseconds since 1970; 0 stands for never.
+    /// A hash field that expires at this time in Unix milliseconds; 0 means never.
     #[must_use]
     pub fn dated(name: &'a [u8], value: &'a [u8], deadline_ms: u64) -> Self {
         Self { name, value, score: deadline_ms as f64 }
@@ -151,7 +153,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// The first row of `bytes`, and what follows it.
+    /// Decodes the first row of `bytes`. Returns it with the remaining bytes.
     #[inline(always)]
     pub(crate) fn take(layout: Layout, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         match layout {
@@ -186,8 +188,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The deadline of a field, or 0, and the length of its name. Apart, so that rows with short names and no deadline are
-/// read as fast as possible.
+/// Decodes a field's expiry time, or 0, and the length of its name. A separate function keeps the
+/// common case of a short name without a TTL fast.
 #[cold]
 #[inline(never)]
 fn take_long_or_dated(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
@@ -198,20 +200,21 @@ fn take_long_or_dated(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
     take_len(rest).map(|(len, rest)| (deadline_ms as f64, len, rest))
 }
 
-/// Whether two names are equal. Most that are equally long differ at their end, which is looked at first.
+/// Whether two names are equal. Names of equal length usually differ at the end, so that is
+/// compared first.
 #[inline(always)]
 pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<4>() == other.last_chunk() && one == other
 }
 
-/// A score is never NaN, so that all have an order.
+/// Rejects NaN, so that scores are totally ordered.
 #[inline]
 fn take_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
     let (score, rest) = bytes.split_first_chunk()?;
     Some((f64::from_le_bytes(*score), rest)).filter(|(score, _)| !score.is_nan())
 }
 
-/// Appends a number with seven bits a byte.
+/// Appends a LEB128 varint.
 pub(crate) fn push_number(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -220,7 +223,7 @@ pub(crate) fn push_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// Reads what [`push_number`] has written.
+/// Decodes a varint written by [`push_varint`].
 pub(crate) fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(10).enumerate() {
@@ -248,7 +251,7 @@ pub struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// What [`pack`] has packed.
+    /// Iterates over the strings encoded by [`encode_strings`].
     #[must_use]
     pub fn packed(bytes: &'a [u8]) -> Self {
         Self { layout: Layout::Named, rest: bytes }
@@ -272,7 +275,7 @@ impl<'a> Iterator for Rows<'a> {
     }
 }
 
-/// Texts one behind the other, such as the fields and values of a stream's entry.
+/// Encodes length-prefixed strings, such as the fields and values of a stream entry.
 #[must_use]
 pub fn pack<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -280,8 +283,8 @@ pub fn pack<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     bytes
 }
 
-/// The flat form of a collection with these rows. They must be in the order of their kind, and no name may
-/// come twice where each is there once.
+/// The flat form of a collection with these rows. They must be in the order that their kind
+/// requires, with unique names unless it is a list.
 #[must_use]
 pub fn flat<'a>(kind: Kind, rows: impl Iterator<Item = Row<'a>>) -> Vec<u8> {
     let (mut bytes, mut form) = (vec![0], 0);
@@ -300,7 +303,7 @@ mod tests {
     const LAYOUTS: [Layout; 4] = [Layout::Named, Layout::Pairs, Layout::Scored, Layout::Scores];
 
     #[test]
-    fn rows_are_read_back() {
+    fn rows_round_trip() {
         for layout in LAYOUTS {
             let mut bytes = Vec::new();
             let long = vec![b'x'; 20_000];
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_up_to_64_bits() {
+    fn varints_have_up_to_64_bits() {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             let mut bytes = Vec::new();
             push_number(number, &mut bytes);

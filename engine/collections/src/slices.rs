@@ -1,7 +1,7 @@
-//! Long collections on their way to another node.
+//! Incremental transfer of large collections to another node.
 //!
-//! [`Slices`] reads the pages in their order, some at a time, and a [`Builder`] makes the same collection of them. Neither
-//! ever has much to do at once, and only the last step makes a collection.
+//! [`Slices`] reads the pages in order, a few at a time, and a [`Builder`] reassembles them. Each
+//! step does bounded work, and the collection exists only after the last one.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::page::{Side, pages_of};
 use crate::row::Kind;
 use crate::tree::{CHILDREN_MAX, Child, Rules, Tree};
 
-/// The pages of a collection as it was at some moment.
+/// A cursor over the pages of a snapshot of a collection.
 #[derive(Debug)]
 pub struct Slices {
     collection: Arc<Collection>,
@@ -26,8 +26,8 @@ impl Slices {
         Self { collection, in_index: false, next: 0 }
     }
 
-    /// Appends the next pages to `out`, about `len` bytes. Returns whether they belong to the index, which comes after all
-    /// rows; `None` at the end.
+    /// Appends the next pages to `out`, about `len` bytes. Returns whether they belong to the
+    /// index, which comes after all rows; `None` at the end.
     pub fn read(&mut self, len: usize, out: &mut Vec<u8>) -> Option<bool> {
         let Collection { tree, scores, .. } = &*self.collection;
         if !self.in_index && self.next >= tree.root.rows {
@@ -42,19 +42,21 @@ impl Slices {
     }
 }
 
-/// A collection that arrives in slices. These may come from another node, so any bytes must be accepted.
+/// Reassembles a collection from slices. These may come from another node, so arbitrary input must
+/// be safe.
 #[derive(Debug)]
 pub struct Builder {
     kind: Kind,
     seed: u64,
     rows: Trunk,
     index: Trunk,
-    /// The rows as they have arrived, while they are few enough for a listpack or an intset, whose order must stay.
+    /// The rows in arrival order, while they are few enough for a listpack or an intset, whose
+    /// order must be preserved.
     compact: Option<Vec<u8>>,
 }
 
 impl Builder {
-    /// Nothing has arrived. `seed` is that of [`Collection::read`].
+    /// An empty builder. `seed` is that of [`Collection::read`].
     #[must_use]
     pub fn new(kind: Kind, seed: u64) -> Self {
         let (rows, index) = (rules_of(kind, TABLE, seed), scores_rules(kind, seed));
@@ -62,7 +64,7 @@ impl Builder {
         Self { kind, seed, rows: Trunk::new(rows), index: Trunk::new(index), compact }
     }
 
-    /// Takes the next slice.
+    /// Appends the next slice.
     pub fn push(&mut self, in_index: bool, rows: &[u8]) {
         let tree = if in_index { &mut self.index } else { &mut self.rows };
         tree.push(rows);
@@ -72,7 +74,7 @@ impl Builder {
         }
     }
 
-    /// The collection, once all slices are here. `None` if they make no sense.
+    /// Builds the collection after the last slice. `None` if the slices are malformed.
     #[must_use]
     pub fn finish(self, form: u8) -> Option<Collection> {
         let Self { kind, seed, rows, index, compact } = self;
@@ -80,17 +82,18 @@ impl Builder {
             return Some(Collection::read(kind, seed, &[&[form], &rows[..]].concat()));
         }
         let scores = if index.levels.is_empty() { None } else { Some(index.finish()?) };
-        // The pages of a set are ordered by hashes, so it is no intset, whatever the sender says.
+        // The pages of a set are ordered by hash, so it cannot be an intset, whatever form the
+        // sender claims.
         let form = if kind == Kind::Set { TABLE } else { form };
         Some(Collection::of_trees(kind, form, seed, rows.finish()?, scores))
     }
 }
 
-/// A tree that grows at its end.
+/// Bulk-loads a tree from pages in ascending order.
 #[derive(Debug)]
 struct Trunk {
     rules: Rules,
-    /// The nodes that have no branch yet: pages first, then the branches above them.
+    /// The nodes that have no parent yet, by level: pages first, then branches.
     levels: Vec<Vec<Child>>,
     bytes: u64,
     memory: u64,
@@ -109,7 +112,7 @@ impl Trunk {
         }
     }
 
-    /// Adds a node that stands behind all others of its level.
+    /// Appends a node to its level.
     fn add(&mut self, level: usize, node: Child) {
         if level == self.levels.len() {
             self.levels.push(Vec::with_capacity(CHILDREN_MAX));
@@ -121,7 +124,7 @@ impl Trunk {
             }
         }
         self.memory += node.own_memory() as u64;
-        // Whoever looks for a row relies on this.
+        // Lookups rely on this order.
         self.is_in_order &= self.levels[level].last().is_none_or(|last| last.is_before(&node));
         self.levels[level].push(node);
     }

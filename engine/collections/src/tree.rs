@@ -1,7 +1,7 @@
-//! The tree above the pages of a collection: each branch knows how many rows lie below, and where they begin.
+//! The counted B+ tree over a collection's pages: each child has a row count and a separator key.
 //!
-//! Whoever holds a collection as it was at some moment shares its branches and pages. A change then copies those on
-//! its way, so a copy of any length costs nothing at first.
+//! The tree is copy-on-write: a snapshot shares its branches and pages, and an edit copies only the
+//! path to the page that it touches. So cloning a collection of any size is O(1).
 
 use core::cmp::Ordering;
 use core::hash::Hasher;
@@ -14,13 +14,13 @@ use crate::defragment::{ARC_HEADER_LEN, Allocation, Relocator, relocate, size_cl
 use crate::page::{END, Page, Side, Step, pages_of};
 use crate::row::{Layout, Row, Rows};
 
-/// Children of a branch.
+/// Maximum children of a branch.
 pub(crate) const CHILDREN_MAX: usize = 64;
 const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
-/// Longest page with several rows. With the counts of its holders it takes 2 KiB.
+/// Longest page with several rows. With the `Arc` header it takes 2 KiB.
 pub(crate) const PAGE_LEN_MAX: usize = 2032;
 
-/// What decides on the order of the pages.
+/// The sort order of the pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     Position,
@@ -29,21 +29,21 @@ pub(crate) enum Order {
     Name,
 }
 
-/// How a tree is kept.
+/// The row encoding and ordering of a tree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     pub(crate) layout: Layout,
     pub(crate) order: Order,
-    /// A secret, so that nobody can choose names with the same hash.
+    /// A secret seed, to resist hash flooding.
     pub(crate) seed: u64,
     /// A longer page is split.
     pub(crate) page_len_max: usize,
-    /// Whether integers stand in ascending order within a page.
+    /// Whether integers are kept in ascending order within a page.
     pub(crate) is_intset: bool,
 }
 
 impl Rules {
-    /// The hash that gives a row its page, where pages are ordered by it.
+    /// The hash that selects a row's page, if pages are ordered by hash.
     #[inline]
     pub(crate) fn hash_of(self, row: &Row<'_>) -> u32 {
         match (self.order, self.layout) {
@@ -53,13 +53,13 @@ impl Rules {
         }
     }
 
-    /// The way to a member, a field or a name.
+    /// The seek target for a member, a field or a name.
     #[inline]
     pub(crate) fn way_to<'a>(self, row: Row<'a>) -> Way<'a> {
         if self.order == Order::Hash { Way::Hash(self.hash_of(&row)) } else { Way::Row(row) }
     }
 
-    /// What the marks of a branch say about a row.
+    /// The separator key of a row.
     fn mark_of(self, row: &Row<'_>) -> Mark {
         match self.order {
             Order::Position => (0, 0),
@@ -92,14 +92,14 @@ pub(crate) fn compare(order: Order, one: &Row<'_>, other: &Row<'_>) -> Ordering 
     }
 }
 
-/// A number that is in the same order as the scores.
+/// Maps a score to an integer with the same ordering.
 pub(crate) fn ordered(score: f64) -> u64 {
-    // Both zeroes are equal, and so are their bits then.
+    // Adding 0.0 normalises -0.0, so that both zeroes have the same bits.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// The hash that a row of an index has.
+/// The hash stored in an index row.
 pub(crate) fn hash_in(row: &Row<'_>) -> u32 {
     row.name.first_chunk().map_or(0, |hash| u32::from_le_bytes(*hash))
 }
@@ -111,8 +111,8 @@ pub(crate) fn hash(seed: u64, name: &[u8]) -> u32 {
     (hasher.finish() >> 32) as u32
 }
 
-/// Where the rows of a child begin: a hash, a score and the start of a member, or the start of a name. No row of the child has a lower
-/// mark, and no row before it a higher one.
+/// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
+/// row of the child has a lower separator, and no preceding row a higher one.
 type Mark = (u64, u64);
 
 #[derive(Clone, Debug)]
@@ -128,10 +128,10 @@ enum Node {
     Branch(Arc<Vec<Child>>),
 }
 
-/// Where to look for a row.
+/// The target of a descent through the tree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Way<'a> {
-    /// The row with so many rows before it.
+    /// The row with this rank.
     Rank(u64),
     /// Between the row with this rank and the one before it.
     Before(u64),
@@ -140,7 +140,7 @@ pub(crate) enum Way<'a> {
     Row(Row<'a>),
 }
 
-/// A page that was looked for.
+/// The page that a descent reached.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found<'a> {
     pub(crate) rows: &'a [u8],
@@ -150,7 +150,7 @@ pub(crate) struct Found<'a> {
     pub(crate) next: Option<u32>,
 }
 
-/// What a change did beside the rows themselves.
+/// What an edit changed in the tree's totals.
 #[derive(Debug, Default)]
 struct Tally {
     rows: i64,
@@ -169,7 +169,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// The tree of these rows. Rows of a list or a sorted set must be in their order.
+    /// Builds a tree from encoded rows. Rows of a list or a sorted set must already be in order.
     pub(crate) fn of(rules: Rules, rows: &[u8]) -> Self {
         if rows.len() <= rules.page_len_max {
             // In a single page, rows stay in the order in which they were added.
@@ -194,7 +194,7 @@ impl Tree {
         Self { root, bytes, memory }
     }
 
-    /// Changes the page to which the way leads. Returns how many rows more there are.
+    /// Applies `op` to the page that `seek` selects. Returns the change in the number of rows.
     pub(crate) fn change(&mut self, rules: Rules, way: Way<'_>, step: Step<'_>) -> i64 {
         let mut tally = Tally::default();
         let more = self.root.change(rules, way, step, &mut tally);
@@ -220,8 +220,8 @@ impl Tree {
         tally.rows
     }
 
-    /// Frees about `bytes` of the tree's memory at its end, as far as nobody shares it. Returns how much that was;
-    /// 0 when nothing is left.
+    /// Frees about `bytes` from the end of the tree, except for shared nodes. Returns the number of
+    /// bytes freed; 0 when nothing is left.
     pub(crate) fn shed(&mut self, bytes: usize) -> usize {
         let mut shed = 0;
         while shed < bytes && self.memory > 0 {
@@ -261,7 +261,7 @@ impl Child {
         matches!(self.node, Node::Page(_))
     }
 
-    /// The memory of the page, or of the branch without what lies below it.
+    /// Memory of the page, or of the branch excluding its descendants.
     pub(crate) fn own_memory(&self) -> usize {
         match &self.node {
             Node::Page(page) => page.memory(),
@@ -272,13 +272,13 @@ impl Child {
         }
     }
 
-    /// Whether all rows of `next` may stand behind those of this node.
+    /// Whether `next` may follow this node in the tree's order.
     pub(crate) fn is_before(&self, next: &Self) -> bool {
         self.mark <= next.mark
     }
 
-    /// Appends the pages from the one whose first row has this rank on, until `out` is `len` bytes long. Returns how many
-    /// rows they have.
+    /// Appends pages, starting with the one whose first row has rank `from`, until `out` is `len`
+    /// bytes long. Returns their number of rows.
     pub(crate) fn copy_pages(&self, mut from: u64, len: usize, out: &mut Vec<u8>) -> u64 {
         match &self.node {
             Node::Page(page) => {
@@ -311,8 +311,8 @@ impl Child {
         }
     }
 
-    /// Visits the allocations from the page with the row of this rank on, at least that page. Returns the rank at which to
-    /// continue.
+    /// Visits the allocations from the page with the row of this rank on, at least that page.
+    /// Returns the rank at which to continue.
     pub(crate) fn defragment(&mut self, from: u64, relocator: &mut impl Relocator) -> u64 {
         let branch = match &mut self.node {
             Node::Page(page) => {
@@ -353,7 +353,7 @@ impl Child {
     /// Removes the last page. Returns its memory; `None` if this is the last one.
     fn pop(&mut self) -> Option<usize> {
         let Node::Branch(children) = &mut self.node else { return None };
-        // What others hold too is not freed here.
+        // Shared nodes are not freed here.
         let children = Arc::get_mut(children)?;
         let last = children.last_mut()?;
         if let Some(memory) = last.pop() {
@@ -364,7 +364,8 @@ impl Child {
         Some(memory)
     }
 
-    /// Which of the children, which have so many rows, has the row, and the way from there.
+    /// Selects the child that contains the target, among `children` with `rows` rows in total.
+    /// Returns its index and the target relative to it.
     #[inline]
     fn choose<'a>(rules: Rules, rows: u64, children: &[Self], way: Way<'a>) -> (usize, Way<'a>) {
         let last = children.len() - 1;
@@ -389,7 +390,8 @@ impl Child {
                 (at, if inserts == 0 { Way::Rank(rank) } else { Way::Before(rank) })
             }
             Way::Hash(hash) => {
-                // Hashes are spread evenly, so a guess is nearly right. To halve the children meets more memory.
+                // Hashes are uniform, so interpolation search is nearly exact. Binary search would
+                // touch more cache lines.
                 let (hash, first) = (u64::from(hash), children[0].mark.0);
                 let range = children[last].mark.0.saturating_sub(first).max(1);
                 let guess = hash.saturating_sub(first) * last as u64 / range;
@@ -427,7 +429,7 @@ impl Child {
         }
     }
 
-    /// The rows of the page to which a way leads.
+    /// The rows of the page that `seek` selects.
     #[inline]
     pub(crate) fn rows_at<'t>(&'t self, rules: Rules, mut way: Way<'_>) -> &'t [u8] {
         let mut at = self;
@@ -442,7 +444,7 @@ impl Child {
         }
     }
 
-    /// The page to which a way leads, and the rest of the way.
+    /// The page that `seek` selects, and the target relative to that page.
     #[inline]
     pub(crate) fn page<'t, 'w>(&'t self, rules: Rules, mut way: Way<'w>) -> (Found<'t>, Way<'w>) {
         let (mut at, mut before, mut next) = (self, 0, None);
@@ -459,7 +461,8 @@ impl Child {
         }
     }
 
-    /// Changes the page to which the way leads. Returns what no longer fits, to stand behind this one.
+    /// Applies `op` to the page that `seek` selects. Returns the nodes split off, to be inserted
+    /// after this one.
     fn change(
         &mut self,
         rules: Rules,
@@ -511,7 +514,7 @@ impl Child {
         more
     }
 
-    /// Removes a child without rows, and joins a small one with its neighbour.
+    /// Removes an empty child, or merges a small one with its neighbour.
     fn tidy(children: &mut Vec<Self>, at: usize, tally: &mut Tally) {
         if children.len() == 1 {
             return;
@@ -549,7 +552,7 @@ impl Child {
     }
 }
 
-/// The step with its place in a page of so many rows, if the way leads to one by rank.
+/// Fills in the operation's rank within a page of `rows` rows, if the page was selected by rank.
 fn at_place<'a>(way: Way<'_>, step: Step<'a>, rows: u64) -> Step<'a> {
     match (way, step) {
         (Way::Before(rank), Step::Insert(_, row)) if rank == rows => Step::Insert(END, row),

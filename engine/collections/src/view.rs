@@ -1,4 +1,4 @@
-//! Reading collections, in whichever form they are.
+//! Read access to collections in either form, flat or tree.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::page::{count_before, find, scores_of};
 use crate::row::{Kind, Layout, Row, Rows, is_same};
 use crate::tree::{Child, Found, Order, Rules, Way, hash, hash_in, ordered};
 
-/// A collection, read where it is stored.
+/// A borrowed, read-only view of a collection.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     kind: Kind,
@@ -15,7 +15,7 @@ pub struct View<'a> {
     rules: Rules,
     place: Place<'a>,
     scores: Option<&'a Child>,
-    /// Fields of a hash that have expired until then are hidden; 0 if nothing is.
+    /// Hash fields that have expired by this time are hidden; 0 hides nothing.
     now: f64,
 }
 
@@ -26,7 +26,7 @@ enum Place<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The collection whose flat form has these bytes; an empty one if there are none.
+    /// A view of a flat collection; empty input gives an empty collection.
     #[must_use]
     pub fn flat(kind: Kind, seed: u64, flat: &'a [u8]) -> Self {
         let (form, rows) = flat.split_first().unwrap_or((&0, b""));
@@ -45,8 +45,8 @@ impl<'a> View<'a> {
         Self { kind, form, rules, place, scores, now: 0.0 }
     }
 
-    /// The same without the fields that have expired until this time in milliseconds since 1970. Places still count
-    /// them.
+    /// This view without the fields that have expired by `wall_ms`, in Unix milliseconds. Ranks
+    /// still count them.
     #[must_use]
     pub fn at(self, wall_ms: u64) -> Self {
         Self { now: if self.has_deadlines() { wall_ms as f64 } else { 0.0 }, ..self }
@@ -76,14 +76,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The places of the rows that are not hidden.
+    /// The ranks of the rows that are not hidden.
     #[must_use]
     pub fn shown_places(&self) -> Vec<u64> {
         let places = self.rows_from(0).zip(0..).filter(|(row, _)| self.shows(row));
         places.map(|(_, place)| place).collect()
     }
 
-    /// When the next field of the hash expires, or has expired, in milliseconds since 1970.
+    /// The earliest expiry time of the hash's fields, in Unix milliseconds. It may be in the past.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         if !self.has_deadlines() {
@@ -99,7 +99,7 @@ impl<'a> View<'a> {
         Some(first).filter(|ms| *ms > 0)
     }
 
-    /// Some of the fields of the hash that have expired until this time, up to `count`; none only if there are none.
+    /// Up to `count` fields that have expired by `wall_ms`. Empty only if there are none.
     #[must_use]
     pub fn expired(&self, wall_ms: u64, count: usize) -> Vec<&'a [u8]> {
         let (view, is_due) =
@@ -113,7 +113,7 @@ impl<'a> View<'a> {
         let found = scores.page(view.scores_rules(), Way::Rank(0)).0;
         let due = Rows { layout: Layout::Scores, rest: found.rows }.take_while(is_due).take(count);
         let mut due: Vec<(u32, f64)> = due.map(|row| (hash_in(&row), row.score)).collect();
-        // Two fields may have the same hash and deadline, and are found together.
+        // Two fields may have the same hash and expiry time, and are found together.
         due.dedup();
         let named = |(hash, deadline): (u32, f64)| {
             let rows = view.read(view.page(Way::Hash(hash)).0.rows);
@@ -126,13 +126,13 @@ impl<'a> View<'a> {
         scores_rules(self.kind, self.rules.seed)
     }
 
-    /// What it is.
+    /// The collection's type.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// How Redis would keep it.
+    /// The `OBJECT ENCODING` that Redis would report.
     #[must_use]
     pub fn encoding(&self) -> &'static str {
         let len = match self.place {
@@ -163,7 +163,7 @@ impl<'a> View<'a> {
         Rows { layout: self.rules.layout, rest: rows }
     }
 
-    /// The page to which a way leads, and the rank in it, if the way has one.
+    /// The page that `seek` selects, and the rank within it if `seek` is by rank.
     fn page(&self, way: Way<'_>) -> (Found<'a>, usize) {
         let (found, way) = match self.place {
             Place::Flat(rows) => (Found { rows, before: 0, next: None }, way),
@@ -192,7 +192,7 @@ impl<'a> View<'a> {
             .find_map(|(row, _)| self.find(Row { name, ..row }))
     }
 
-    /// The stored row that is the same as this one.
+    /// The stored row that matches `row`.
     #[inline]
     fn find(&self, row: Row<'_>) -> Option<Row<'a>> {
         let rows = match self.place {
@@ -202,8 +202,8 @@ impl<'a> View<'a> {
         self.read(&rows[find(self.rules.layout, rows, &row)?]).next()
     }
 
-    /// How many rows of a sorted set come before a member with this score, which need not be there. In a stream, how many
-    /// come before a name.
+    /// The number of rows of a sorted set that precede this score and member, which need not exist.
+    /// In a stream, the number that precede a name.
     #[must_use]
     pub fn rank(&self, score: f64, member: &[u8]) -> u64 {
         let row = Row { name: member, value: b"", score };
@@ -215,13 +215,13 @@ impl<'a> View<'a> {
     pub fn rows(&self) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let (view, mut rows) = (*self, self.rows_from(0));
         std::iter::from_fn(move || match view.now {
-            // Most collections hide nothing, and should not pay for those that do.
+            // Fast path: most collections have no field TTLs.
             0.0 => rows.next(),
             _ => rows.find(|row| view.shows(row)),
         })
     }
 
-    /// The rows from this place on, also those that are hidden.
+    /// The rows starting at this rank, including hidden ones.
     pub fn rows_from(&self, place: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let view = *self;
         let (found, first) = view.page(Way::Rank(place));
@@ -242,7 +242,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The rows before this place, backwards.
+    /// The rows before this rank, in reverse order.
     pub fn rows_before(&self, place: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let (view, mut next, mut rows) = (*self, place, Vec::new());
         std::iter::from_fn(move || {
@@ -271,8 +271,9 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Visits about `count` rows from `cursor` on, which is 0 at first, but all of a flat collection. Returns where to
-    /// go on; 0 at the end. What is there all the time is visited exactly once, whatever comes and goes.
+    /// Visits about `count` rows starting at `cursor`, which is 0 at first; a flat collection is
+    /// visited in full. Returns the next cursor; 0 at the end. A row that exists throughout the
+    /// scan is visited exactly once, regardless of concurrent edits.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Row<'a>)) -> u64 {
         let Ok(from) = u32::try_from(cursor) else { return 0 };
         match (self.place, self.scores) {
@@ -290,8 +291,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Visits rows of a sorted set in the order of their hashes. Those with the same score are told apart by their
-    /// members only, so the more of them there are, the more are visited at once.
+    /// Visits rows of a sorted set in hash order. Rows with equal scores can only be distinguished
+    /// by member, so the more ties there are, the more rows one call visits.
     fn scan_scores(
         &self,
         scores: &'a Child,
@@ -333,11 +334,11 @@ impl<'a> View<'a> {
     }
 }
 
-/// Rows of a sorted set that a scan may look at for each that it visits.
+/// Rows of a sorted set that a scan may examine per row that it visits.
 const LOOKS_PER_ROW_MAX: u64 = 64;
 
-/// Visits pages in the order of hashes until `count` rows counted. Returns the hash at which the next page begins; 0 at
-/// the end.
+/// Visits pages in hash order until `visit` has accepted `count` rows. Returns the hash at which
+/// the next page begins; 0 at the end.
 fn pages_from<'a>(
     root: &'a Child,
     rules: Rules,

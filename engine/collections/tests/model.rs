@@ -1,4 +1,4 @@
-//! Changes collections at random and compares them with simple models.
+//! Model-based tests: applies random edits to collections and compares them with simple models.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -8,7 +8,7 @@ use velodrome_collections::{Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Row,
 
 const SEED: u64 = 7;
 
-/// What a collection should have: name, value and score, in the order of its kind.
+/// The expected rows: name, value and score, in the order of the collection's kind.
 type Model = Vec<(Vec<u8>, Vec<u8>, f64)>;
 
 fn row(row: &(Vec<u8>, Vec<u8>, f64)) -> Row<'_> {
@@ -17,12 +17,12 @@ fn row(row: &(Vec<u8>, Vec<u8>, f64)) -> Row<'_> {
 
 fn name(rng: &mut SmallRng, names: usize) -> Vec<u8> {
     let number = rng.random_range(0..names);
-    // Some are long, and many begin alike.
+    // Some are long, and many share a prefix.
     let len = if number % 97 == 0 { number % 5000 } else { number % 12 };
     format!("member:{number}{}", "x".repeat(len)).into_bytes()
 }
 
-/// Makes one random change to both.
+/// Applies one random edit to the model and appends it to `edits`.
 fn change(kind: Kind, names: usize, rng: &mut SmallRng, model: &mut Model, edits: &mut Edits) {
     let (what, place) = (rng.random_range(0..100), rng.random_range(0..=model.len()));
     let new = name(rng, names);
@@ -73,7 +73,7 @@ fn change(kind: Kind, names: usize, rng: &mut SmallRng, model: &mut Model, edits
     }
 }
 
-/// Compares everything that a view tells with the model.
+/// Compares every query of a view with the model.
 fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
     if kind == Kind::Hash {
         compare_deadlines(view, model, rng);
@@ -118,7 +118,7 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
     assert_eq!(scanned, expected);
 }
 
-/// Compares what a hash says about fields that expire.
+/// Compares a hash's field TTLs with the model.
 fn compare_deadlines(hash: &View<'_>, model: &Model, rng: &mut SmallRng) {
     let deadlines = model.iter().map(|field| field.2 as u64).filter(|ms| *ms > 0);
     assert_eq!(hash.next_deadline_ms(), deadlines.min());
@@ -144,7 +144,7 @@ fn compare_deadlines(hash: &View<'_>, model: &Model, rng: &mut SmallRng) {
     assert!(due.iter().take(9).all(|field| now.get(&field.0).is_none()));
 }
 
-/// What arrives of a collection that is sent in slices of this length.
+/// The result of transferring a collection in slices of this length.
 fn travelled(collection: &Collection, len: usize) -> Collection {
     let mut slices = Slices::of(Arc::new(collection.clone()));
     let (mut builder, mut rows) = (Builder::new(collection.kind(), SEED), Vec::new());
@@ -156,7 +156,7 @@ fn travelled(collection: &Collection, len: usize) -> Collection {
 }
 
 #[test]
-fn collections_are_those_of_a_model() {
+fn collections_match_the_model() {
     for (kind, names, seed) in
         Kind::ALL.into_iter().flat_map(|kind| [(kind, 21, 1), (kind, 3_000, 2), (kind, 3_001, 3)])
     {
@@ -182,10 +182,10 @@ fn collections_are_those_of_a_model() {
                 compare(kind, &travelled.view(), &model, &mut rng);
                 assert_eq!(travelled.memory(), travelled.memory_counted());
                 assert_eq!(travelled.flat_len(), flat.len());
-                // It goes on as the first one would.
+                // The transferred collection must behave like the original from here on.
                 collection = travelled;
             }
-            // Whoever holds a collection keeps it as it was.
+            // A snapshot is unaffected by later edits.
             if round % 10 == 0 {
                 compare(kind, &earlier.0.view(), &earlier.1, &mut rng);
                 earlier = (collection.clone(), model.clone());
@@ -221,7 +221,7 @@ fn memory_is_counted_and_freed_in_steps() {
 }
 
 #[test]
-fn any_bytes_are_accepted() {
+fn arbitrary_bytes_do_not_panic() {
     let mut rng = SmallRng::seed_from_u64(6);
     for _ in 0..20_000 {
         let any = [0, 1, 2, 3, 4, 5, 6, 7, 8, 0x11, 0x80];

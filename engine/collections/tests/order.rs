@@ -1,4 +1,5 @@
-//! Sets and hashes that Redis would keep as a listpack or an intset have its order, in every form.
+//! Sets and hashes that Redis would encode as a listpack or an intset keep Redis's order, in every
+//! form.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ fn names(view: View<'_>) -> Vec<Vec<u8>> {
     view.rows().map(|row| row.name.to_vec()).collect()
 }
 
-/// Checks the order in the collection, in a scan, in its flat form, after that is read, and after a transfer in slices.
+/// Checks the order in the collection, in a scan, in its flat form, after that is read, and after a
+/// transfer in slices.
 fn check(collection: &Collection, expected: &[Vec<u8>]) {
     let (kind, mut bytes, mut scanned) = (collection.kind(), Vec::new(), Vec::new());
     assert_eq!(names(collection.view()), expected);
@@ -33,7 +35,7 @@ fn check(collection: &Collection, expected: &[Vec<u8>]) {
         builder.push(in_index, &bytes);
         bytes.clear();
     }
-    assert_eq!(names(builder.finish(collection.form()).expect("it is whole").view()), expected);
+    assert_eq!(names(builder.finish(collection.form()).expect("is well-formed").view()), expected);
 }
 
 #[test]

@@ -1,16 +1,17 @@
-//! Effects as bytes, for other nodes and for the log.
+//! The encoding of effects, for replication and the append-only log.
 //!
 //! ```text
 //!  31    24   23    22      21      20  18 17 14 13      0
 //! ┌────────┬──────┬───────┬───────┬──────┬─────┬─────────┐
-//! │ detail │ zero │ flags │ dated │ kind │ db  │ slot    │
+//! │ detail │ zero │ flags │ TTL   │ kind │ db  │ slot    │
 //! └────────┴──────┴───────┴───────┴──────┴─────┴─────────┘
-//! version 8 │ deadline 8, if dated │ client flags 4, if any │ rest
+//! version 8 │ expiry time 8, if TTL │ client flags 4, if any │ rest
 //! ```
 //!
-//! All numbers are little-endian. The detail of a write is its type tag, that of a removal its cause,
-//! and that of a swap the other database. The rest is the key, or for a write: length of the key 2 │
-//! key │ value, and for an edit: version before 8 │ length of the key 2 │ key │ edits. The bytes do not contain their own length, so whoever stores or sends them must.
+//! All integers are little-endian. `detail` is the type tag of a write, the cause of a removal, or
+//! the other database of a swap. `rest` is the key, except for a write (key length 2 │ key │ value)
+//! and an edit (previous version 8 │ key length 2 │ key │ edits). The encoding is not
+//! self-delimiting, so the caller must frame it.
 
 use core::num::NonZeroU64;
 
@@ -24,7 +25,7 @@ const DATED: u32 = 1 << 21;
 const FLAGS: u32 = 1 << 22;
 const ZERO: u32 = 1 << 23;
 const DETAIL_SHIFT: u32 = 24;
-/// Bytes before the deadline.
+/// Length of the fixed part of the header, before the expiry time.
 const HEAD_LEN: usize = 12;
 
 const WRITTEN: u32 = 0;
@@ -34,7 +35,7 @@ const FLUSHED: u32 = 3;
 const SWAPPED: u32 = 4;
 const EDITED: u32 = 5;
 
-/// What precedes the rest.
+/// The header of an encoded effect.
 struct Head {
     slot: u16,
     db: u8,
@@ -89,7 +90,8 @@ fn take<const LEN: usize>(bytes: &mut &[u8]) -> Option<[u8; LEN]> {
     Some(*taken)
 }
 
-/// Appends a key with its length. The engine accepts no key for which two bytes are too few.
+/// Appends a length-prefixed key. Every key that the engine accepts has a length that fits in two
+/// bytes.
 fn push_key(key: &[u8], out: &mut Vec<u8>) {
     debug_assert!(key.len() <= usize::from(u16::MAX));
     out.extend_from_slice(&(key.len() as u16).to_le_bytes());
@@ -97,7 +99,7 @@ fn push_key(key: &[u8], out: &mut Vec<u8>) {
 }
 
 impl<'a> Effect<'a> {
-    /// Appends the effect's bytes to `out`.
+    /// Appends the encoded effect to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let Self { slot, db, version, change } = *self;
         let plain = |kind, detail| Head {
@@ -134,7 +136,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Changes bytes of an effect for someone whose time is `by_ms` ahead; see [`Effect::shifted`].
+    /// Adjusts an encoded effect for a clock that is `by_ms` ahead; see [`Effect::shifted`].
     pub fn shift_encoded(bytes: &mut [u8], by_ms: i64) {
         let Some((head, rest)) = bytes.split_first_chunk_mut::<HEAD_LEN>() else { return };
         let [a, b, c, d, ..] = *head;
@@ -146,7 +148,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// The effect that `bytes` contain from their first to their last; `None` if they contain none.
+    /// Decodes an effect that spans all of `bytes`; `None` if they are malformed.
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
         let head = Head::decode(&mut bytes)?;
         let Head { slot, db, version, deadline_ms, client_flags, .. } = head;
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_survive_and_any_bytes_are_accepted_or_refused() {
+    fn effects_round_trip_and_arbitrary_bytes_decode_safely() {
         let (mut rng, mut encoded) = (SmallRng::seed_from_u64(7), Vec::new());
         for _ in 0..50_000 {
             let bytes: Vec<u8> = (0..rng.random_range(0..40)).map(|_| rng.random()).collect();
@@ -225,7 +227,8 @@ mod tests {
             assert_eq!(Effect::decode(&encoded), Some(effect));
             Effect::shift_encoded(&mut encoded, -5);
             assert_eq!(Effect::decode(&encoded), Some(effect.shifted(-5)));
-            // What is cut or changed may be another effect, but then it is a valid one.
+            // Truncated or corrupted bytes may decode to another effect, but it must be a valid
+            // one.
             for len in 0..encoded.len() {
                 valid(&encoded[..len]);
             }

@@ -1,7 +1,8 @@
-//! Effects: what each change did, for the log, replication, invalidation and watchers.
+//! Effects: the stream of changes that feeds the append-only log, replication, client-side cache
+//! invalidation and `WATCH`.
 //!
 //! Replaying an engine's effects, in order, into an empty engine gives the same keys, values,
-//! versions and deadlines.
+//! versions and expiry times.
 
 use core::num::NonZeroU64;
 
@@ -14,29 +15,31 @@ pub trait Effects {
     /// Called once for each change, after the engine's own state has changed.
     fn emit(&mut self, effect: &Effect<'_>);
 
-    /// Whether other engines repeat the changes.
+    /// Whether the effects are replicated to other engines.
     fn has_followers(&self) -> bool {
         false
     }
 
-    /// Whether all who repeat the changes know [`Change::Edited`], and deadlines of fields.
+    /// Whether all consumers that replay effects support [`Change::Edited`] and field TTLs.
     fn repeats_edits(&self) -> bool {
         true
     }
 
-    /// What the changes that follow are told as, each of them as all of these. Without any, their command decides.
+    /// Sets the keyspace events to publish for each of the following changes. If empty, the command
+    /// determines the event.
     fn tell_as(&mut self, _events: &'static [&'static str]) {}
 
     /// Reports a keyspace event of a command that has changed nothing.
     fn notify(&mut self, _db: u8, _event: &'static str, _key: &[u8]) {}
 
-    /// Memory that nobody else needs, in bytes. The engine may get it beyond its limit.
+    /// Memory on the node that no other shard needs, in bytes. The engine may use it to raise its
+    /// limit.
     fn spare_bytes(&self) -> u64 {
         0
     }
 
-    /// Gives the engine spare memory: about as much as it wants, and not more than `_most_bytes`. Returns
-    /// by how many bytes its limit rises.
+    /// Grants the engine about `_wanted_bytes` of spare memory, at most `_bytes_max`. Returns by
+    /// how many bytes its limit rises.
     fn take_spare(&mut self, _wanted_bytes: u64, _most_bytes: u64) -> u64 {
         0
     }
@@ -61,7 +64,7 @@ pub struct Effect<'a> {
 }
 
 impl<'a> Effect<'a> {
-    /// The key that changed; `None` if all of the slot may have.
+    /// The key that changed; `None` if the whole slot may have changed.
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {
         match self.change {
@@ -73,7 +76,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// The same change for someone whose time is `by_ms` ahead.
+    /// The same effect for a clock that is `by_ms` ahead.
     #[must_use]
     pub fn shifted(mut self, by_ms: i64) -> Self {
         if let Change::Written { deadline_ms, .. } | Change::Redated { deadline_ms, .. } =
@@ -95,7 +98,7 @@ impl Item<'_> {
     }
 }
 
-/// A deadline for someone whose time is `by_ms` ahead.
+/// Converts an expiry time to a clock that is `by_ms` ahead.
 #[must_use]
 pub fn shifted(deadline_ms: Option<NonZeroU64>, by_ms: i64) -> Option<NonZeroU64> {
     let shifted_ms = deadline_ms?.get().saturating_add_signed(by_ms);
@@ -105,35 +108,36 @@ pub fn shifted(deadline_ms: Option<NonZeroU64>, by_ms: i64) -> Option<NonZeroU64
 /// What changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// The key has this value now.
+    /// The key was set to this value.
     Written {
         /// The key.
         key: &'a [u8],
         /// The whole resulting value.
         value: ValueRef<'a>,
-        /// Absolute deadline in the engine's time, if any.
+        /// Absolute expiry time on the engine's clock, if any.
         deadline_ms: Option<NonZeroU64>,
         /// memcached's client flags.
         client_flags: u32,
         /// Type tag of the value.
         tag: u8,
     },
-    /// The collection of the key was changed. Whoever has it as it was before repeats the changes; nobody else does.
+    /// The key's collection was edited. A consumer applies the edits only if its item has the
+    /// version `before`.
     Edited {
         /// The key.
         key: &'a [u8],
-        /// The item's version before.
+        /// The item's previous version.
         before: Version,
         /// Type tag of the value.
         tag: u8,
-        /// What was changed, as [`Edits`](velodrome_collections::Edits) has it.
+        /// The edits, as encoded by [`Edits`](velodrome_collections::Edits).
         edits: &'a [u8],
     },
-    /// The key has this deadline now.
+    /// The key's expiry time was set or removed.
     Redated {
         /// The key.
         key: &'a [u8],
-        /// Absolute deadline in the engine's time, if any.
+        /// Absolute expiry time on the engine's clock, if any.
         deadline_ms: Option<NonZeroU64>,
     },
     /// The key was removed.
@@ -157,8 +161,8 @@ pub enum Change<'a> {
 pub enum Cause {
     /// A command removed it.
     Deleted,
-    /// Its deadline passed.
+    /// It expired.
     Expired,
-    /// The memory was needed.
+    /// It was evicted.
     Evicted,
 }

@@ -1,9 +1,9 @@
-//! Deadlines that come from files.
+//! Corrects expiry times that were loaded from disk when the wall clock is stepped.
 //!
-//! An engine has a time of its own, which nobody can set, so lifetimes are right whatever happens to the
-//! system's clock. But files have deadlines in wall time. If the clock is wrong when they are read, as on
-//! a machine that begins in 1970, items live too long or not long enough. So what was loaded keeps a
-//! flag until somebody gives it another deadline, and follows when the clock is set.
+//! An engine runs on a monotonic clock, so TTLs are unaffected by changes to the system clock. But
+//! files store expiry times in wall-clock time. If the clock is wrong when they are loaded, as on a
+//! machine that boots in 1970, items expire too late or too early. So a loaded item is flagged
+//! until it gets a new TTL, and its expiry time is corrected when the clock is stepped.
 
 use crate::change::replay::{FRAGMENTS, parts, place};
 use crate::change::{Change, Effect, Effects, shifted};
@@ -15,21 +15,21 @@ use crate::ops::collect;
 use crate::refused::Refused;
 use crate::stats::Work;
 
-/// Items of one step. Their entries in the wheel fit into the room that writes leave free.
+/// Items corrected per step. Their wheel entries fit in the reserve that writes leave free.
 const CORRECTED_ITEMS_MAX: usize = STEP_ITEMS_MAX / 16;
-/// Trees that one step may look for. Most slots of a small store have none.
+/// Trees that one step may look up. Most slots of a small dataset have none.
 const TREES_SOUGHT_MAX: usize = 4096;
-/// Room to ask for before a step if there is none for the wheel.
+/// Bytes to reserve before a step if the wheel has no margin to grow.
 const ROOM_BYTES: usize = 64;
 
-/// The walk over all items that begins when the clock is set.
+/// State of the walk over all items that a clock step starts.
 #[derive(Debug, Default)]
 pub(crate) struct LoadedDeadlines {
-    /// Whether there may be any.
+    /// Whether any item may have a loaded expiry time.
     are_any: bool,
-    /// Where the walk goes on, as a place of `replay.rs`; `None` if there is none.
+    /// The position at which the walk continues (see `replay.rs`); `None` if no walk is active.
     from: Option<u64>,
-    /// By how much the clock was set ahead, and by how much more since the walk began.
+    /// The clock step that this walk corrects, and further steps since it began.
     ahead_ms: i64,
     further_ms: i64,
 }
@@ -42,7 +42,8 @@ impl LoadedDeadlines {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Repeats a change from a file. Its deadline must be in the engine's time, as far as that is known.
+    /// Replays an effect loaded from disk. Its expiry time must already be converted to the
+    /// engine's clock, using the current offset.
     ///
     /// # Errors
     /// Those of `set`.
@@ -58,8 +59,8 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// The system's clock was set ahead by `by_ms`, or back if that is negative. `maintain` corrects the
-    /// deadlines that were loaded, step by step, and lets nothing expire meanwhile.
+    /// Handles a step of the system clock by `by_ms`, backwards if negative. `maintain` corrects
+    /// the loaded expiry times incrementally, and suspends active expiry until it is done.
     pub fn clock_was_set(&mut self, by_ms: i64) {
         self.ahead_ms = self.ahead_ms.saturating_add(by_ms);
         if self.loaded.are_any {
@@ -70,24 +71,24 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Whether some of the deadlines that were loaded are still to be corrected.
+    /// Whether some loaded expiry times are still to be corrected.
     pub fn is_correcting(&self) -> bool {
         self.loaded.from.is_some()
     }
 
-    /// Corrects the deadlines of a few items. Returns whether there was anything to do.
+    /// Corrects the expiry times of a few items. Returns whether there was anything to do.
     pub(crate) fn correct_step(&mut self, now_ms: u64) -> bool {
         let Some(from) = self.loaded.from else { return false };
-        // Earlier deadlines leave stale entries in the wheel.
+        // Earlier expiry times leave stale entries in the wheel.
         if self.sweep_step() {
             return true;
         }
         if !self.has_margin() {
-            // If there is no room for the wheel either, it goes beyond the limit.
+            // If this fails too, the wheel exceeds the limit.
             let _ = self.reserve_for_note(ROOM_BYTES, now_ms);
         }
         let (mut next, mut entries) = (None, Vec::new());
-        // The walk goes by stores rather than databases, because those can be swapped meanwhile.
+        // Iterate over stores rather than databases, because those can be swapped during the walk.
         for (slot, store, fragments) in
             parts(0..SLOT_COUNT as u16, from, None).take(TREES_SOUGHT_MAX)
         {
@@ -117,7 +118,7 @@ impl<E: Effects> Engine<E> {
         let Some(deadline_ms) = shifted(before_ms, self.loaded.ahead_ms.saturating_neg()) else {
             return;
         };
-        // Beyond the year 2109 a deadline needs a longer record, and no precision.
+        // An expiry time after the year 2109 needs a longer record, and is not worth correcting.
         if record.shape().with_deadline(Some(deadline_ms)) == record.shape() {
             self.correct_at(hash, at, deadline_ms, now_ms);
         }
@@ -136,12 +137,12 @@ mod tests {
 
     const HOUR_MS: u64 = 3_600_000;
     const STEP_MS: u64 = HOUR_MS / 100;
-    /// A minute after a machine without a clock was switched on.
+    /// One minute after boot on a machine without a real-time clock.
     const BOOT_MS: u64 = 60_000;
     const TODAY_MS: u64 = 1_800_000_000_000;
 
     #[test]
-    fn what_was_loaded_follows_the_clock_and_lifetimes_given_since_stay() {
+    fn a_clock_step_corrects_loaded_expiry_times_but_not_new_ttls() {
         let config = Config::for_memory(8 << 20, KeyHasher::new([1, 2]), |_| 7);
         let mut engine = Engine::new(config, ()).expect("starts");
         let hasher = engine.hasher().clone();
@@ -160,7 +161,8 @@ mod tests {
         engine.increment(&hasher.key(0, 7, &counter), 1, BOOT_MS).expect("counts");
         let (old, new) = (300_u64.to_be_bytes(), hasher.key(0, 7, b"renamed"));
         engine.rename(&hasher.key(0, 7, &old), &new, BOOT_MS).expect("fits");
-        // Somebody sets the clock, but an hour wrong, and corrects it before all items have followed.
+        // The clock is stepped to an hour off, then stepped again before all items have been
+        // corrected.
         let ahead_ms = (TODAY_MS - BOOT_MS) as i64;
         engine.clock_was_set(ahead_ms - HOUR_MS as i64);
         engine.maintain(BOOT_MS, 10);
@@ -170,14 +172,14 @@ mod tests {
         assert!(!engine.is_correcting());
         let left_ms = |name: &[u8]| {
             let found = engine.peek(&hasher.key(0, 7, name), BOOT_MS);
-            found.map(|item| item.deadline_ms.expect("all have one").get() - BOOT_MS)
+            found.map(|item| item.deadline_ms.expect("all have a TTL").get() - BOOT_MS)
         };
         assert_eq!(left_ms(b"new"), Some(HOUR_MS));
-        assert_eq!(left_ms(&counter), Some(HOUR_MS), "a counter keeps its deadline");
+        assert_eq!(left_ms(&counter), Some(HOUR_MS), "an incremented item is corrected");
         assert_eq!(
             left_ms(b"renamed"),
             Some(300 * STEP_MS - HOUR_MS),
-            "and so does a renamed item"
+            "a renamed item is corrected"
         );
         for number in (0..1000_u64).filter(|number| *number != 300) {
             let expected_ms = (number * STEP_MS).checked_sub(HOUR_MS).filter(|ms| *ms > 0);

@@ -1,4 +1,4 @@
-//! Writes of collections that are too long to be put together at once.
+//! Writes of collections that are too large to serialise in one step.
 
 use core::num::NonZeroU64;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use velodrome_collections::{Builder, Collection, Kind, Slices};
 use crate::change::{Change, Effect, Version};
 use crate::ops::ValueRef;
 
-/// The write of a long collection, as it was at that moment. Any thread may put its bytes together, and it travels to
+/// A snapshot of a write of a large collection. Any thread may serialise it, and it is sent to
 /// other nodes in slices.
 #[derive(Clone, Debug)]
 pub struct LongWrite {
@@ -22,7 +22,7 @@ pub struct LongWrite {
 }
 
 impl LongWrite {
-    /// Keeps a change if it writes a collection of at least this length.
+    /// Captures `effect` if it writes a collection of at least `len_min` bytes.
     #[must_use]
     pub fn of(effect: &Effect<'_>, len_min: usize) -> Option<Self> {
         let Effect { slot, db, version, change } = *effect;
@@ -36,7 +36,7 @@ impl LongWrite {
         })
     }
 
-    /// The change.
+    /// The write as an effect.
     #[must_use]
     pub fn effect(&self) -> Effect<'_> {
         self.with(ValueRef::Collection(&self.collection))
@@ -55,7 +55,7 @@ impl LongWrite {
         self.collection.flat_len()
     }
 
-    /// What the collection is.
+    /// The collection's type.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.collection.kind()
@@ -67,12 +67,12 @@ impl LongWrite {
         Slices::of(Arc::clone(&self.collection))
     }
 
-    /// Appends the bytes of the change without its pages.
+    /// Appends the encoded effect without its pages.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         self.with(ValueRef::Inline(&[self.collection.form()])).encode(out);
     }
 
-    /// The change whose head and pages have arrived; `None` if they make no sense.
+    /// Reassembles a write from its received header and pages; `None` if they are malformed.
     #[must_use]
     pub fn arrived(head: &[u8], pages: Builder) -> Option<Self> {
         let Effect { slot, db, version, change } = Effect::decode(head)?;

@@ -1,8 +1,9 @@
-//! Every change of state is made here.
+//! All mutations of the dataset.
 //!
-//! Commands, expiry, eviction, flush and replay all end in these functions. Each function updates
-//! the record, index, wheel, large values and counts together, raises the slot's version, and emits
-//! exactly one effect per slot. Moving a record is invisible to clients and emits no effect.
+//! Commands, expiry, eviction, flushes and replay all end in these functions. Each function updates
+//! the record, index, timing wheel, large values and counts together, raises the slot's version,
+//! and emits exactly one effect per slot. Moving a record is invisible to clients and emits no
+//! effect.
 
 mod codec;
 mod effect;
@@ -33,7 +34,7 @@ use crate::memory::{
 };
 use crate::ops::ValueRef;
 
-/// What a key holds after a write.
+/// The item that a write stores.
 #[derive(Debug)]
 pub(crate) struct NewItem<'a> {
     pub(crate) key: &'a Key<'a>,
@@ -47,19 +48,20 @@ pub(crate) struct NewItem<'a> {
 pub(crate) enum Source<'a> {
     /// Copied into the record.
     Inline(&'a [u8]),
-    /// Held beside the record.
+    /// A string stored out of line.
     Large(Arc<LargeValue>),
-    /// The same for a collection.
+    /// A collection stored out of line.
     Collection(Arc<Collection>),
 }
 
 impl Source<'_> {
-    /// A collection that others have as well. Each is freed and changed by itself, but they share pages.
+    /// A copy-on-write clone of a collection. It is modified and freed independently, but shares
+    /// pages with the original.
     pub(crate) fn shared(collection: &Collection) -> Self {
         Self::Collection(Arc::new(collection.clone()))
     }
 
-    /// Its bytes, unless they are the pages of a collection.
+    /// Its bytes; empty for an out-of-line collection.
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
@@ -69,7 +71,7 @@ impl Source<'_> {
         }
     }
 
-    /// Bytes that it takes beside the record.
+    /// Its out-of-line memory in bytes.
     #[inline]
     pub(crate) fn mapped_len(&self) -> usize {
         match self {
@@ -95,8 +97,8 @@ impl NewItem<'_> {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Stores a value. If the record grows, the caller has already made room. For a packed value,
-    /// `raw` is the original.
+    /// Stores a value. If the record grows, the caller has already reserved memory. For a
+    /// compressed value, `raw` is the original.
     #[inline(always)]
     pub(crate) fn write<const PACKED: bool>(
         &mut self,
@@ -106,7 +108,7 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> Version {
         let (hash, key) = (item.key.hash(), item.key);
-        debug_assert_eq!(hash.slot, (self.slot_of)(key.bytes), "the caller's slot is ours");
+        debug_assert_eq!(hash.slot, (self.slot_of)(key.bytes), "the caller computed the same slot");
         let version = self.versions.advance(hash.slot, given);
         let before = item.found.map(|at| (at, self.segments.record(at).shape()));
         let dated = before.filter(|(_, shape)| shape.is_dated());
@@ -138,14 +140,14 @@ impl<E: Effects> Engine<E> {
         version
     }
 
-    /// `write` for values that are not packed. Not inlined, for callers that need not be fast.
+    /// `write` for uncompressed values. Not inlined, for callers off the hot path.
     #[inline(never)]
     pub(crate) fn write_raw(&mut self, item: &NewItem<'_>, now_ms: u64) -> Version {
         self.write::<false>(item, b"", None, now_ms)
     }
 
-    /// Writes an item's record: over the old one (`before`) if the length is the same, otherwise in
-    /// a new place.
+    /// Writes an item's record: over the old one (`before`) if the length is the same, otherwise at
+    /// a new address.
     #[inline(always)]
     pub(crate) fn write_record<const PACKED: bool>(
         &mut self,
@@ -192,8 +194,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Finds a new place for the record of `hash`. A separate function, so that the common case,
-    /// writing in place, stays short.
+    /// Allocates a new record for `hash` and points the index to it. A separate function, so that
+    /// the common case, writing in place, stays short.
     #[inline(never)]
     fn settle_elsewhere(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Address {
         let queue = self.queue_for_write(hash, found, len);
@@ -210,8 +212,8 @@ impl<E: Effects> Engine<E> {
         at
     }
 
-    /// Makes sure that the wheel watches an item with this deadline. An existing entry that comes
-    /// due no later is enough: it checks the item then and is pushed again if necessary.
+    /// Ensures that the timing wheel has an entry for this expiry time. An existing entry that
+    /// comes due no later suffices: the item is checked then and rescheduled if necessary.
     fn watch(
         &mut self,
         hash: KeyHash,
@@ -230,8 +232,8 @@ impl<E: Effects> Engine<E> {
         Some(Watched { deadline_ms, mark })
     }
 
-    /// Changes the deadline of the item at `at`. If the record grows, the caller has already made
-    /// room.
+    /// Changes the expiry time of the item at `at`. If the record grows, the caller has already
+    /// reserved memory.
     #[inline(never)]
     pub(crate) fn redate_at(
         &mut self,
@@ -266,9 +268,9 @@ impl<E: Effects> Engine<E> {
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
     }
 
-    /// Changes the deadline of the item at `at`, which comes from a file, because the clock was wrong when the
-    /// file was read. For clients that is no change, so the version stays, unless others have repeated the
-    /// wrong deadline. The record must not grow.
+    /// Corrects the loaded expiry time of the item at `at` after a clock step. For clients that is
+    /// not a change, so the version stays, unless replicas have received the wrong time. The record
+    /// must not grow.
     pub(crate) fn correct_at(
         &mut self,
         hash: KeyHash,
@@ -284,13 +286,13 @@ impl<E: Effects> Engine<E> {
             let watched = self.watch(hash, had, Some(deadline_ms), now_ms);
             self.segments.record_mut(at).set_deadline(version, watched);
         }
-        // The clock may be set again.
+        // Keep the flag, since the clock may be stepped again.
         self.segments.record_mut(at).set_loaded();
     }
 
-    /// Changes the tag of the item at `at`. This notes how the item was used, as the policy's access field
-    /// does, so the version stays and nobody is told. If the record grows, the caller has already made
-    /// room.
+    /// Changes the tag of the item at `at`. Like the access field, this only records how the item
+    /// was used, so the version stays and no effect is emitted. If the record grows, the caller has
+    /// already reserved memory.
     pub(crate) fn retag_at(&mut self, hash: KeyHash, at: Address, tag: u8) {
         let record = self.segments.record(at);
         let (shape, version, watched) = (record.shape(), record.version(), record.watched());
@@ -328,7 +330,7 @@ impl<E: Effects> Engine<E> {
         version
     }
 
-    /// Removes the item at `at` but for its record, which the caller marks as dead.
+    /// Removes the item at `at` except for its record, which the caller marks as dead.
     #[inline(always)]
     pub(crate) fn unlink(
         &mut self,
@@ -356,7 +358,7 @@ impl<E: Effects> Engine<E> {
         version
     }
 
-    /// Releases a packed or large value that is being replaced or removed.
+    /// Releases a compressed or large value that is being replaced or removed.
     #[cold]
     #[inline(never)]
     pub(crate) fn forget_value(&mut self, at: Address) {
@@ -369,8 +371,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Marks a record of a retired table as dead. The table points to it until it is drained, so
-    /// its place must not be reused before that.
+    /// Marks a record of a retired table as dead. The table points to it until it is drained, so it
+    /// must not be reused before that.
     pub(crate) fn bury(&mut self, at: Address) {
         if !self.segments.record(at).shape().is_plain() {
             self.forget_value(at);
@@ -385,7 +387,8 @@ impl<E: Effects> Engine<E> {
         self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
     }
 
-    /// Removes all keys of a database, with one effect for each slot that has any. Copies stay.
+    /// Removes all keys of a database, with one effect for each non-empty slot. Replica slots are
+    /// skipped.
     pub(crate) fn flush_db(&mut self, db: u8) {
         let store = self.hasher.store(db);
         let Some(directory) = self.index.directory(store) else { return };
@@ -410,11 +413,11 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-/// Bytes before the number of a packed large value.
+/// Bytes before the number of a compressed large value.
 const PACKED_LENS_LEN: usize = PACKED_PLACE_LEN - LARGE_NUMBER_LEN;
 
-/// What a record holds in place of a large value. A packed value needs all of these bytes, a raw
-/// one only the number at their end.
+/// A record's reference to a large value. A compressed value needs all of these bytes, a raw one
+/// only the number at their end.
 fn large_place(number: u32, packed: Option<&Arc<LargeValue>>) -> [u8; PACKED_PLACE_LEN] {
     let mut place = [0; PACKED_PLACE_LEN];
     place[PACKED_LENS_LEN..].copy_from_slice(&number.to_le_bytes());

@@ -1,10 +1,10 @@
-//! Exchange of slots and effects with other engines.
+//! Replay of effects, and export and import of slots for resynchronisation.
 //!
 //! An imported or replayed change keeps its version, and an older version never replaces a newer
-//! one. Only a range that is copied anew replaces everything.
+//! one. Only resynchronising a range replaces items unconditionally.
 //!
-//! The places of a range are ordered by slot, then database, then fragment of the key's hash. This
-//! order is the same in engines whose hashers have the same secrets.
+//! A *position* orders the items of a range by slot, then database, then hash fragment. This order
+//! is the same in all engines whose hashers have the same secrets.
 
 use core::ops::Range;
 
@@ -18,16 +18,16 @@ use crate::memory::{Address, Meta};
 use crate::ops::{Edit, Item, ValueRef, collect};
 use crate::refused::Refused;
 
-/// The first fragment that no key has.
+/// One past the highest fragment.
 pub(super) const FRAGMENTS: u32 = 1 << FRAGMENT_BITS;
 
-/// `slot 14 | db 4 | fragment 28`
+/// Encodes a position: `slot 14 | db 4 | fragment 28`.
 pub(super) fn place(slot: u16, db: u8, fragment: u32) -> u64 {
     let tree = u64::from(slot) * DATABASES_MAX as u64 + u64::from(db);
     (tree << FRAGMENT_BITS) + u64::from(fragment)
 }
 
-/// The places `from..until` of `slots`, split by slot and database.
+/// The positions `from..until` of `slots`, split by slot and database.
 pub(super) fn parts(
     slots: Range<u16>,
     from: u64,
@@ -45,9 +45,9 @@ pub(super) fn parts(
 }
 
 impl<E: Effects> Engine<E> {
-    /// Visits the live items of neighbouring slots, in all databases, from the place `from` on; 0 is
-    /// the start. Stops after about `bytes_max` bytes of keys and values, or after `SCAN_ITEMS_MAX`
-    /// items. Returns where to continue.
+    /// Visits the live items of `slots`, in all databases, starting at position `from`; 0 is the
+    /// start. Stops after about `bytes_max` bytes of keys and values, or after `SCAN_ITEMS_MAX`
+    /// items. Returns the position at which to continue.
     pub fn export_range(
         &self,
         slots: Range<u16>,
@@ -67,7 +67,7 @@ impl<E: Effects> Engine<E> {
             self.prefetch_records(&entries);
             let mut last = None;
             for entry in entries.drain(..) {
-                // A place may have several items, which stay together.
+                // Several items may share a position, and must stay together.
                 if bytes >= bytes_max && last != Some(entry.fragment()) {
                     return Some(place(slot, db, entry.fragment()));
                 }
@@ -86,9 +86,10 @@ impl<E: Effects> Engine<E> {
         None
     }
 
-    /// Makes `items` the only items of `slots` in the places `from..until`, with their versions. They
-    /// are what another engine exported from there, as `Change::Written`. Items that are newer here
-    /// go too. Without `until`, the range ends with the slots.
+    /// Replaces the contents of `slots` at the positions `from..until` with `items`, keeping their
+    /// versions. They are what another engine exported from that range, as `Change::Written`. Local
+    /// items are removed even if they are newer. Without `until`, the range extends to the end of
+    /// the slots.
     ///
     /// # Errors
     /// Those of `set`. The range is then incomplete.
@@ -130,7 +131,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Stores an item that another engine exported, with its version. Returns whether it was newer
-    /// than the one here.
+    /// than the local one.
     ///
     /// # Errors
     /// Those of `set`.
@@ -166,9 +167,9 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Repeats a change made by another engine.
+    /// Replays another engine's effect.
     ///
-    /// The effect may come from another node, so its key decides on the slot.
+    /// The effect may come from another node, so the slot is recomputed from its key.
     ///
     /// # Errors
     /// Those of `set`.

@@ -1,5 +1,5 @@
-//! Memory for the slots that this engine holds as a replica. Only their primary may evict or refuse, so the limits
-//! cannot be kept here alone.
+//! Memory accounting for replica slots. Only their primary may evict or reject writes, so this
+//! engine cannot enforce its limits on its own.
 
 use core::ops::Range;
 
@@ -12,14 +12,14 @@ use crate::limits::SCAN_ITEMS_MAX;
 use crate::ops::collect;
 
 impl<E: Effects> Engine<E> {
-    /// About how many bytes replicated writes can still take: what is free or spare, and what compaction and
-    /// eviction would free. Negative beyond the memory limit.
+    /// Estimates how many bytes are available for replicated writes: free and spare memory, plus
+    /// what compaction and eviction would free. Negative above the memory limit.
     pub fn replica_headroom(&self) -> i64 {
         let totals = self.segments.totals();
         let stored = totals.live_bytes + self.large.stored_bytes();
         let dead = totals.charged_bytes() - totals.live_bytes;
         let evictable = match self.index.items() {
-            // They were flushed, and are being freed.
+            // The items were flushed and are being freed.
             0 => stored,
             items => (stored as f64 * self.evictable_items() as f64 / items as f64) as u64,
         };
@@ -28,14 +28,14 @@ impl<E: Effects> Engine<E> {
         available.cast_signed() - (self.accounted_bytes() + self.reserve_bytes()).cast_signed()
     }
 
-    /// About how many bytes the items take that exceed the item limit and cannot be evicted here.
+    /// Estimates the size of the items that exceed the item limit and cannot be evicted locally.
     pub fn replica_excess_bytes(&self) -> u64 {
         let Some(items_max) = self.limits.items_max else { return 0 };
         let excess = (self.index.items() - self.evictable_items()).saturating_sub(items_max);
         excess * self.accounted_bytes().div_ceil(self.index.items().max(1))
     }
 
-    /// How many items the eviction policy may take.
+    /// Number of items that the policy may evict.
     pub fn evictable_items(&self) -> u64 {
         match self.policy.kind {
             Policy::NoEviction => 0,
@@ -44,7 +44,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Bytes of the keys and values that `replace_range` would remove, counted up to about `bytes_max`.
+    /// Bytes of the keys and values that `replace_range` would remove, counted up to about
+    /// `bytes_max`.
     pub fn range_bytes(
         &self,
         slots: Range<u16>,
@@ -67,8 +68,9 @@ impl<E: Effects> Engine<E> {
         bytes
     }
 
-    /// Makes a change that must not be refused: a write that a primary has accepted, or an undo. Only the address
-    /// space limits it. Afterwards the engine is in the state of one whose limits were lowered.
+    /// Applies a change that must not be rejected: a write that a primary has accepted, or a
+    /// rollback. Only the address space limits it. Afterwards the engine behaves as if its limits
+    /// had been lowered.
     pub fn without_limits<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
         let limits = self.limits;
         let unlimited = Limits {
@@ -79,7 +81,7 @@ impl<E: Effects> Engine<E> {
         };
         self.set_limits(unlimited).expect("the address space is at least the limit");
         let result = change(self);
-        self.set_limits(limits).expect("these were its limits");
+        self.set_limits(limits).expect("the previous limits were valid");
         result
     }
 }

@@ -1,7 +1,7 @@
 //! Versions: the order of a slot's changes.
 //!
 //! A version is `epoch:20 | seq:44` in one integer. It serves as replication order, CAS token and
-//! fencing token. A slot's version only rises, whatever happens to its keys.
+//! fencing token. A slot's version is monotonic, whatever happens to its keys.
 
 use crate::limits::SLOT_COUNT;
 
@@ -9,7 +9,8 @@ use crate::limits::SLOT_COUNT;
 const EPOCH_START_WALL_MS: u64 = 1_577_836_800_000;
 /// Versions per millisecond of wall time, as a power of two.
 const PER_MS_BITS: u32 = 22;
-/// A new primary's versions are this far above the last one it knows of: four billion writes.
+/// After a failover, the new primary skips this many versions (four billion writes) past the last
+/// one it knows.
 const TAKEOVER_GAP: u64 = 1 << 32;
 
 /// `epoch:20 | seq:44`, counted per slot and stored with every item.
@@ -17,7 +18,7 @@ const TAKEOVER_GAP: u64 = 1 << 32;
 pub struct Version(pub u64);
 
 impl Version {
-    /// The first version of a store that remembers nothing of earlier runs.
+    /// The first version of an engine that has no state from earlier runs.
     ///
     /// It is above every version of an earlier run, provided that no slot changed more than four
     /// million times a millisecond and the wall clock did not go back.
@@ -43,15 +44,15 @@ impl SlotVersions {
         Version(self.start.0 + self.above[slot as usize])
     }
 
-    /// Raises a slot's version above all that an earlier primary may have given to writes that were
-    /// lost with it.
+    /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
+    /// writes.
     pub(crate) fn renew(&mut self, slot: u16, wall_ms: u64) {
         let known = Version(self.current(slot).0.saturating_add(TAKEOVER_GAP));
         self.advance(slot, Some(known.max(Version::at_start(wall_ms))));
     }
 
-    /// Sets and returns the version of the slot's next change: the given one, or the last one plus
-    /// one.
+    /// Sets and returns the version of the slot's next change: `source_version`, or else the last
+    /// one plus one.
     #[inline]
     pub(crate) fn advance(&mut self, slot: u16, given: Option<Version>) -> Version {
         let above = &mut self.above[slot as usize];
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_only_rises() {
+    fn a_slot_version_is_monotonic() {
         let mut versions = SlotVersions::new(Version(100));
         assert_eq!(versions.advance(3, None), Version(101));
         assert_eq!(versions.advance(3, Some(Version(500))), Version(500));

@@ -1,18 +1,18 @@
-//! Packing and unpacking of values.
+//! Compression and decompression of values.
 //!
-//! A packed value is a four-byte *prefix* followed by the codec's output:
+//! A compressed value is a four-byte *prefix* followed by the codec's output:
 //!
 //! ```text
 //!   31                       8 7        0
 //!  ┌──────────────────────────┬──────────┐
-//!  │ bytes of the raw value 24│ codec   8│ lowest byte first, then the packed bytes
+//!  │ bytes of the raw value 24│ codec   8│ lowest byte first, then the codec's output
 //!  └──────────────────────────┴──────────┘
 //! ```
 //!
 //! The prefix names the codec, so values stay readable after the setting changes. Codec contexts
-//! are kept and reused, because making one takes longer than packing a short value. `limits.rs`
-//! bounds their memory. A value is packed in one piece, so Zstandard's window is never longer than
-//! the value.
+//! are reused, because creating one takes longer than compressing a short value. `limits.rs` bounds
+//! their memory. A value is compressed in one call, so Zstandard's window is never longer than the
+//! value.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into};
@@ -25,17 +25,17 @@ use crate::limits::{
     ZSTD_SLOW_CONTEXT_BYTES_MAX, ZSTD_SLOW_SHARD_BYTES_MAX,
 };
 
-/// Length of the prefix before a packed value.
+/// Length of the prefix before a compressed value.
 pub(crate) const PREFIX_LEN: usize = 4;
 
 const LZ4: u8 = 1;
 pub(super) const ZSTD: u8 = 2;
 pub(super) const DEFLATE: u8 = 3;
 
-/// How values are packed.
+/// The compression algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Codec {
-    /// Values are not packed.
+    /// No compression.
     #[default]
     None,
     /// LZ4's block format: the fastest.
@@ -52,7 +52,8 @@ impl Codec {
     /// Gzip levels that may be set.
     pub const GZIP_LEVELS: core::ops::RangeInclusive<u8> = 1..=GZIP_LEVEL_MAX;
 
-    /// The longest value that is packed. Longer ones would take the shard too long to unpack.
+    /// The longest value that is compressed. Longer ones would take the shard too long to
+    /// decompress.
     pub fn raw_len_max(self) -> usize {
         match self {
             Self::None => 0,
@@ -62,7 +63,7 @@ impl Codec {
         }
     }
 
-    /// The longest value that the shard packs itself; a worker packs longer ones.
+    /// The longest value that the shard compresses inline; a worker compresses longer ones.
     pub fn shard_len_max(self) -> usize {
         match self {
             Self::None => 0,
@@ -76,7 +77,7 @@ impl Codec {
         }
     }
 
-    /// Memory needed to pack on the shard: the context and the output buffer.
+    /// Memory needed to compress on the shard: the context and the output buffer.
     pub fn shard_bytes_max(self) -> usize {
         let context = match self {
             Self::None | Self::Zstd(10..) => return 0,
@@ -89,13 +90,13 @@ impl Codec {
         context + self.scratch_bytes_max()
     }
 
-    /// Length of the output buffer for packing on the shard.
+    /// Length of the output buffer for compressing on the shard.
     pub(crate) fn scratch_bytes_max(self) -> usize {
         PREFIX_LEN + self.room_for(self.shard_len_max())
     }
 
-    /// Output room needed to pack `raw_len` bytes. LZ4 needs room for the worst case; the others
-    /// stop when packing no longer pays.
+    /// Output capacity needed to compress `raw_len` bytes. LZ4 needs the worst case; the others
+    /// stop once compression is no longer worthwhile.
     fn room_for(self, raw_len: usize) -> usize {
         match self {
             Self::Lz4 => lz4_flex::block::get_maximum_output_size(raw_len),
@@ -114,30 +115,30 @@ impl Codec {
     }
 }
 
-/// The longest result for which packing `raw_len` bytes pays.
+/// The longest output for which compressing `raw_len` bytes is worthwhile.
 fn len_max(raw_len: usize) -> usize {
     raw_len - raw_len / PACKED_GAIN_SHARE
 }
 
-/// The four bytes before a packed value: codec and raw length.
+/// The four bytes before a compressed value: codec and raw length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Prefix(u32);
 
 impl Prefix {
     fn new(codec: u8, raw_len: usize) -> Self {
-        assert!(raw_len < 1 << 24, "longer values are not packed");
+        assert!(raw_len < 1 << 24, "longer values are not compressed");
         Self((raw_len as u32) << 8 | u32::from(codec))
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Self {
-        Self(u32::from_le_bytes(*bytes.first_chunk().expect("a packed value has a prefix")))
+        Self(u32::from_le_bytes(*bytes.first_chunk().expect("a compressed value has a prefix")))
     }
 
     pub(crate) fn to_bytes(self) -> [u8; PREFIX_LEN] {
         self.0.to_le_bytes()
     }
 
-    /// Length of the unpacked value.
+    /// Length of the decompressed value.
     pub(crate) fn raw_len(self) -> usize {
         (self.0 >> 8) as usize
     }
@@ -147,7 +148,7 @@ impl Prefix {
     }
 }
 
-/// Packs values. Each context is made on first use.
+/// Compresses values. Contexts are created lazily.
 #[derive(Default)]
 pub struct Packer {
     lz4: Option<CompressTable>,
@@ -162,8 +163,8 @@ impl core::fmt::Debug for Packer {
 }
 
 impl Packer {
-    /// Packs `raw` into `packed`, prefix first. Returns whether that pays, which means saving at
-    /// least an eighth.
+    /// Compresses `raw` into `compressed`, prefix first. Returns whether that is worthwhile: it
+    /// must save at least an eighth.
     pub fn pack(&mut self, codec: Codec, raw: &[u8], packed: &mut Vec<u8>) -> bool {
         if codec == Codec::None {
             return false;
@@ -182,7 +183,7 @@ impl Packer {
         len.is_some_and(|len| PREFIX_LEN + len <= len_max(raw.len()))
     }
 
-    /// Whether no context has been made yet.
+    /// Whether no context has been created yet.
     pub fn is_empty(&self) -> bool {
         self.lz4.is_none() && self.zstd.is_none() && self.deflate.is_none()
     }
@@ -210,14 +211,14 @@ impl Packer {
         if matches!(done, Ok(Status::StreamEnd)) {
             return Some(deflate.total_out() as usize);
         }
-        // The context still holds the output that did not fit, and resetting it does not help: it
+        // The context still buffers the output that did not fit, and a reset does not clear it: it
         // would panic a few values later.
         self.deflate = None;
         None
     }
 }
 
-/// Unpacks values of every codec. Each context is made on first use.
+/// Decompresses values of every codec. Contexts are created lazily.
 #[derive(Default)]
 pub(crate) struct Unpacker {
     zstd: Option<zstd::zstd_safe::DCtx<'static>>,
@@ -231,10 +232,10 @@ impl core::fmt::Debug for Unpacker {
 }
 
 impl Unpacker {
-    /// Appends the raw value to `out`.
+    /// Appends the decompressed value to `out`.
     ///
     /// # Panics
-    /// If `pack` did not make these bytes.
+    /// If `compress` did not produce these bytes.
     pub(crate) fn unpack(&mut self, prefix: Prefix, packed: &[u8], out: &mut Vec<u8>) {
         let (start, raw_len) = (out.len(), prefix.raw_len());
         out.resize(start + raw_len, 0);
@@ -245,7 +246,7 @@ impl Unpacker {
             DEFLATE => self.inflate(packed, raw),
             _ => None,
         };
-        assert_eq!(len, Some(raw_len), "what was packed is whole");
+        assert_eq!(len, Some(raw_len), "compressed value is intact");
     }
 
     fn zstd(&mut self, packed: &[u8], raw: &mut [u8]) -> Option<usize> {
@@ -281,7 +282,7 @@ mod tests {
         Codec::Gzip(GZIP_LEVEL_MAX),
     ];
 
-    /// Words with noise between them; of the 256 byte values, `noise` are used.
+    /// Words mixed with random bytes, which have a probability of `noise` in 256.
     fn text(rng: &mut SmallRng, len: usize, noise: u8) -> Vec<u8> {
         let words = [&b"{\"id\":"[..], b"\"name\":", b"\"velodrome\"", b"},", b"0000"];
         let mut text = Vec::new();
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pays_is_packed_and_comes_back_byte_for_byte() {
+    fn compressible_values_round_trip() {
         let seed = 41;
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_take_no_more_than_is_set_apart_for_them() {
+    fn contexts_stay_within_their_reservation() {
         let mut rng = SmallRng::seed_from_u64(5);
         let raw = text(&mut rng, ZSTD_RAW_BYTES_MAX, 30);
         for codec in Codec::ZSTD_LEVELS.map(Codec::Zstd) {
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_fit_leaves_nothing_behind() {
+    fn an_overflowing_output_does_not_corrupt_the_context() {
         let mut rng = SmallRng::seed_from_u64(7);
         let mut packed = Vec::new();
         for codec in Codec::GZIP_LEVELS.map(Codec::Gzip).chain(CODECS) {
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_just_fits_is_whole_and_what_just_does_not_is_refused() {
+    fn deflate_is_exact_at_the_output_capacity_boundary() {
         let mut rng = SmallRng::seed_from_u64(8);
         let mut out = vec![0; 4 * GZIP_RAW_BYTES_MAX];
         for level in Codec::GZIP_LEVELS {
@@ -388,7 +389,7 @@ mod tests {
                 let len = rng.random_range(1..[40, 1000, 20_000][round % 3]);
                 let noise = rng.random();
                 let raw = text(&mut rng, len, noise);
-                let whole = packer.deflate(level, &raw, &mut out).expect("there is room");
+                let whole = packer.deflate(level, &raw, &mut out).expect("fits");
                 for room in whole.saturating_sub(9)..whole + 9 {
                     let fits = packer.deflate(level, &raw, &mut out[..room]);
                     assert!(fits.is_none_or(|len| len <= room));
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_shortened_does_not_pay() {
+    fn incompressible_values_are_not_worthwhile() {
         let mut rng = SmallRng::seed_from_u64(3);
         let raw: Vec<u8> = (0..10_000).map(|_| rng.random()).collect();
         let mut packer = Packer::default();
@@ -417,8 +418,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "what was packed is whole")]
-    fn spoilt_bytes_are_noticed() {
+    #[should_panic(expected = "compressed value is intact")]
+    fn corrupt_input_panics() {
         let mut packed = Vec::new();
         assert!(Packer::default().pack(Codec::Lz4, &[7; 1000], &mut packed));
         let short = &packed[PREFIX_LEN..packed.len() - 1];

@@ -1,9 +1,9 @@
-//! Compression: which values are stored packed.
+//! Transparent compression of values.
 //!
-//! The shard packs a value while writing it if the codec is fast enough for the value's length.
-//! Longer values are written raw and queued for a worker (`queue.rs`), whose result later replaces
-//! the raw value. Clients cannot tell whether an item is packed: value, version, deadline and
-//! access stay the same, and effects carry the raw value.
+//! The shard compresses a value during the write if the codec is fast enough for the value's
+//! length. Longer values are written uncompressed (*raw*) and queued for a worker (`queue.rs`),
+//! whose result later replaces the raw value. Compression is invisible to clients: value, version,
+//! TTL and access field stay the same, and effects carry the raw value.
 //!
 //! Memory for codecs counts against the memory limit before it is allocated.
 
@@ -30,12 +30,12 @@ use crate::memory::{Address, Record};
 use crate::ops::ValueRef;
 use crate::refused::Refused;
 
-/// Which values are packed, and how.
+/// Which values are compressed, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compression {
     /// The codec.
     pub codec: Codec,
-    /// Only values longer than this are packed.
+    /// Only values longer than this are compressed.
     pub threshold_bytes: usize,
 }
 
@@ -55,12 +55,12 @@ impl Compression {
 #[derive(Debug)]
 pub(crate) struct Packing {
     compression: Compression,
-    /// Only values longer than this may be packed. Without a codec, none are.
+    /// Only values longer than this may be compressed. Without a codec, none are.
     pub(crate) longer_than: usize,
     /// Contexts whose memory is already accounted.
     contexts: Contexts,
     packer: Packer,
-    /// Output buffer for packing on the shard.
+    /// Output buffer for compressing on the shard.
     scratch: Vec<u8>,
     pub(crate) queue: PackQueue,
     pub(crate) tally: Tally,
@@ -70,15 +70,15 @@ pub(crate) struct Packing {
 /// The codec contexts in use.
 #[derive(Clone, Copy, Debug, Default)]
 struct Contexts {
-    /// For packing with the current codec.
+    /// For compressing with the current codec.
     packing: bool,
-    /// For unpacking Zstandard and deflate.
+    /// For decompressing Zstandard and deflate.
     zstd: bool,
     deflate: bool,
 }
 
 impl Contexts {
-    /// These contexts, plus the one that unpacks values of `codec`.
+    /// These contexts, plus the one that decompresses values of `codec`.
     fn and_unpacking(self, codec: u8) -> Self {
         let (zstd, deflate) = (self.zstd || codec == ZSTD, self.deflate || codec == DEFLATE);
         Self { zstd, deflate, ..self }
@@ -112,14 +112,14 @@ impl Packing {
         }
     }
 
-    /// Frees the memory used for packing.
+    /// Frees the memory used for compressing.
     fn forget_packer(&mut self) {
         (self.packer, self.scratch) = (Packer::default(), Vec::new());
         self.contexts.packing = false;
     }
 }
 
-/// Totals over all packed values.
+/// Totals over all compressed values.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) items: u64,
@@ -128,7 +128,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Adds a packed record that was written.
+    /// Adds a compressed record that was written.
     pub(crate) fn add(&mut self, record: Record<'_>) {
         let (raw_len, stored_len) = record.packed_lens();
         self.items += 1;
@@ -136,7 +136,7 @@ impl Tally {
         self.stored_bytes += stored_len as u64;
     }
 
-    /// Subtracts a packed record that is being removed.
+    /// Subtracts a compressed record that is being removed.
     pub(crate) fn remove(&mut self, record: Record<'_>) {
         let (raw_len, stored_len) = record.packed_lens();
         self.items -= 1;
@@ -145,7 +145,7 @@ impl Tally {
     }
 }
 
-/// Unpacks values and measures the time it takes.
+/// Decompresses values and measures the time it takes.
 #[derive(Debug)]
 pub(crate) struct Unpacking {
     clock_ns: fn() -> u64,
@@ -154,7 +154,7 @@ pub(crate) struct Unpacking {
     pub(crate) took_ns: Cell<u64>,
 }
 
-/// A value that is stored packed. It is unpacked only when somebody asks for its bytes.
+/// A compressed value. It is decompressed only when its bytes are read.
 #[derive(Clone, Copy, Debug)]
 pub struct Packed<'a> {
     /// Starts with the prefix.
@@ -163,13 +163,13 @@ pub struct Packed<'a> {
 }
 
 impl Packed<'_> {
-    /// Length of the unpacked value.
+    /// Length of the decompressed value.
     #[inline]
     pub fn raw_len(&self) -> usize {
         Prefix::read(self.bytes).raw_len()
     }
 
-    /// Unpacks the value and appends it to `out`.
+    /// Decompresses the value and appends it to `out`.
     #[cold]
     #[inline(never)]
     pub fn append_to(&self, out: &mut Vec<u8>) {
@@ -182,8 +182,8 @@ impl Packed<'_> {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Sets how values are packed from now on. Stored values stay as they are, and values that wait
-    /// for the worker are no longer packed.
+    /// Changes the compression settings for future writes. Stored values are unchanged, and values
+    /// queued for the worker stay uncompressed.
     pub fn set_compression(&mut self, compression: Compression) {
         let packing = &mut self.packing;
         packing.longer_than = compression.longer_than();
@@ -199,8 +199,8 @@ impl<E: Effects> Engine<E> {
         self.count_contexts();
     }
 
-    /// Accounts for the memory of these contexts and returns whether there is enough. Records may
-    /// move and items may be evicted to make room.
+    /// Reserves memory for these contexts and returns whether that succeeded. This may move records
+    /// and evict items.
     fn equip(&mut self, contexts: Contexts, now_ms: u64) -> bool {
         let codec = self.packing.compression.codec;
         let bytes = contexts.bytes_max(codec);
@@ -222,13 +222,13 @@ impl<E: Effects> Engine<E> {
         self.large.set_apart(contexts.bytes_max(compression.codec));
     }
 
-    /// How much memory codecs may take.
+    /// The memory budget for codecs.
     fn codecs_share(&self) -> u64 {
         (self.limits.memory_bytes_max + self.effects.spare_bytes()) / CODEC_MEMORY_SHARE
     }
 
-    /// Stops packing on the shard if the memory limit was lowered so far that codecs take too much
-    /// of it.
+    /// Stops compressing on the shard if the memory limit was lowered so far that codecs take too
+    /// much of it.
     pub(crate) fn check_contexts(&mut self) {
         if self.large.set_apart_bytes() > self.codecs_share() {
             self.packing.forget_packer();
@@ -236,19 +236,20 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The number of packed items, and the total unpacked length of their values.
+    /// The number of compressed items, and the total uncompressed length of their values.
     #[inline]
     pub fn packed(&self) -> (u64, u64) {
         (self.packing.tally.items, self.packing.tally.raw_bytes)
     }
 
-    /// Nanoseconds that this shard has spent on packing and unpacking.
+    /// Nanoseconds that this shard has spent on compressing and decompressing.
     #[inline]
     pub fn coding_ns(&self) -> u64 {
         self.counters.pack_ns + self.packing.unpacking.took_ns.get()
     }
 
-    /// Makes room for an item and writes it, packed if it is long enough and packing pays.
+    /// Reserves memory for an item and writes it, compressed if it is long enough and compresses
+    /// well.
     #[inline(never)]
     pub(crate) fn store(
         &mut self,
@@ -281,7 +282,7 @@ impl<E: Effects> Engine<E> {
         if on_shard && !contexts.packing {
             let contexts = Contexts { packing: true, ..contexts.and_unpacking(codec.number()) };
             on_shard = self.equip(contexts, now_ms);
-            // Making room may have moved or evicted the record.
+            // Reserving memory may have moved or evicted the record.
             item.found = self.find(item.key);
         }
         if !on_shard {
@@ -319,7 +320,7 @@ impl<E: Effects> Engine<E> {
         self.put::<true>(NewItem { value, ..item }, raw.bytes(), given, now_ms)
     }
 
-    /// Packs a value on the shard. Returns whether that pays.
+    /// Compresses a value on the shard. Returns whether that is worthwhile.
     fn pack(&mut self, codec: Codec, raw: &[u8], packed: &mut Vec<u8>) -> bool {
         let clock_ns = self.packing.unpacking.clock_ns;
         let began_ns = clock_ns();
@@ -330,7 +331,7 @@ impl<E: Effects> Engine<E> {
         pays
     }
 
-    /// Queues a value just written raw for the worker, if it may be packed.
+    /// Queues a value just written raw for the worker, if it may be compressed.
     #[cold]
     #[inline(never)]
     pub(crate) fn queue_packing(&mut self, hash: KeyHash, len: usize, version: Version) {
@@ -342,13 +343,13 @@ impl<E: Effects> Engine<E> {
         self.counters.pack_skips += u64::from(!queued);
     }
 
-    /// Whether any value waits for the worker.
+    /// Whether any value is queued for the worker.
     #[inline]
     pub fn has_pack_jobs(&self) -> bool {
         self.packing.queue.len() > 0
     }
 
-    /// The next value for the worker, if one waits and the worker may have another.
+    /// The next job for the worker, if one is queued and fewer than the maximum are in flight.
     pub fn next_pack_job(&mut self, now_ms: u64) -> Option<PackJob> {
         while let Some(candidate) = self.packing.queue.pop() {
             let Some(at) = self.find_raw(candidate, now_ms) else { continue };
@@ -397,7 +398,7 @@ impl<E: Effects> Engine<E> {
         })
     }
 
-    /// Makes room and replaces the raw value with the packed one.
+    /// Reserves memory and replaces the raw value with the compressed one.
     fn replace_raw(&mut self, candidate: Candidate, value: Source<'_>, now_ms: u64) -> Option<()> {
         let record = self.segments.record(self.find_raw(candidate, now_ms)?);
         let (bytes, meta) = (record.key().to_vec(), record.meta());
@@ -405,7 +406,7 @@ impl<E: Effects> Engine<E> {
         let key = Key { bytes: &bytes, fragment, slot, db: self.hasher.database(store), store };
         let item = NewItem { key: &key, found: None, value, meta };
         self.reserve(item.shape(true).len(), item.value.mapped_len() as u64, now_ms).ok()?;
-        // Making room may have moved or evicted the record.
+        // Reserving memory may have moved or evicted the record.
         let at = self.find_raw(candidate, now_ms)?;
         let record = self.segments.record(at);
         let (watched, shape) = (record.watched(), record.shape());

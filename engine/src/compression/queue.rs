@@ -1,11 +1,12 @@
-//! Values that a worker packs, because packing them would block the shard for too long.
+//! Values that a worker thread compresses, because doing so inline would block the shard for too
+//! long.
 //!
 //! ```text
-//! write ─► waiting ─► PackJob ─► worker, on a thread of the caller's ─► PackDone ─► put in place
+//! write ─► queued ─► CompressionJob ─► the caller's worker thread ─► CompressionResult ─► stored
 //! ```
 //!
 //! The result is stored only if the item still has the version that the worker was given, or if
-//! only its deadline has changed since.
+//! only its TTL has changed since.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,14 +17,14 @@ use crate::key::KeyHash;
 use crate::limits::{PACK_JOBS_MAX, PACK_QUEUE_MAX};
 use crate::memory::LargeValue;
 
-/// A value, named by its key's hash and its version.
+/// Identifies a value by its key's hash and its version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) hash: KeyHash,
     pub(crate) version: Version,
 }
 
-/// Values that wait for the worker, and those it is working on.
+/// Values that are queued for the worker or in flight.
 #[derive(Debug, Default)]
 pub(crate) struct PackQueue {
     waiting: VecDeque<Candidate>,
@@ -37,14 +38,14 @@ impl PackQueue {
         self.waiting.is_empty() && self.under_way.is_empty()
     }
 
-    /// Number of values that wait.
+    /// Number of queued values.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Queues a value. Returns whether there was room.
+    /// Queues a value. Returns false if the queue is full.
     pub(crate) fn push(&mut self, candidate: Candidate) -> bool {
-        // If a value is written over and over, only its last version is worth packing.
+        // If a value is written over and over, only its last version is worth compressing.
         if let Some(last) = self.waiting.back_mut()
             && last.hash == candidate.hash
         {
@@ -58,25 +59,25 @@ impl PackQueue {
         room
     }
 
-    /// The value that has waited longest, if the worker may have another.
+    /// The oldest queued value, unless the maximum number of jobs is in flight.
     pub(crate) fn pop(&mut self) -> Option<Candidate> {
         if self.under_way.len() >= PACK_JOBS_MAX { None } else { self.waiting.pop_front() }
     }
 
-    /// Notes that the worker has a value. Returns the job's id.
+    /// Marks a value as in flight. Returns the job's id.
     pub(crate) fn begin(&mut self, candidate: Candidate) -> u64 {
         self.last_id += 1;
         self.under_way.push((self.last_id, candidate));
         self.last_id
     }
 
-    /// Notes that the worker is done, and returns the value's candidate.
+    /// Completes a job and returns its candidate.
     pub(crate) fn end(&mut self, id: u64) -> Option<Candidate> {
         let at = self.under_way.iter().position(|(of, _)| *of == id)?;
         Some(self.under_way.swap_remove(at).1)
     }
 
-    /// Follows an item that got a new deadline, and so a new version, but kept its value.
+    /// Updates the version of an item whose TTL changed but whose value did not.
     #[cold]
     #[inline(never)]
     pub(crate) fn redated(&mut self, before: Candidate, version: Version) {
@@ -90,13 +91,13 @@ impl PackQueue {
     }
 }
 
-/// A value for the worker to pack.
+/// A value for the worker to compress.
 #[derive(Debug)]
 pub struct PackJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
     pub(crate) raw: RawValue,
-    /// Longer results get a mapping of their own, which the worker makes too.
+    /// Longer results get their own mapping, which the worker also creates.
     pub(crate) inline_len_max: usize,
 }
 
@@ -110,7 +111,7 @@ pub(crate) enum RawValue {
 #[derive(Debug)]
 pub struct PackDone {
     pub(crate) id: u64,
-    /// `None` if packing does not pay.
+    /// `None` if compression is not worthwhile.
     pub(crate) packed: Option<PackedValue>,
     pub(crate) took_ns: u64,
 }
@@ -122,7 +123,7 @@ pub(crate) enum PackedValue {
 }
 
 impl PackJob {
-    /// Packs the value and then releases it. `clock_ns` measures how long it takes.
+    /// Compresses the value and then releases it. `clock_ns` measures how long it takes.
     pub fn run(self, packer: &mut Packer, clock_ns: fn() -> u64) -> PackDone {
         let began_ns = clock_ns();
         let raw = match &self.raw {
@@ -136,8 +137,7 @@ impl PackJob {
     }
 }
 
-/// The packed bytes in the form in which they will be stored; `None` if the system refuses the
-/// memory.
+/// The compressed bytes in their storage form; `None` if the mapping cannot be allocated.
 fn placed(packed: Vec<u8>, inline_len_max: usize) -> Option<PackedValue> {
     if packed.len() <= inline_len_max {
         return Some(PackedValue::Short(packed));
@@ -155,30 +155,34 @@ mod tests {
     }
 
     #[test]
-    fn waiting_and_work_under_way_are_bounded() {
+    fn queued_and_in_flight_jobs_are_bounded() {
         let mut queue = PackQueue::default();
         let taken = (0..1000).filter(|number| queue.push(candidate(*number))).count();
         assert_eq!((taken, queue.len()), (PACK_QUEUE_MAX, PACK_QUEUE_MAX));
         let ids: Vec<u64> = std::iter::from_fn(|| queue.pop().map(|it| queue.begin(it))).collect();
         assert_eq!(ids.len(), PACK_JOBS_MAX);
         assert_eq!(queue.end(ids[1]), Some(candidate(1)));
-        assert_eq!(queue.end(ids[1]), None, "each is done once");
+        assert_eq!(queue.end(ids[1]), None, "a job completes once");
         assert_eq!(queue.pop(), Some(candidate(PACK_JOBS_MAX as u32)));
     }
 
     #[test]
-    fn a_new_deadline_is_followed_and_a_rewritten_value_waits_once() {
+    fn ttl_changes_are_tracked_and_rewrites_are_coalesced() {
         let mut queue = PackQueue::default();
         queue.push(candidate(1));
         queue.push(candidate(2));
         queue.push(Candidate { version: Version(9), ..candidate(2) });
         assert_eq!(queue.len(), 2);
-        let first = queue.pop().expect("waits");
+        let first = queue.pop().expect("is queued");
         let id = queue.begin(first);
         queue.redated(candidate(1), Version(7));
         queue.redated(candidate(2), Version(8));
         assert_eq!(queue.end(id).map(|it| it.version), Some(Version(7)));
-        assert_eq!(queue.pop().map(|it| it.version), Some(Version(9)), "another version's");
+        assert_eq!(
+            queue.pop().map(|it| it.version),
+            Some(Version(9)),
+            "a different version is not updated"
+        );
         assert!(queue.is_idle());
     }
 }

@@ -1,8 +1,9 @@
-//! Keeps item ages below the range of the access clock, so that an old item never looks new again.
+//! Clamps item ages to the range of the access clock, so that wraparound never makes an old item
+//! look new.
 //!
-//! The access clock has 20 bits. Every quarter of its range, a walk over all records begins, which
-//! sets every age above half the range to half the range. After a change of policy, the same walk
-//! resets the access field of all items.
+//! The access clock has 20 bits. Every quarter of its range, a walk over all records clamps every
+//! age to half the range. After a policy change, the same walk resets the access field of all
+//! items.
 
 use crate::change::Effects;
 use crate::engine::Engine;
@@ -53,7 +54,7 @@ impl<E: Effects> Engine<E> {
             };
             (walk.serial, walk.offset) = (serial, walk.offset + shape.len());
             if shape.is_dead() {
-                // A dead record's access field is now a link in a list.
+                // A dead record's access field is part of its free-list link.
             } else if walk.levels {
                 self.segments.record_mut(at).set_access(self.policy.neutral());
             } else if self.policy.lru.age(shape.access()) > AGE_TICKS_MAX {

@@ -1,30 +1,31 @@
-//! Compaction: gives back the memory of dead records while nothing forces it.
+//! Background compaction: reclaims dead records while there is no memory pressure.
 //!
-//! To free a tenth of a segment, the other nine tenths must be copied. But a cache soon writes again much of what
-//! was deleted or has expired, and those writes reuse the dead records. So compaction waits a little for them. It
-//! stops waiting when writes go elsewhere.
+//! To free a tenth of a segment, the other nine tenths must be copied. But a cache soon rewrites
+//! much of what was deleted or has expired, and those writes reuse the dead records. So compaction
+//! is delayed briefly. The delay ends early if writes do not reuse dead records.
 
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::eviction::victim::Rule;
 use crate::limits::{COMPACT_SEGMENTS_MIN, COMPACT_WAIT_MS_MAX, STEP_BYTES_MAX};
 
-/// Compaction starts when more than one part in this many of the memory in use is dead.
+/// Compaction starts when more than 1/N of the memory in use is dead.
 const DEAD_SHARE_MAX: u64 = 10;
-/// A segment is compacted only if at least one part in this many is dead.
+/// A segment is compacted only if at least 1/N of it is dead.
 const COMPACT_SHARE: usize = 16;
 
-/// How long dead records are left for writes to take.
+/// The period during which dead records are left for writes to reuse.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Respite {
     until_ms: u64,
-    /// The bytes of all records ever written, and of the dead ones, when writes were last judged.
+    /// Cumulative written bytes, and dead bytes, at the last evaluation.
     written_bytes: u64,
     dead_bytes: u64,
 }
 
 impl Respite {
-    /// Judges writes a segment's worth at a time: at least half of them must have taken dead places.
+    /// Whether the delay continues. It is re-evaluated after each segment's worth of writes, at
+    /// least half of which must have reused dead records.
     fn lasts(&mut self, now_ms: u64, written: u64, dead: u64, segment_len: u64) -> bool {
         let new = written.abs_diff(self.written_bytes);
         if new > segment_len && dead + new / 2 > self.dead_bytes {
@@ -38,12 +39,13 @@ impl Respite {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Lets `maintain` compact without waiting for writes.
+    /// Lets `maintain` compact without the usual delay.
     pub fn end_respite(&mut self) {
         self.respite = Some(Respite::default());
     }
 
-    /// Goes on emptying a segment, or chooses one if too much is dead. Returns whether there was anything to do.
+    /// Continues the current evacuation, or starts one if too much memory is dead. Returns whether
+    /// there was work to do.
     pub(crate) fn compact_step(&mut self, now_ms: u64) -> bool {
         if self.victim.is_any() {
             self.stop_evicting_if_enough();
@@ -65,8 +67,8 @@ impl<E: Effects> Engine<E> {
         !waits && self.compact_deadest(segment_len / COMPACT_SHARE)
     }
 
-    /// Lets the remaining items of the segment that is being emptied survive, once a segment's worth of memory is free.
-    /// Their collections and large values may be most of the dataset.
+    /// Keeps the remaining items of the segment being evacuated once a segment's worth of memory is
+    /// free. Their out-of-line values may be most of the dataset.
     fn stop_evicting_if_enough(&mut self) {
         let enough = self.reserve_bytes() + self.segments.segment_len() as u64;
         let is_enough = self.headroom() + self.effects.spare_bytes() >= enough;
@@ -77,7 +79,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// When compaction stops waiting, if it waits.
+    /// When the compaction delay ends, if one is active.
     pub(crate) fn compaction_due_ms(&self, now_ms: u64) -> Option<u64> {
         self.respite.map(|respite| respite.until_ms).filter(|until_ms| *until_ms > now_ms)
     }

@@ -1,8 +1,7 @@
-//! Eviction of single items: when the number of items is limited, for large values, and in small
-//! stores.
+//! Eviction of individual items: under an item limit, for large values, and in small datasets.
 //!
-//! With at most `EXACT_ITEMS_MAX` items, the least worthy one is always found. In a larger store,
-//! sampling finds one of the least worthy.
+//! With at most `EXACT_ITEMS_MAX` items, the lowest-scored one is found exactly. In a larger
+//! dataset, sampling finds one of the lowest.
 
 use core::cmp::Ordering;
 
@@ -18,32 +17,33 @@ use crate::memory::{Address, Beside};
 use crate::refused::Refused;
 use crate::stats::Work;
 
-/// Most items evicted for one insertion after the limit was lowered.
+/// Maximum evictions per insertion after the item limit was lowered.
 const EVICTIONS_PER_INSERTION_MAX: usize = 8;
-/// Attempts to find an item with a deadline by sampling.
+/// Attempts to find an item with a TTL by sampling.
 const DATED_TRIES_MAX: usize = 8;
 /// Large values compared when one of them must be evicted.
 const LARGE_SAMPLES: usize = 8;
-/// Large values drawn to find that many which may be evicted.
+/// Draws made to find that many evictable large values.
 const LARGE_DRAWS_MAX: usize = 64;
-/// Items evicted at once for a copy on another node.
+/// Items evicted per step on behalf of a replica that is low on memory.
 const EVICTIONS_FOR_COPY_MAX: usize = 8;
-/// With fewer segments of records, each stands for too many of the large values and collections.
+/// With fewer segments of records, each one references too many out-of-line values to be the unit
+/// of eviction.
 const COARSE_SEGMENTS_MAX: u64 = 8;
-/// While items are evicted one by one, a segment is compacted once one part in this many is dead.
+/// While items are evicted individually, a segment is compacted once 1/N of it is dead.
 const COARSE_DEAD_SHARE: usize = 8;
 
-/// An item that may be evicted soon.
+/// An eviction candidate.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     hash: KeyHash,
     at: Address,
-    /// Items with a lower worth are evicted sooner.
+    /// Items with a lower score are evicted sooner.
     worth: u64,
 }
 
-/// The least worthy items among those sampled, kept between evictions, with the least worthy last.
-/// An item may have changed since it was sampled, so this is checked when it is taken.
+/// The eviction pool, as in Redis: the lowest-scored items sampled so far, with the lowest last. An
+/// item may have changed since it was sampled, so it is revalidated when it is taken.
 #[derive(Debug, Default)]
 pub(crate) struct Pool(Vec<Candidate>);
 
@@ -59,7 +59,7 @@ impl Pool {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Makes room for one more item.
+    /// Evicts as needed to admit one more item under the item limit.
     #[inline]
     pub(crate) fn make_item_room(&mut self, now_ms: u64) -> Result<(), Refused> {
         let Some(items_max) = self.limits.items_max else { return Ok(()) };
@@ -79,8 +79,8 @@ impl<E: Effects> Engine<E> {
         self.index.own_items() <= EXACT_ITEMS_MAX
     }
 
-    /// Whether segments are too coarse a unit of eviction, because the memory lies beside their records: one segment
-    /// can hold the records of all collections.
+    /// Whether segments are too coarse a unit of eviction because most memory is out of line: one
+    /// segment can contain the records of all collections.
     pub(super) fn are_segments_coarse(&self) -> bool {
         let record_bytes = self.segments.totals().live_bytes;
         let are_few = record_bytes < COARSE_SEGMENTS_MAX * self.segments.segment_len() as u64;
@@ -92,7 +92,8 @@ impl<E: Effects> Engine<E> {
         2 * self.large.count() as u64 >= self.index.items()
     }
 
-    /// Evicts one item, or begins to compact the records of those evicted before. Returns whether it did either.
+    /// Evicts one item, or starts to compact the records left by earlier evictions. Returns whether
+    /// it did either.
     pub(super) fn reclaim_by_item(&mut self, now_ms: u64) -> bool {
         let dead_min = self.segments.segment_len() / COARSE_DEAD_SHARE;
         let is_wasteful = self.segments.totals().dead_bytes() >= dead_min as u64;
@@ -101,8 +102,8 @@ impl<E: Effects> Engine<E> {
             || self.evict_one(now_ms)
     }
 
-    /// Evicts items of about `bytes` bytes in one bounded step, because a node with copies of them is
-    /// short of memory. Returns how many bytes it found.
+    /// Evicts about `bytes` bytes of items in one bounded step, because one of their replicas is
+    /// low on memory. Returns the number of bytes evicted.
     pub fn evict_bytes(&mut self, bytes: u64, now_ms: u64) -> u64 {
         let (before, mut found) = (self.stored_bytes(), 0);
         for _ in 0..EVICTIONS_FOR_COPY_MAX {
@@ -115,7 +116,7 @@ impl<E: Effects> Engine<E> {
         found
     }
 
-    /// Evicts the least worthy item, or one of the least worthy. Returns whether there was one.
+    /// Evicts the lowest-scored item, or one of the lowest. Returns whether there was one.
     pub(crate) fn evict_one(&mut self, now_ms: u64) -> bool {
         if self.policy.walks_queues() && self.evict_in_turn(now_ms) {
             return true;
@@ -129,14 +130,14 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Removes the record at `at` as evicted, or as expired if its deadline has passed.
+    /// Removes the record at `at` as evicted, or as expired if it has expired.
     fn evict(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
         let expired = self.segments.record(at).is_expired(now_ms);
         let cause = if expired { Cause::Expired } else { Cause::Evicted };
         self.remove(hash, at, cause, None);
     }
 
-    /// The least worthy item of a small store. Ties are broken at random.
+    /// The lowest-scored item of a small dataset. Ties are broken at random.
     fn least(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
         let (mut least, mut equals) = (None, 0);
@@ -162,7 +163,7 @@ impl<E: Effects> Engine<E> {
         least.map(|(_, at)| at)
     }
 
-    /// One of the least worthy items, from new and earlier samples.
+    /// One of the lowest-scored items, from new and earlier samples.
     fn sampled(&mut self) -> Option<Address> {
         self.consider(|index, rng, visit| {
             for _ in 0..2 {
@@ -174,7 +175,7 @@ impl<E: Effects> Engine<E> {
             if found.is_some() || self.policy.spares_nothing() {
                 break;
             }
-            // Items with a deadline may be rare, so look only in slots that have some.
+            // Items with a TTL may be rare, so look only in slots that have some.
             self.consider(|index, rng, visit| index.sample_dated(rng, STEP_ITEMS_MAX / 2, visit));
             found = self.take_candidate();
         }
@@ -197,7 +198,7 @@ impl<E: Effects> Engine<E> {
         self.counters.longest_step.raise(work);
     }
 
-    /// The least worthy candidate that has not changed since it was sampled.
+    /// The lowest-scored candidate that has not changed since it was sampled.
     fn take_candidate(&mut self) -> Option<Address> {
         while let Some(Candidate { hash, at, worth }) = self.pool.0.pop() {
             if self.index.holds(hash, at) {
@@ -210,8 +211,8 @@ impl<E: Effects> Engine<E> {
         None
     }
 
-    /// Evicts a large value if it is worth less than the items evicted with their segments. One that is worth as much
-    /// waits for its segment like them. Returns whether it did.
+    /// Evicts a large value if its score is below the cutoff for segment eviction. One exactly at
+    /// the cutoff is left to be evicted with its segment. Returns whether it evicted one.
     pub(super) fn evict_poor_large(&mut self, now_ms: u64) -> bool {
         if self.large.count() == 0 {
             return false;
@@ -222,8 +223,8 @@ impl<E: Effects> Engine<E> {
         cutoff > 0 && self.evict_large(cutoff - 1, |_| true, now_ms)
     }
 
-    /// Evicts the least worthy of a few large values that `qualifies`, if it is worth at most `worth_max`.
-    /// Returns whether it did.
+    /// Samples large values that satisfy `qualifies`, and evicts the lowest-scored one if its score
+    /// is at most `score_max`. Returns whether it did.
     pub(super) fn evict_large(
         &mut self,
         worth_max: u64,
@@ -261,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pool_keeps_the_least_worthy() {
+    fn the_pool_keeps_the_lowest_scores() {
         let mut pool = Pool::default();
         for i in 0..200_u64 {
             let hash = KeyHash::default();

@@ -1,21 +1,23 @@
 //! Eviction: how a shard stays within its memory limit.
 //!
-//! 1. Before a write, `reserve` makes room. With enough memory left, this takes two comparisons.
-//! 2. Near the limit, each write also walks past old records, a few times its own length. This
-//!    makes room ahead, so that no write has to wait for long at the limit.
-//! 3. If there is still no room, `reclaim_step` frees memory step by step. It starts with what
-//!    frees memory soonest: removed data that is still held, then the segment that is being
-//!    emptied, then another segment (`victim.rs`).
-//! 4. A segment is emptied record by record (`walk.rs`). Items that the policy keeps are copied
-//!    out; the others are evicted, each with its own effect. Then the segment is free.
-//! 5. If nothing evictable is left, the write is refused.
+//! 1. Before a write, `reserve` ensures that it fits. With enough free memory, this takes two
+//!    comparisons.
+//! 2. Near the limit, each write also scans old records, a few times its own length. This frees
+//!    memory in advance, so that no write stalls for long at the limit.
+//! 3. If the write still does not fit, `reclaim_step` frees memory incrementally, cheapest source
+//!    first: removed data that is not yet freed, then the segment being evacuated, then another
+//!    segment (`victim.rs`).
+//! 4. A segment is evacuated record by record (`walk.rs`). Items that the policy keeps are copied
+//!    out; the others are evicted, each with its own effect. Then the segment is freed.
+//! 5. If nothing evictable is left, the write is rejected.
 //!
-//! Copies of another node's slots are never evicted. While there are any, each policy works like one
-//! that spares some items.
+//! An item is *protected* if it must not be evicted: it has no TTL under a `volatile-*` policy, the
+//! policy is `noeviction`, or it is in a replica slot. While there are replica slots, every policy
+//! takes the code paths for protected items.
 //!
-//! Items are evicted one at a time (`items.rs`) if the number of items is limited, or if there are
-//! so few that the least worthy one can be found exactly. After `reserve` has succeeded, the
-//! operation that it was called for stays within the limit.
+//! Items are evicted individually (`items.rs`) under an item limit, or if there are so few that the
+//! lowest-scored one can be found exactly. After `reserve` has succeeded, the operation that it was
+//! called for stays within the limit.
 
 mod ages;
 mod compaction;
@@ -44,27 +46,28 @@ use crate::memory::{
 use crate::refused::Refused;
 use crate::stats::Work;
 
-/// When the policy spares some items, segments are compacted once this share of all bytes is dead.
+/// With protected items, segments are compacted once 1/N of all bytes is dead.
 const SPARING_DEAD_SHARE: u64 = 16;
-/// A segment with this share of dead bytes is compacted before any single item is evicted.
+/// A segment of which 1/N is dead is compacted before any individual item is evicted.
 const BEFORE_EVICTION_DEAD_SHARE: usize = 64;
-/// A segment with this share of dead bytes is compacted before a write is refused.
+/// A segment of which 1/N is dead is compacted before a write is rejected.
 const BEFORE_REFUSAL_DEAD_SHARE: usize = 256;
-/// Entries of the table of large values that are removed for each value freed: more than that leaves unused.
+/// Entries removed from the table of large values per freeing step, so that the table shrinks
+/// faster than it empties.
 const SHORTENINGS_PER_STEP: usize = 4;
 
-/// The room that a write needs.
+/// The memory that a write needs.
 #[derive(Clone, Copy, Debug)]
 struct Need {
     record_len: usize,
-    /// Bytes mapped beside the record.
+    /// Bytes needed out of line.
     mapped_len: u64,
-    /// Bytes that must stay free for the survivors of a segment that is being emptied.
+    /// Bytes that must stay free for the survivors of a segment being evacuated.
     kept: u64,
 }
 
 impl<E: Effects> Engine<E> {
-    /// `reserve_here`, not inlined, for callers that need not be fast.
+    /// `reserve_inlined`, not inlined, for callers off the hot path.
     #[inline(never)]
     pub(crate) fn reserve(
         &mut self,
@@ -75,8 +78,8 @@ impl<E: Effects> Engine<E> {
         self.reserve_here(record_len, mapped_len, now_ms)
     }
 
-    /// Makes room for a record of `record_len` bytes and `mapped_len` bytes beside it. This may
-    /// move records and evict items.
+    /// Reserves memory for a record of `record_len` bytes and `mapped_len` out-of-line bytes. This
+    /// may move records and evict items.
     #[inline(always)]
     pub(crate) fn reserve_here(
         &mut self,
@@ -86,8 +89,8 @@ impl<E: Effects> Engine<E> {
     ) -> Result<(), Refused> {
         let needed = record_len as u64 + mapped_len;
         if self.headroom() >= self.reserve_bytes() + needed || self.gets_memory(needed) {
-            // When items are counted, the queues keep the exact order of writing, so new records
-            // must not fill the places of dead ones.
+            // Under an item limit, the queues keep exact insertion order, so new records must not
+            // reuse dead ones.
             let exact = self.policy.walks_queues() && self.limits.items_max.is_some();
             self.segments.set_reuse(!exact);
         } else {
@@ -104,7 +107,7 @@ impl<E: Effects> Engine<E> {
         self.open_segment(&Need { record_len, mapped_len, kept: self.kept_bytes() }, now_ms)
     }
 
-    /// Makes room for `bytes` beside records, for the growth of the collection at `at`.
+    /// Reserves `bytes` of out-of-line memory for the growth of the collection at `at`.
     pub(crate) fn reserve_beside(
         &mut self,
         at: Address,
@@ -129,8 +132,8 @@ impl<E: Effects> Engine<E> {
         self.policy.growing.is_some() && self.index.own_items() <= 1
     }
 
-    /// The lowest memory limit that needs no eviction of a busy collection, which is a large one that was changed in the
-    /// last seconds. It is an estimate; `None` if there is no such collection.
+    /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one
+    /// modified in the last few seconds). `None` if there is no such collection.
     #[inline]
     pub fn limit_for_busy(&self, now_ms: u64) -> Option<u64> {
         let busy_bytes = self.large.busy_bytes(now_ms);
@@ -147,14 +150,13 @@ impl<E: Effects> Engine<E> {
         Some((self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freed as u64))
     }
 
-    /// Sets whether `maintain` refrains from eviction, because the memory limit is about to rise.
+    /// Sets whether `maintain` defers eviction, because the memory limit is about to rise.
     pub fn defer_eviction(&mut self, is_deferred: bool) {
         self.victim.is_deferred = is_deferred;
     }
 
-    /// Makes room for a record that grows because its item gets a deadline. If the policy spares
-    /// items without a deadline, this may use the bytes that writes must leave free, because it
-    /// makes an item evictable.
+    /// Reserves memory for a record that grows because its item gets a TTL. Under a `volatile-*`
+    /// policy that makes the item evictable, so this may use the evacuation reserve.
     pub(crate) fn reserve_for_deadline(
         &mut self,
         record_len: usize,
@@ -172,9 +174,9 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Makes room for a record that grows because its item gets a deadline or a note. In a store where
-    /// nothing may be evicted a deadline is the way out, so it is only refused if there are no addresses
-    /// left: what it adds to the item may go beyond the limit.
+    /// Reserves memory for a record that is rewritten to add a TTL or a tag, or because it shrank.
+    /// When nothing is evictable, such writes are the way to recover, so they may exceed the limit
+    /// and are rejected only if the address space is exhausted.
     pub(crate) fn reserve_for_note(
         &mut self,
         record_len: usize,
@@ -191,13 +193,13 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Goes further beyond the ceiling, unless dead records make room.
+    /// Raises the overdraft, unless compaction can free enough.
     fn overdraw(&mut self, record_len: u64, now_ms: u64) {
         let (before, growth_max) = (self.most_bytes(), self.index.footprint.growth_max);
         if self.accounted_bytes() + record_len + growth_max + self.survivors_bytes() <= before {
             return;
         }
-        // Items of a segment that is compacted need room elsewhere meanwhile.
+        // Compacting a segment temporarily needs extra memory for its survivors.
         let margin = self.reserve_bytes() + record_len;
         self.overdraft = (self.accounted_bytes() + 2 * margin).saturating_sub(self.ceiling);
         self.victim.is_stuck = false;
@@ -217,14 +219,14 @@ impl<E: Effects> Engine<E> {
         self.overdraft = self.overdraft.min(needed.saturating_sub(self.ceiling));
     }
 
-    /// The most bytes that may be accounted now.
+    /// The current upper bound on accounted memory.
     #[inline]
     pub(crate) fn most_bytes(&self) -> u64 {
         self.ceiling + self.overdraft
     }
 
-    /// Gets spare memory for `needed` bytes, before anything is evicted or refused. Returns whether
-    /// writes need not make room.
+    /// Tries to raise the limit with the node's spare memory, before anything is evicted or
+    /// rejected. Returns whether `needed` bytes now fit without reclaiming.
     #[inline]
     pub(crate) fn gets_memory(&mut self, needed: u64) -> bool {
         self.effects.spare_bytes() > 0 && self.get_memory(needed)
@@ -242,9 +244,9 @@ impl<E: Effects> Engine<E> {
         wanted <= self.limits.memory_bytes_max
     }
 
-    /// Makes room for a value of `value_len` bytes before it is written, in up to `steps_max`
-    /// bounded steps. Returns whether the caller can go on to the write, either because there is
-    /// room or because more steps would not help. In the second case the write is refused.
+    /// Frees memory for a value of `value_len` bytes ahead of its write, in up to `steps_max`
+    /// bounded steps. Returns whether the caller can proceed to the write, either because the value
+    /// fits or because more steps would not help. In the second case the write is rejected.
     pub fn make_room(&mut self, value_len: usize, now_ms: u64, steps_max: usize) -> bool {
         if value_len <= self.inline_len_max() || value_len > self.value_len_max() {
             return true;
@@ -264,7 +266,8 @@ impl<E: Effects> Engine<E> {
         self.fits_beside(mapped_len)
     }
 
-    /// How much memory a value of `value_len` bytes lacks even if everything else is evicted.
+    /// By how many bytes a value of `value_len` bytes would not fit even if everything else were
+    /// evicted.
     pub fn lacks_for(&self, value_len: usize) -> u64 {
         if value_len <= self.inline_len_max() || value_len > self.limits.value_len_max() {
             return 0;
@@ -273,8 +276,8 @@ impl<E: Effects> Engine<E> {
         ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(room)
     }
 
-    /// Evicts in up to `steps_max` bounded steps until the memory limit could be `bytes` lower. Returns by
-    /// how much it can be lower now without any other effect.
+    /// Evicts in up to `steps_max` bounded steps until the memory limit could be lowered by
+    /// `bytes`. Returns by how much it can be lowered now without further eviction.
     pub fn free_for_others(&mut self, bytes: u64, now_ms: u64, steps_max: usize) -> u64 {
         self.victim.is_stuck = false;
         for _ in 0..steps_max {
@@ -290,7 +293,8 @@ impl<E: Effects> Engine<E> {
         self.headroom().saturating_sub(needed)
     }
 
-    /// Makes room for memory outside of records and values. Returns whether there is enough.
+    /// Reserves memory that belongs to no item, such as codec contexts. Returns whether that
+    /// succeeded.
     pub(crate) fn make_room_beside(&mut self, bytes: u64, now_ms: u64) -> bool {
         self.gets_memory(bytes + self.segments.segment_len() as u64);
         self.victim.is_stuck = false;
@@ -303,8 +307,8 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Reclaims memory until the limit is kept. A removal may shrink a table, and the gap that this
-    /// leaves in the index counts as used for a while.
+    /// Reclaims memory until usage is within the limit. Even a removal can exceed it: it may shrink
+    /// a table, and the gap that this leaves in the index stays accounted for a while.
     #[inline]
     pub(crate) fn keep_within(&mut self, now_ms: u64) {
         while self.accounted_bytes() > self.most_bytes()
@@ -312,17 +316,17 @@ impl<E: Effects> Engine<E> {
         {}
     }
 
-    /// Makes room near the limit.
+    /// The slow path of `reserve`: reclaims memory near the limit.
     #[inline(never)]
     fn make_way(&mut self, need: &Need, now_ms: u64) -> Result<(), Refused> {
         self.victim.is_stuck = false;
-        // Data that was already removed frees memory sooner than a walk.
+        // Freeing data that was already removed is cheaper than scanning a segment.
         let waits = self.large.is_retiring() || self.index.is_draining();
         let scan_bytes = (need.record_len * CLEAN_PACE).min(STEP_BYTES_MAX);
         if waits || !self.walk(scan_bytes, now_ms) {
             self.reclaim_step(now_ms);
         }
-        // If the policy spares some items, the places of dead records may be the only room left.
+        // With protected items, dead records may be the only space left.
         self.segments.set_reuse(!self.policy.spares_nothing());
         if self.fits(need) {
             return Ok(());
@@ -336,7 +340,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Opens a segment for writing. The address space may be used up even if memory is not.
+    /// Opens a segment for writing. The address space may be exhausted even if memory is not.
     #[inline(never)]
     fn open_segment(&mut self, need: &Need, now_ms: u64) -> Result<(), Refused> {
         self.segments.now_ms = now_ms;
@@ -350,7 +354,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Makes sure that one more value can have a mapping of its own. Idle segments are released for
+    /// Ensures that one more value can have its own mapping, and releases idle segments to offset
     /// it.
     #[inline(never)]
     fn spare_mapping(&mut self, mapped_len: u64, now_ms: u64) -> Result<(), Refused> {
@@ -373,8 +377,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Refuses writes while more is held than a lowered limit and nothing can be evicted. Deletions
-    /// then bring the memory down to the limit.
+    /// Rejects writes while usage is above a lowered limit and nothing is evictable. Only deletions
+    /// can then bring usage down to the limit.
     #[inline(never)]
     fn refuse_beyond(&self, needed: u64) -> Result<(), Refused> {
         match self.may_any_go() || !self.is_beyond() {
@@ -383,7 +387,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Refuses a value that would not fit even if everything else were evicted: others have the memory.
+    /// Rejects a value that would not fit even if everything else were evicted, because other
+    /// shards have the memory.
     fn refuse_in_vain(&self, mapped_len: u64) -> Result<(), Refused> {
         let room = self.room_for_one(self.limits.memory_bytes_max);
         match mapped_len <= room + mapping_slack_max() as u64 {
@@ -404,13 +409,13 @@ impl<E: Effects> Engine<E> {
             || kind != Policy::NoEviction && self.index.own_deadlines() > 0
     }
 
-    /// Whether the item may be evicted: the policy allows it, and it is no copy.
+    /// Whether the item may be evicted: the policy allows it, and it is not in a replica slot.
     pub(super) fn may_go(&self, record: Record<'_>) -> bool {
         let is_copy = || self.index.is_copy((self.slot_of)(record.key()));
         self.policy.may_go(record) && !(self.policy.has_copies && is_copy())
     }
 
-    /// Whether there is room for `mapped_len` bytes beside records, and for a record of any length.
+    /// Whether `mapped_len` out-of-line bytes fit, together with a record of any length.
     fn fits_beside(&self, mapped_len: u64) -> bool {
         let record_len = self.segments.segment_len();
         self.fits(&Need { record_len, mapped_len, kept: self.kept_bytes() })
@@ -427,7 +432,7 @@ impl<E: Effects> Engine<E> {
                 growth += tail as u64;
             }
         }
-        // Once a lowered limit has been reached, writes must keep it.
+        // Once usage is down to a lowered limit, writes must respect it.
         let held = self.accounted_bytes();
         let limit = self.limits.memory_bytes_max;
         held + growth <= if held > limit { self.ceiling } else { limit }
@@ -439,7 +444,7 @@ impl<E: Effects> Engine<E> {
         self.accounted_bytes() + self.index.footprint.growth_max <= self.most_bytes()
     }
 
-    /// Whether more is held than the limit, because the limit was lowered.
+    /// Whether usage is above the limit, because the limit was lowered.
     pub(crate) fn is_beyond(&self) -> bool {
         self.accounted_bytes() > self.limits.memory_bytes_max
     }
@@ -455,18 +460,18 @@ impl<E: Effects> Engine<E> {
         self.limits.memory_bytes_max.saturating_sub(self.accounted_bytes())
     }
 
-    /// Whether less is free than a segment and what writes leave free.
+    /// Whether free memory is below the reserve plus one segment.
     pub fn lacks_segment(&self) -> bool {
         self.headroom() < self.reserve_bytes() + self.segments.segment_len() as u64
     }
 
-    /// Whether writes must make room ahead.
+    /// Whether writes must reclaim memory in advance.
     pub(crate) fn is_short(&self) -> bool {
         self.headroom() < self.reserve_bytes()
     }
 
-    /// Writes make room ahead when less than this is free. It is more than what they must leave for
-    /// survivors.
+    /// The low watermark: writes reclaim memory in advance when less than this is free. It exceeds
+    /// the evacuation reserve.
     #[inline]
     pub(crate) fn reserve_bytes(&self) -> u64 {
         let segment_len = self.segments.segment_len();
@@ -474,21 +479,21 @@ impl<E: Effects> Engine<E> {
         (whole + segment_len / RESERVE_SHARE) as u64 + self.index.footprint.growth_max
     }
 
-    /// Bytes that writes leave free for the survivors of a segment that is being emptied: a whole
-    /// segment if the policy spares some items, otherwise the end of one.
+    /// Bytes that writes leave free for the survivors of a segment being evacuated: a whole segment
+    /// with protected items, otherwise one segment tail.
     fn kept_bytes(&self) -> u64 {
         let segment_len = self.segments.segment_len() as u64;
         if self.policy.spares_nothing() { segment_len / SEGMENT_SHARE as u64 } else { segment_len }
     }
 
-    /// Extra bytes that emptying a segment may take for a moment: the longest record and the unused
-    /// end of another segment.
+    /// Extra bytes that an evacuation may need temporarily: the longest record and the unused tail
+    /// of another segment.
     fn survivors_bytes(&self) -> u64 {
         let longest = 2 * self.segments.segment_len() / SEGMENT_SHARE + BESIDE_LEN_MAX;
         2 * longest as u64
     }
 
-    /// Takes one bounded step towards using less memory. Returns whether it found anything to do.
+    /// Takes one bounded step to reduce memory usage. Returns whether there was work to do.
     pub(crate) fn reclaim_step(&mut self, now_ms: u64) -> bool {
         if self.large.is_retiring() {
             return self.free_large_step() > 0;
@@ -511,7 +516,7 @@ impl<E: Effects> Engine<E> {
             let evicted = if self.are_segments_coarse() {
                 self.reclaim_by_item(now_ms)
             } else if self.is_small() {
-                // Evict the least worthy item first, and compact its segment later.
+                // Evict the lowest-scored item first, and compact its segment later.
                 let is_wasteful = self.segments.totals().dead_bytes() > 2 * segment_len;
                 is_wasteful && self.compact_deadest(1) || self.evict_one(now_ms)
             } else {
@@ -526,8 +531,8 @@ impl<E: Effects> Engine<E> {
         self.seal_last()
     }
 
-    /// The order for policies that spare some items: first dead bytes, then segments that are worth
-    /// emptying, then single items.
+    /// The reclaim order with protected items: first dead bytes, then segments worth evacuating,
+    /// then individual items.
     fn reclaim_sparing(&mut self, now_ms: u64) -> bool {
         let (segment_len, totals) = (self.segments.segment_len(), self.segments.totals());
         let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / SPARING_DEAD_SHARE);
@@ -547,19 +552,18 @@ impl<E: Effects> Engine<E> {
         self.reclaim_step(now_ms) || self.reclaim_last()
     }
 
-    /// The last attempt before a write is refused because the policy spares all items that are
-    /// left.
+    /// The last resort before a write is rejected because all remaining items are protected.
     pub(crate) fn reclaim_last(&mut self) -> bool {
         !self.policy.spares_nothing() && self.compact_any()
     }
 
-    /// Begins to compact any segment for which that is worth the least bit.
+    /// Starts to compact any segment that would free even a little memory.
     fn compact_any(&mut self) -> bool {
         let dead_min = self.segments.segment_len() / BEFORE_REFUSAL_DEAD_SHARE;
         self.compact_deadest(dead_min) || self.compact_unsealed(dead_min)
     }
 
-    /// Seals and empties an open segment when no others are left.
+    /// Seals and evacuates an open segment when no others are left.
     fn seal_last(&mut self) -> bool {
         let mut queues = Queue::ALL.into_iter().rev();
         let sealed = queues.find_map(|queue| self.segments.seal(queue));
@@ -570,15 +574,15 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// One bounded step through retired tables.
+    /// Drains retired index tables by one bounded step.
     pub(crate) fn drain_step(&mut self) {
         let mut entries = Vec::new();
         let work = self.index.drain(|entry, serial| entries.push((entry.address(), serial)));
         for (at, serial) in entries {
             let (number, _) = self.segments.locate(at);
             let shape = self.segments.record(at).shape();
-            // The segment was reused, so it holds other records now. The old ones were buried when
-            // it was emptied.
+            // The segment was reused and contains other records now. The old ones were discarded
+            // when it was evacuated.
             if self.segments.segment(number).serial > serial || shape.is_dead() {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! What an engine would evict next. By this, several engines can evict as if they were one.
+//! An estimate of what an engine would evict next, which lets the shards of a node evict as if they
+//! were one cache.
 
 use core::cmp::Reverse;
 
@@ -10,24 +11,24 @@ use crate::limits::CUTOFF_SAMPLES;
 use crate::memory::Address;
 use crate::stats::Work;
 
-/// Differences in age up to this say nothing, and neither do larger ones up to half the age: both are
-/// estimates, and memory that moves costs evictions.
+/// Idle times that differ by less than this plus 50 % count as equal: both are estimates, and
+/// moving memory between shards costs evictions.
 const ALIKE_MS: u64 = 1000;
 
-/// The least worthy items of an engine.
+/// Describes an engine's next eviction candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outlook {
-    /// How much the policy wants to keep them, apart from their age.
+    /// Their score apart from age. Lower scores are evicted first.
     pub worth: u16,
-    /// How long they have not been used or, if the policy does not track that, how long they have been there.
+    /// Their idle time or, if the policy does not track that, how long they have been stored.
     pub idle_ms: u64,
 }
 
 impl Outlook {
-    /// Nothing is worth more.
+    /// The highest possible estimate.
     pub const BEST: Self = Self { worth: u16::MAX, idle_ms: 0 };
 
-    /// Whether an engine with this outlook should evict something rather than one with the other.
+    /// Whether an engine with this estimate should evict rather than one with `other`.
     pub fn is_clearly_below(&self, other: &Self) -> bool {
         let alike_ms = other.idle_ms.saturating_add(other.idle_ms / 2).saturating_add(ALIKE_MS);
         self.worth.saturating_add(1) < other.worth
@@ -59,7 +60,7 @@ impl<E: Effects> Engine<E> {
         let worth = match order {
             Order::Frequency => self.policy.lfu.counter(access) as u16,
             Order::Deadline => {
-                // Twice the life is worth one more.
+                // Each doubling of the remaining TTL adds one to the score.
                 let left_ms = record.deadline_ms().map(|it| it.get().saturating_sub(now_ms));
                 left_ms.map_or(u64::BITS, |ms| u64::BITS - ms.leading_zeros()) as u16
             }
@@ -67,7 +68,7 @@ impl<E: Effects> Engine<E> {
         };
         let idle_ms = match order {
             Order::Frequency => there_ms,
-            // An item that was used stays for another round.
+            // Each counted access keeps an item for another pass through its queue.
             Order::Queues => there_ms / (1 + u64::from(s3fifo::uses(access))),
             _ => self.policy.idle_ms(access, now_ms),
         };

@@ -9,12 +9,12 @@ use crate::stats::Work;
 
 /// `lru` uses one age class for survivors per this many segments in the memory limit.
 const SEGMENTS_PER_CLASS: u64 = 8;
-/// Most age classes for survivors.
+/// Maximum number of age classes for survivors.
 const CLASSES_MAX: u64 = 3;
 
 impl<E: Effects> Engine<E> {
     /// The queue for a record of `len` bytes that a command writes. `found` is the record that it
-    /// replaces. The caller has already made room in the queue of new items.
+    /// replaces. The caller has already reserved space in the queue of new items.
     #[inline(always)]
     pub(crate) fn queue_for_write(
         &mut self,
@@ -33,7 +33,7 @@ impl<E: Effects> Engine<E> {
         Queue::New
     }
 
-    /// Copies have a queue of their own.
+    /// Items of replica slots have their own queue.
     #[inline(never)]
     fn queue_by_role(&mut self, hash: KeyHash, len: usize) -> Queue {
         let margin = self.index.footprint.growth_max;
@@ -69,8 +69,8 @@ impl<E: Effects> Engine<E> {
         full && !self.policy.is_full
     }
 
-    /// The queue for a survivor from queue `own`: the one for items like it, or any other with
-    /// room.
+    /// The queue for a survivor from `source_queue`: the one for its class, or any other in which
+    /// it fits.
     pub(super) fn queue_for_survivor(
         &mut self,
         own: Queue,
@@ -95,7 +95,7 @@ impl<E: Effects> Engine<E> {
         others.find(|queue| self.segments.has_room(*queue, len))
     }
 
-    /// Whether `queue` has room for `len` bytes. Opens another segment if that leaves `margin`
+    /// Whether `len` bytes fit in `queue`. Opens another segment if that leaves `margin` bytes
     /// free.
     pub(super) fn has_room_or_opens(&mut self, queue: Queue, len: usize, margin: u64) -> bool {
         let after = self.accounted_bytes() + len as u64 + margin;
@@ -106,7 +106,7 @@ impl<E: Effects> Engine<E> {
         after + tail as u64 <= self.most_bytes() && self.segments.open_next(queue)
     }
 
-    /// Adds an evicted item to the ghost, which remembers about as many items as are stored.
+    /// Adds an evicted item to the ghost queue, which tracks about as many items as are stored.
     #[inline(never)]
     pub(super) fn remember(&mut self, hash: KeyHash, len: u64) {
         let (may_grow, items) = (self.has_margin(), self.index.items());

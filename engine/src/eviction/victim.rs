@@ -1,8 +1,8 @@
-//! Chooses the segment that is emptied next.
+//! Chooses the next segment to evacuate.
 //!
-//! A segment with enough dead bytes is compacted. Otherwise `lru` takes the segment whose records
-//! were last used longest ago, which its queues tell; the other policies sample. Each choice looks
-//! at the counters of a few hundred segments and at most `STEP_ITEMS_MAX` records, and makes room
+//! A segment with enough dead bytes is compacted. Otherwise `lru` takes the least recently used
+//! segment, which is at the head of one of its queues; the other policies sample. Each choice reads
+//! the counters of a few hundred segments and at most `STEP_ITEMS_MAX` records, and frees memory
 //! for a segment's worth of writes.
 
 use rand::Rng;
@@ -17,39 +17,38 @@ use crate::limits::{
 use crate::memory::{Queue, State};
 use crate::stats::Work;
 
-/// A segment with this share of dead bytes is compacted before another one is evicted.
+/// A segment of which 1/N is dead is compacted before items of another one are evicted.
 const COMPACT_SHARE: usize = 4;
-/// A segment that is due must free at least this share of itself.
+/// The least recently used segment must free at least 1/N of its size.
 const DUE_SHARE: usize = 8;
-/// A segment chosen by sampling must free at least this share of itself.
+/// A segment chosen by sampling must free at least 1/N of its size.
 const SAMPLED_SHARE: usize = 4;
-/// Sampled items are evicted with their segment if they are among the least worthy, one in this
-/// many.
+/// Items are evicted with their segment if their score is in the lowest 1/N of a sample.
 pub(super) const LAST_SHARE: usize = 8;
-/// Neighbouring entries read from one table when worths are sampled.
+/// Consecutive entries read from one table when scores are sampled.
 pub(super) const SAMPLE_RUN: usize = 8;
 
-/// Which records survive when their segment is emptied.
+/// Which records survive when their segment is evacuated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
     /// All of them: the segment is compacted.
     KeepAll,
-    /// Items worth more than this, and items that must not be evicted.
+    /// Items with a higher score than this, and protected items.
     EvictUpTo(u64),
     /// Under `s3fifo`, items used often enough; under `fifo`, none.
     ByUses,
 }
 
-/// The segment that is being emptied, and the state of the search for the next one.
+/// The segment being evacuated, and the state of the search for the next one.
 #[derive(Debug, Default)]
 pub(crate) struct Victim {
-    /// Stays in state `Emptying` until all of its records are dead or copied.
+    /// Stays in state `Evacuating` until all of its records are dead or copied.
     pub(super) emptied: Option<(u32, Rule)>,
     /// Segment number at which the next search begins.
     hand: usize,
-    /// There was no room for a survivor, so another attempt now would fail too.
+    /// A survivor did not fit, so another attempt now would fail too.
     pub(crate) is_stuck: bool,
-    /// Upkeep evicts nothing, because the memory limit is about to rise.
+    /// Maintenance evicts nothing, because the memory limit is about to rise.
     pub(crate) is_deferred: bool,
 }
 
@@ -59,21 +58,21 @@ impl Victim {
     }
 }
 
-/// How much memory a segment would free if its least worthy items were evicted.
+/// How much memory a segment would free if its lowest-scored items were evicted.
 #[derive(Clone, Debug)]
 struct Prospect {
     number: u32,
     used: usize,
     live: usize,
-    /// Worths of a sample of its evictable live records.
+    /// Scores of a sample of its evictable live records.
     worths: Vec<u64>,
     /// Number of live records sampled.
     seen: usize,
 }
 
 impl<E: Effects> Engine<E> {
-    /// Chooses a segment and begins to empty it: one with enough dead bytes, otherwise one whose
-    /// items are worth little. Returns whether there is one.
+    /// Chooses a segment and starts to evacuate it: one with enough dead bytes, otherwise one with
+    /// low-scored items. Returns whether there is one.
     pub(super) fn choose_victim(&mut self) -> bool {
         let candidates = self.candidates();
         let Some((deadest, dead)) = self.deadest(&candidates) else { return false };
@@ -91,7 +90,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The segment whose records were last used longest ago.
+    /// Chooses the least recently used segment.
     fn choose_due(&mut self) -> bool {
         let heads = Queue::ALL.into_iter().filter_map(|queue| self.segments.oldest_of(queue));
         let may_pay = |number: &u32| {
@@ -115,13 +114,14 @@ impl<E: Effects> Engine<E> {
         self.empty(number, Rule::EvictUpTo(cutoff))
     }
 
-    /// Chooses the segment that frees the most memory for the least worth, by sampling. If the
-    /// policy spares some items, the segment must free enough to be worth the copying.
+    /// Samples for the segment that frees the most memory by evicting low-scored items. With
+    /// protected items, it must free enough to justify the copying.
     fn choose_sampled(&mut self, mut shortlist: Vec<u32>, deadest: u32) -> bool {
         let mut work = Work::default();
         let cutoff = self.cutoff(&mut work);
         // Compare the oldest segments, some others at random, and the one with the most dead bytes.
-        // Segments of copies have little to evict, unless their slots are no copies any more.
+        // Segments of the replica queue have little to evict, unless their slots have been
+        // promoted.
         shortlist.sort_unstable_by_key(|number| {
             let segment = self.segments.segment(*number);
             (segment.queue == Queue::Copies, segment.serial)
@@ -134,7 +134,7 @@ impl<E: Effects> Engine<E> {
         shortlist.push(deadest);
         let prospects = shortlist.into_iter();
         let prospects = prospects.map(|it| self.prospect(it, VICTIM_SAMPLES_MAX, &mut work));
-        // Where copies are in the way, a segment of other items is worth emptying in any case.
+        // With replica slots, a segment that is mostly evictable qualifies regardless of scores.
         let (spares_nothing, has_copies) = (self.policy.spares_nothing(), self.policy.has_copies);
         let worthwhile = |it: &Prospect| {
             spares_nothing
@@ -171,16 +171,16 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Starts to empty the sealed segment `number`. `rule` says which items survive.
+    /// Starts to evacuate the sealed segment `number`. `rule` decides which items survive.
     pub(super) fn empty(&mut self, number: u32, rule: Rule) -> bool {
-        debug_assert!(!self.victim.is_any(), "one at a time");
+        debug_assert!(!self.victim.is_any(), "only one segment is evacuated at a time");
         self.policy.is_full = true;
         self.segments.start_emptying(number);
         (self.victim.emptied, self.victim.is_stuck) = (Some((number, rule)), false);
         true
     }
 
-    /// Stops emptying the segment, because there is no room for a survivor.
+    /// Aborts the evacuation, because a survivor does not fit.
     pub(super) fn give_up(&mut self) {
         self.victim.is_stuck = true;
         if let Some((number, _)) = self.victim.emptied.take() {
@@ -188,19 +188,19 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Whether there is room for the survivors that must not be evicted.
+    /// Whether there is enough free memory for protected survivors.
     fn survivors_fit(&self) -> bool {
         let room = self.accounted_bytes() + self.survivors_bytes() <= self.most_bytes();
         self.policy.spares_nothing() || room && !self.victim.is_stuck
     }
 
-    /// The next few hundred sealed segments; none if there is no room for their survivors.
+    /// The next few hundred sealed segments; none if their survivors would not fit.
     fn candidates(&mut self) -> Vec<u32> {
         let (count, hand) = (self.segments.count(), self.victim.hand);
         if !self.survivors_fit() {
             return Vec::new();
         }
-        // The segment that a queue is being walked through will soon be free anyway.
+        // The segment at the head of a scanned queue will soon be free anyway.
         let is_walked = |number: u32| {
             let queue = self.segments.segment(number).queue;
             self.policy.walks_queues() && self.segments.oldest_of(queue) == Some(number)
@@ -222,8 +222,8 @@ impl<E: Effects> Engine<E> {
         candidates.iter().map(dead).max_by_key(|(_, dead)| *dead)
     }
 
-    /// Items worth at most this are evicted with their segment. Estimated from samples of the whole
-    /// store.
+    /// The score up to which items are evicted with their segment, estimated by sampling the whole
+    /// dataset.
     pub(super) fn cutoff(&mut self, work: &mut Work) -> u64 {
         let mut worths = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
@@ -254,13 +254,13 @@ impl<E: Effects> Engine<E> {
 }
 
 impl Prospect {
-    /// Bytes that are freed if items worth at most `cutoff` are evicted.
+    /// Bytes freed if items with a score of at most `cutoff` are evicted.
     fn reclaimed(&self, cutoff: u64) -> usize {
         let going = self.worths.iter().filter(|worth| **worth <= cutoff).count();
         self.used - self.live + (self.live * going).checked_div(self.seen).unwrap_or(0)
     }
 
-    /// Raises `cutoff` until at least one part in `share` of the segment is freed.
+    /// Raises `cutoff` until at least 1/`share` of the segment is freed.
     fn cutoff_for(&mut self, cutoff: u64, share: usize) -> u64 {
         let wanted = self.used / share;
         if self.reclaimed(cutoff) >= wanted || self.worths.is_empty() {
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_items_go_as_give_enough() {
+    fn the_cutoff_rises_until_enough_is_freed() {
         let prospect = |live, worths: &[u64]| {
             let (worths, seen) = (worths.to_vec(), worths.len());
             Prospect { number: 1, used: 1000, live, worths, seen }

@@ -1,8 +1,8 @@
-//! Walks through segments record by record. Each record is either removed or copied out.
+//! Scans segments record by record. Each record is either removed or copied out.
 //!
-//! A segment that is being emptied is walked from front to end. `fifo` and `s3fifo` walk their
-//! queues of segments in the same way, without choosing a victim, so they always know which item is
-//! the oldest, whether items or bytes are limited. Each record is visited once per round.
+//! A segment being evacuated is scanned from start to end. `fifo` and `s3fifo` scan their queues of
+//! segments in the same way, without choosing a victim, so they always know the oldest item, under
+//! both an item limit and a memory limit. Each record is visited once per pass.
 
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
@@ -23,12 +23,12 @@ enum Fate {
     Copied,
     /// It belonged to a flushed slot or database.
     Buried,
-    /// It must not be evicted and there is no room to copy it, so the walk stops before it.
+    /// It is protected and there is no space to copy it to, so the walk stops before it.
     Stuck,
 }
 
 impl<E: Effects> Engine<E> {
-    /// Prefetches the index entries of the records that the next step will walk past.
+    /// Prefetches the index entries of the records that the next step will scan.
     pub(super) fn prefetch_walk(&self) {
         let Some((number, _)) = self.victim.emptied else { return };
         if self.index.items() < PREFETCH_WALK_ITEMS_MIN {
@@ -42,8 +42,8 @@ impl<E: Effects> Engine<E> {
         self.index.prefetch(hashes.iter().copied());
     }
 
-    /// Walks past up to `scan_bytes` of records, in the segment that is being emptied or in the
-    /// queue that is due. Returns whether there were any.
+    /// Scans up to `scan_bytes` of records, in the segment being evacuated or in the queue that is
+    /// due. Returns whether there were any.
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         let (mut work, mut scanned) = (Work::default(), 0);
         let mut is_retiring = self.large.is_retiring();
@@ -78,7 +78,7 @@ impl<E: Effects> Engine<E> {
         false
     }
 
-    /// The next record, and the rule that decides about it.
+    /// The next record, and the rule that applies to it.
     #[inline(always)]
     fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, Rule)> {
         let Some((number, rule)) = self.victim.emptied else {
@@ -94,7 +94,7 @@ impl<E: Effects> Engine<E> {
         None
     }
 
-    /// Evicts, copies or buries the live record at the front of its segment.
+    /// Evicts, copies or discards the live record at the front of its segment.
     #[inline(always)]
     fn walk_past(
         &mut self,
@@ -111,7 +111,8 @@ impl<E: Effects> Engine<E> {
             (is_own && self.policy.is_evictable(record), self.policy.worth(record));
         let (number, offset) = self.segments.locate(at);
         let queue = self.segments.segment(number).queue;
-        // In every case the record will be dead here, because a copy is accounted at its new place.
+        // The record ends up dead here in every case, because a survivor is accounted at its new
+        // address.
         self.segments.set_front(number, offset + len);
         if self.is_retired(hash, at) {
             // Its database or slot was flushed, but the drain has not reached this record yet.
@@ -142,13 +143,13 @@ impl<E: Effects> Engine<E> {
             self.remember(hash, len as u64);
         }
         self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
-        // No place before the front is used again.
+        // Records in the front are never reused, so skip the free list.
         self.segments.mark_dead(at, number, len);
         Fate::Gone
     }
 
-    /// Copies a survivor to a queue with room for it. Returns whether there was one. A separate function keeps
-    /// evictions short.
+    /// Copies a survivor to a queue in which it fits. Returns whether there was one. A separate
+    /// function keeps the eviction path short.
     #[inline(never)]
     fn copy_out(
         &mut self,
@@ -180,13 +181,14 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Moves the record behind all others if it is that of the growing collection. Returns whether it did.
+    /// Moves the record to the tail of a queue if it belongs to the growing collection. Returns
+    /// whether it did.
     #[cold]
     #[inline(never)]
     fn requeue_growing(&mut self, at: Address, hash: KeyHash, from: Queue) -> bool {
         let record = self.segments.record(at);
         let (len, order) = (record.shape().len(), self.policy.kind.order());
-        // Under `s3fifo`, a queue that has nothing else could stay the one that is due.
+        // Under `s3fifo`, a queue that contains nothing else could stay due forever.
         let is_promoted = order == Order::Queues && from == Queue::New;
         let queue = if is_promoted { Queue::Survivors } else { Queue::New };
         if !self.policy.is_growing(record) || !self.has_room_or_opens(queue, len, 0) {

@@ -1,8 +1,9 @@
-//! Expiry of single fields of hashes.
+//! Expiry of hash fields (`HEXPIRE`).
 //!
-//! Their deadlines lie in the hashes, in wall time, as files and clients have them. A hint says when to look at a hash
-//! next. Each hash whose fields expire has one that comes no later than the first of its deadlines. Hints of removed
-//! hashes and later ones of the same hash stay until they are due, or until there are too many.
+//! Field expiry times are stored in the hashes, in wall-clock time, as on disk and on the wire. A
+//! hint schedules the next check of a hash. Each hash with expiring fields has a hint that is due
+//! no later than its earliest field. Stale hints, for removed hashes or superseded times, stay
+//! until they are due or until there are too many.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -18,24 +19,24 @@ use crate::memory::{Address, Meta};
 use crate::ops::{Edit, ValueRef};
 use crate::stats::Work;
 
-/// What changes are told as that remove expired fields.
+/// The keyspace event for the removal of expired fields.
 pub const FIELDS_EXPIRED: &str = "hexpired";
 
-/// What a hint takes in the tree, with a share of the free places there.
+/// Memory per hint in the B-tree, including its share of unused capacity.
 const HINT_BYTES: usize = 32;
-/// When to look again at a hash whose fields could not be removed.
+/// Retry interval for a hash whose fields could not be removed.
 const RETRY_MS: u64 = 1000;
 
-/// A time, and the hash to look at then.
+/// A due time, and the key hash to check then.
 type Hint = (u64, KeyHash);
 
-/// When to look at which hash, in wall time.
+/// The schedule of hashes to check, in wall-clock time.
 #[derive(Debug, Default)]
 pub(crate) struct FieldHints {
     hints: BTreeSet<Hint>,
-    /// How many there were after the last sweep.
+    /// Number of hints after the last sweep.
     kept: usize,
-    /// What the current sweep has reached.
+    /// Position of the current sweep.
     swept: Option<Hint>,
 }
 
@@ -51,7 +52,7 @@ impl FieldHints {
 }
 
 impl<E: Effects> Engine<E> {
-    /// The time that clients and files mean.
+    /// Converts engine time to wall-clock time, which clients and files use.
     fn wall_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_add_signed(self.ahead_ms)
     }
@@ -62,7 +63,7 @@ impl<E: Effects> Engine<E> {
         Some(due_ms.saturating_add_signed(self.ahead_ms.saturating_neg()))
     }
 
-    /// Watches the fields of a hash that is about to be written with these bytes.
+    /// Schedules field expiry for a hash that is about to be written with these bytes.
     #[inline(never)]
     pub(crate) fn watch_fields(&mut self, item: &NewItem<'_>, flat: &[u8]) {
         let next_ms = match &item.value {
@@ -75,7 +76,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Watches the fields of a hash whose first deadline was another one before.
+    /// Adds a hint if a hash's earliest field expiry has moved earlier.
     pub(crate) fn watch_fields_from(
         &mut self,
         hash: KeyHash,
@@ -94,7 +95,7 @@ impl<E: Effects> Engine<E> {
         self.ask_fields(at, |fields| fields.next_deadline_ms()).flatten()
     }
 
-    /// Asks the hash at this address, if it is one.
+    /// Calls `read` with a view of the item at this address, if it is a hash.
     fn ask_fields<T>(&self, at: Address, ask: impl FnOnce(&View<'_>) -> T) -> Option<T> {
         let item = self.item(at);
         (item.tag == Kind::Hash.tag()).then(|| match item.value {
@@ -103,8 +104,8 @@ impl<E: Effects> Engine<E> {
         })
     }
 
-    /// Removes some of the fields of a hash that have expired. Returns how many; 0 only if there are none, or if they
-    /// cannot be removed now. Copies wait for their primary's word.
+    /// Removes some of a hash's expired fields. Returns how many; 0 only if there are none, or if
+    /// they cannot be removed now. A replica waits for its primary to remove them.
     pub fn expire_fields(&mut self, key: &Key<'_>, now_ms: u64) -> usize {
         let found = self.find(key).filter(|_| !self.is_copy(key.slot) && !self.is_expiry_paused);
         let Some(at) = found.filter(|at| !self.segments.record(*at).is_expired(now_ms)) else {
@@ -155,7 +156,7 @@ impl<E: Effects> Engine<E> {
         hints > 0
     }
 
-    /// The items with this hash, of which there is hardly ever more than one.
+    /// The items with this key hash. There is almost always at most one.
     fn items_of(&self, hash: KeyHash) -> Vec<Address> {
         let mut found = Vec::new();
         if let Some(tree) = self.index.tree(hash.store, hash.slot) {
@@ -171,7 +172,8 @@ impl<E: Effects> Engine<E> {
         self.items_of(hash).into_iter().filter_map(|at| self.next_field_ms(at)).min()
     }
 
-    /// Corrects a few hints once there are twice as many as after the last time. Returns whether it did anything.
+    /// Sweeps a few stale hints once their number has doubled since the last sweep. Returns whether
+    /// it did anything.
     pub(crate) fn sweep_fields_step(&mut self) -> bool {
         let FieldHints { hints, kept, swept } = &self.field_hints;
         if swept.is_none() && hints.len() <= 2 * kept + WHEEL_STALE_MAX as usize {

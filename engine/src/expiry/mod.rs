@@ -1,9 +1,10 @@
-//! Expiry: removes items whose deadline has passed.
+//! Active expiry: removes expired items.
 //!
-//! The wheel says where to look, so expiry never searches through live items. Each entry that comes
-//! due is looked up in the index: expired items are removed, the others are watched further. Every
-//! item with a deadline has a wheel entry with its mark that comes due no later than the deadline's
-//! tick. Expired copies wait for their primary's word and are watched on.
+//! The timing wheel yields the candidates, so expiry never scans live items. Each entry that comes
+//! due is looked up in the index: expired items are removed, the others are rescheduled. Invariant:
+//! every item with a TTL has a wheel entry with its mark that comes due no later than the tick of
+//! its expiry time. Expired items of replica slots are rescheduled until their primary removes
+//! them.
 
 mod fields;
 mod wheel;
@@ -21,15 +22,15 @@ use crate::limits::{DATABASES_MAX, STEP_ITEMS_MAX, WHEEL_STALE_MAX};
 use crate::memory::{Address, prefetch};
 use crate::stats::Work;
 
-/// Wheel entries per expiry step. One entry may stand for several items.
+/// Wheel entries per expiry step. One entry may match several items.
 const EXPIRY_STEP_ENTRIES: usize = STEP_ITEMS_MAX / 16;
-/// Interval at which an expired copy is looked at again. Usually its primary has removed it by then,
-/// but this node may also have become the primary.
+/// Interval at which an expired item of a replica slot is rechecked. Usually its primary has
+/// removed it by then, but this node may have been promoted.
 const EXPIRED_COPY_MS: u64 = 16_000;
 
 impl<E: Effects> Engine<E> {
-    /// Stops or resumes the removal of expired keys and fields by reads, which still do not see them. The caller stops
-    /// active expiry by not calling [`Engine::maintain`].
+    /// Pauses or resumes lazy expiry of keys and fields. Reads still hide expired ones. The caller
+    /// pauses active expiry by not calling [`Engine::maintain`].
     pub fn pause_expiry(&mut self, is_paused: bool) {
         self.is_expiry_paused = is_paused;
     }
@@ -39,7 +40,7 @@ impl<E: Effects> Engine<E> {
         let mut due = Vec::new();
         let look = |watch, mark| due.push((watch, mark));
         let handled = self.wheel.step(now_ms, EXPIRY_STEP_ENTRIES, look);
-        // Touch the buckets first, then the records, so that the cache misses of many entries
+        // Prefetch the buckets first, then the records, so that the cache misses of many entries
         // overlap.
         for (watch, _) in &due {
             for_each_tree(&self.index, *watch, |_, tree| {
@@ -61,8 +62,7 @@ impl<E: Effects> Engine<E> {
         handled > 0
     }
 
-    /// Removes an expired item. An item that is not expired is watched further if the entry was its
-    /// newest.
+    /// Removes an expired item. An unexpired item is rescheduled if the entry was its newest.
     fn look_at(&mut self, hash: KeyHash, at: Address, mark: Mark, now_ms: u64) {
         let record = self.segments.record(at);
         // Another entry in this step may have removed it already.
@@ -105,7 +105,7 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-/// Visits the items that a wheel entry may stand for: those in its slot whose fragments start with
+/// Visits the items that a wheel entry may refer to: those in its slot whose fragments start with
 /// its prefix.
 fn for_each_meant(index: &Index, watch: Watch, mut visit: impl FnMut(KeyHash, Address)) {
     for_each_tree(index, watch, |store, tree| {

@@ -1,7 +1,7 @@
-//! The timing wheel, which tells expiry where to look and when.
+//! A hierarchical timing wheel that schedules expiry checks.
 //!
 //! It has seven levels of 64 buckets, and a bucket of level `n` covers 64^n ticks of 1024 ms. An
-//! entry takes five bytes and says only where to look:
+//! entry takes five bytes and only identifies a range of the index:
 //!
 //! ```text
 //!  39        26 25                        0
@@ -10,14 +10,14 @@
 //! └────────────┴───────────────────────────┘
 //! ```
 //!
-//! An item may have several entries, of which only the newest counts. To find that one, the item
-//! keeps a *mark*: the newest entry's bucket within its level, and the round of the sweep. `push`
-//! returns the mark. When an entry comes due, the caller pushes again for each item that still has
-//! its mark and has not expired. So an item is looked at once per level on its way down.
+//! An item may have several entries, of which only the newest counts. To identify that one, the
+//! item stores a *mark*: the newest entry's bucket within its level, and the round of the sweep.
+//! `push` returns the mark. When an entry comes due, the caller pushes again for each unexpired
+//! item that still has its mark. So an item is checked once per level as it cascades down.
 //!
 //! Levels come due in ascending order, and the sweep visits them in the same order. If two entries
-//! have the same mark, the sweep therefore keeps the one that comes due first. An entry is handed
-//! out when its bucket's range begins or, on the lowest level, one tick later.
+//! have the same mark, the sweep therefore keeps the one that comes due first. An entry fires when
+//! its bucket's range begins or, on the lowest level, one tick later.
 
 use crate::key::KeyHash;
 use crate::limits::{FRAGMENT_BITS, SLOT_COUNT, WHEEL_LEVELS, WHEEL_TICK_MS};
@@ -35,7 +35,7 @@ const CHUNK_ENTRIES: usize = 100;
 const _: () = assert!(SLOT_COUNT.ilog2() + PREFIX_BITS == 8 * ENTRY_LEN as u32);
 const _: () = assert!(MARK_BITS == DIGIT_BITS + 1);
 
-/// Where to look for items that may have expired.
+/// Identifies the part of the index to check for expired items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Watch {
     pub(crate) slot: u16,
@@ -47,7 +47,7 @@ impl Watch {
         Self { slot: hash.slot, prefix: hash.fragment >> SUFFIX_BITS }
     }
 
-    /// The fragments that this entry may stand for.
+    /// The fragments that this entry may refer to.
     pub(crate) fn fragments(self) -> core::ops::Range<u32> {
         self.prefix << SUFFIX_BITS..(self.prefix + 1) << SUFFIX_BITS
     }
@@ -64,7 +64,7 @@ impl Watch {
     }
 }
 
-/// What an item keeps to recognise its newest entry: `round:1 | digit:6`.
+/// What an item stores to recognise its newest entry: `round:1 | digit:6`.
 pub(crate) type Mark = u8;
 
 fn mark_of(digit: usize, round: usize) -> Mark {
@@ -88,15 +88,15 @@ struct Bucket {
 /// A bucket's entries, split by the sweep's round in which they were pushed or kept.
 type Rounds = [Bucket; 2];
 
-/// All deadlines of one engine.
+/// The timing wheel of one engine.
 #[derive(Debug)]
 pub(crate) struct Wheel {
     levels: Box<[[Rounds; BUCKETS]; WHEEL_LEVELS]>,
-    /// Bit sets of the buckets that hold entries, one per level.
+    /// Bitmaps of the non-empty buckets, one per level.
     filled: [u64; WHEEL_LEVELS],
     /// All ticks before this one have been handled.
     tick: u64,
-    /// The bucket that is being handed out, and its digit.
+    /// The bucket being drained, and its digit.
     due: Rounds,
     due_digit: usize,
     entries: u64,
@@ -134,7 +134,7 @@ impl Wheel {
         self.chunks * size_of::<Chunk>()
     }
 
-    /// Watches an item until `deadline_ms`. Returns the mark that the item must keep.
+    /// Schedules a check at `expires_at_ms`. Returns the mark that the item must store.
     pub(crate) fn push(&mut self, watch: Watch, deadline_ms: u64, now_ms: u64) -> Mark {
         if self.entries == 0 {
             self.tick = self.tick.max(now_ms / WHEEL_TICK_MS);
@@ -160,8 +160,8 @@ impl Wheel {
         self.filled[level] |= 1 << digit;
     }
 
-    /// Advances towards `now_ms`. `look` gets at most `budget` due entries, each with the mark of
-    /// the items it stands for. Returns their number.
+    /// Advances towards `now_ms`. `on_due` receives at most `budget` due entries, each with the
+    /// mark of the items it refers to. Returns their number.
     pub(crate) fn step(
         &mut self,
         now_ms: u64,
@@ -218,7 +218,7 @@ impl Wheel {
         self.due.iter().any(|bucket| bucket.head.is_some())
     }
 
-    /// Advances the clock to `now` if nothing is due before it, so that new entries are placed
+    /// Advances the clock to `now` if nothing is due before it, so that new entries are bucketed
     /// relative to `now`.
     fn skip_to(&mut self, now: u64) {
         let next = self.next_filled().map_or(now, |(tick, _)| tick);
@@ -259,8 +259,8 @@ impl Wheel {
     }
 
     /// Continues the sweep over up to `budget` entries that this round has not kept yet. `keep`
-    /// gets an entry, the mark of the items that it may stand for, and the mark that they get if it
-    /// is kept. It returns whether to keep the entry. After a whole round there are no more entries
+    /// receives an entry, the mark of the items that it may refer to, and their new mark if it is
+    /// kept, and returns whether to keep the entry. After a full round there are no more entries
     /// than items. Returns the number of entries and buckets visited.
     pub(crate) fn sweep(
         &mut self,
@@ -337,7 +337,7 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
     const START_MS: u64 = 1_800_000_000_123;
 
-    /// A wheel and the items that it watches: deadline and mark by number.
+    /// A wheel and its items: expiry time and mark by item number.
     struct Watched {
         wheel: Wheel,
         items: HashMap<u32, (u64, Mark)>,
@@ -364,7 +364,7 @@ mod tests {
             self.items.insert(number, (deadline_ms, mark));
         }
 
-        /// Turns the wheel and pushes items again whose deadline is still ahead.
+        /// Advances the wheel and reschedules the items that have not expired.
         fn turn(&mut self, now_ms: u64) {
             let mut looked = Vec::new();
             while self.wheel.step(now_ms, 100, |watch, mark| looked.push((watch, mark))) > 0 {
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn every_deadline_is_met_within_a_tick() {
+    fn every_item_expires_within_a_tick() {
         let (mut rng, mut watched) = (SmallRng::seed_from_u64(3), Watched::new());
         let mut now_ms = START_MS;
         for _ in 0..3000 {
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_met_when_they_change_and_stale_entries_are_swept() {
+    fn items_expire_on_time_after_ttl_changes_and_sweeps() {
         for seed in 0..8 {
             let (mut rng, mut watched) = (SmallRng::seed_from_u64(seed), Watched::new());
             let mut now_ms = START_MS;
@@ -433,7 +433,7 @@ mod tests {
                 let number = rng.random_range(0..200);
                 let deadline_ms = now_ms + delay(&mut rng);
                 match watched.items.get_mut(&number) {
-                    // A later deadline keeps the entry; an earlier one needs a new entry.
+                    // A later expiry time keeps the entry; an earlier one needs a new entry.
                     Some(item) if item.0 <= deadline_ms && rng.random_bool(0.5) => {
                         item.0 = deadline_ms;
                     }
@@ -450,7 +450,7 @@ mod tests {
                 }
                 watched.sweep(rng.random_range(0..40));
             }
-            // After two rounds without a change, every remaining entry stands for an item.
+            // After two rounds without a change, every remaining entry refers to an item.
             (0..100).for_each(|_| watched.sweep(200));
             assert!(watched.wheel.entries() <= watched.items.len() as u64);
             watched.turn(now_ms + 500 * DAY_MS);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_looked_at_once_a_level_before_its_deadline() {
+    fn an_item_is_checked_once_per_level() {
         let mut watched = Watched::new();
         for i in 0..1000_u32 {
             watched.push(i, START_MS + u64::from(i) * 100_000, START_MS);
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_of_the_sweep_drops_what_watches_no_item() {
+    fn a_sweep_round_drops_stale_entries() {
         let mut watched = Watched::new();
         for i in 0..10_000 {
             watched.push(i, START_MS + u64::from(i) * 77_777, START_MS);

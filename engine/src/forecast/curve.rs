@@ -1,26 +1,26 @@
-//! Sampled reads by their distance, and the hits that follow from them.
+//! Histograms of reuse distances, and the hit curves derived from them.
 //!
-//! A sample may have a hot key too many or too few. So a curve begins with the real hits, and takes from the sample only
-//! what another size would gain or lose.
+//! A sample may over- or underrepresent hot keys. So a curve is anchored at the actual hits, and
+//! takes from the sample only what another size would gain or lose.
 
 use serde::{Deserialize, Serialize};
 
 const BUCKETS_PER_DOUBLING: u32 = 8;
 /// Enough for a tebibyte.
 const BUCKETS: usize = 40 * BUCKETS_PER_DOUBLING as usize;
-/// Chance explains if the sample has this share more or fewer misses than it should. The rest are those of hot keys that do
-/// not exist.
+/// Sampling noise explains up to this relative error in the sample's misses. Any further misses are
+/// attributed to hot keys that do not exist.
 const NOISE_MAX: f32 = 0.15;
 
 /// The memory of [`Distances`].
 pub(super) const BYTES: usize = BUCKETS * size_of::<Reads>();
 
-/// Sizes of a cache, ascending, each with the number of reads that would hit.
+/// Cache sizes in ascending order, each with the number of reads that would hit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Curve(Vec<(f32, f32)>);
 
 impl Curve {
-    /// The hits at any size.
+    /// The hits at `size`, interpolated linearly.
     pub fn at(&self, size: f32) -> f32 {
         let (below, above) = self.0.split_at(self.0.partition_point(|point| point.0 < size));
         let (from, least) = below.last().copied().unwrap_or_default();
@@ -35,7 +35,7 @@ impl Curve {
     }
 }
 
-/// Reads by what really became of them.
+/// Reads by their actual outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reads {
     pub(super) hits: f32,
@@ -80,7 +80,7 @@ impl Distances {
         self.buckets.iter_mut().chain([&mut self.hopeless])
     }
 
-    /// The curve of the `real` reads, of which these are a sample.
+    /// The curve of the `actual` reads, of which these are a sample.
     pub(super) fn curve(&self, real: Reads) -> Curve {
         let sum = |of: fn(&Reads) -> f32| self.buckets.iter().map(of).sum::<f32>();
         let sampled_misses = sum(|it| it.misses) + self.hopeless.misses;

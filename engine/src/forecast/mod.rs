@@ -1,17 +1,18 @@
-//! The forecast: how many reads would hit with more or less memory.
+//! Hit-ratio curves (miss-ratio curves): how many reads would hit with more or less memory.
 //!
-//! Under LRU a read hits if the cache holds everything that was used since its key was used last: the key's *reuse
-//! distance*. The engine measures it for a sample of the keys, which it goes on following after they were evicted
-//! (SHARDS: Waldspurger and others, FAST '15). What was deleted or has expired misses at any size.
+//! Under LRU, a read hits if the cache can fit everything accessed since the key's last access: its
+//! *reuse distance*. The engine measures that for a sample of the keys, which it keeps tracking
+//! after they are evicted (SHARDS: Waldspurger et al., FAST '15). Deleted and expired keys miss at
+//! any size.
 //!
-//! | module | |
+//! | module | purpose |
 //! |---|---|
-//! | `stack` | the sampled keys in the order of their use |
-//! | `curve` | reads by distance, and the hits that follow from them |
-//! | `prefixes` | memory and reads by the beginnings of keys |
+//! | `stack` | the LRU stack of sampled keys |
+//! | `curve` | reads by reuse distance, and the resulting curves |
+//! | `prefixes` | memory and reads by key prefix |
 //!
-//! Keys outside the sample cost one comparison. If there are few keys, most are inside, so the forecast rests for the
-//! remainder of a minute in which it has followed `USES_PER_ROUND_MAX` uses.
+//! Keys outside the sample cost one comparison. With few keys, most are sampled, so tracking pauses
+//! for the rest of any minute in which it has seen `USES_PER_ROUND_MAX` accesses.
 
 mod curve;
 mod prefixes;
@@ -33,44 +34,48 @@ use crate::stats::Stats;
 
 const ROUND_MS: u64 = 60_000;
 const USES_PER_ROUND_MAX: u32 = 1 << 17;
-/// What a round leaves of the weight of earlier reads: half after ten rounds.
+/// Decay of earlier reads per round, for a half-life of ten rounds.
 const FADE: f32 = 0.933;
 
-/// What one engine can say about its recent reads.
+/// One engine's estimate of its hit ratio at other sizes, from its recent reads. `MEMORY FORECAST`
+/// returns it as JSON, so the serialised field names are fixed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Forecast {
-    /// The reads that it rests on. Older ones count for less than one.
+    /// The number of reads behind the estimate, exponentially decayed.
     pub reads: f32,
-    /// Those that have hit.
+    /// Of those, the hits.
     pub hits: f32,
-    /// The hits with room for so many bytes of items.
+    /// Hits by capacity in bytes.
     pub by_bytes: Curve,
-    /// The hits with room for so many items.
+    /// Hits by capacity in items.
     pub by_items: Curve,
-    /// What the items take now.
+    /// Current memory usage of the items.
     pub bytes: u64,
-    /// How many items there are.
+    /// Current number of items.
     pub items: u64,
-    /// Those that are copies of another node's. The curves leave them out.
+    /// Of those, the items in replica slots. The curves exclude them.
+    #[serde(rename = "copies")]
     pub copies: u64,
-    /// What the keys that were used would take if none had been evicted.
+    /// The working set: memory that the accessed keys would take if none had been evicted.
+    #[serde(rename = "wanted_bytes")]
     pub wanted_bytes: u64,
-    /// How many these are.
+    /// The working set in items.
+    #[serde(rename = "wanted_items")]
     pub wanted_items: u64,
-    /// Memory and reads by the beginnings of keys.
+    /// Memory and reads by key prefix.
     pub prefixes: Vec<Prefix>,
 }
 
-/// What an engine notes for its forecast.
+/// Tracks the reuse distances of sampled keys.
 #[derive(Debug, Default)]
 pub(crate) struct Forecaster {
-    /// The bound of the stack; 0 while the forecast rests.
+    /// The stack's sampling threshold; 0 while tracking is paused.
     bound: u32,
     uses_left: u32,
     round_ends_ms: u64,
     /// The engine's hits and misses when `reads` was last brought up to date.
     counted: (u64, u64),
-    /// All reads outside the rests, sampled or not.
+    /// All reads while tracking was not paused, sampled or not.
     reads: Reads,
     stack: Stack,
     by_bytes: Distances,
@@ -79,19 +84,19 @@ pub(crate) struct Forecaster {
 }
 
 impl Forecaster {
-    /// Whether uses of a key with this hash must be noted.
+    /// Whether a key with this hash fragment is in the sample.
     #[inline(always)]
     pub(crate) fn follows(&self, fragment: u32) -> bool {
         fragment < self.bound
     }
 
-    /// Forgets all reads, as the engine's counters do.
+    /// Clears all read counts, along with the engine's counters.
     pub(crate) fn reset(&mut self) {
         self.fade(0.0);
         (self.counted, self.round_ends_ms) = ((0, 0), 0);
     }
 
-    /// Forgets the keys of a store.
+    /// Drops the keys of a flushed store.
     pub(crate) fn flushed(&mut self, store: u8) {
         self.stack.retain(|hash| hash.store != store);
         self.round_ends_ms = 0;
@@ -133,7 +138,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Notes a use of a key that is no read.
+    /// Tracks an access that is not a read.
     #[inline(always)]
     pub(crate) fn note_use(&mut self, key: &Key<'_>, now_ms: u64) {
         if self.forecaster.follows(key.fragment) {
@@ -141,7 +146,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Notes a use of a sampled key. Takes the parts of the key, because its address would force it into memory.
+    /// Tracks an access to a sampled key. Takes the key's fields, because passing its address would
+    /// spill it to the stack.
     #[cold]
     #[inline(never)]
     fn follow(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
@@ -153,7 +159,8 @@ impl<E: Effects> Engine<E> {
         if is_read {
             let is_hit = bytes.is_some();
             let distance = stack.distance(hash, is_hit, now_ms).or_else(|| {
-                // It came unseen, from the disk for one. All we know is that today's size was enough.
+                // The key was inserted untracked, for example from disk. All that is known is that
+                // the current size was enough.
                 let bytes = self.segments.totals().live_bytes + self.large.bytes();
                 is_hit.then(|| Size { items: self.index.own_items(), bytes })
             });
@@ -163,7 +170,8 @@ impl<E: Effects> Engine<E> {
         match bytes {
             Some(bytes) => stack.push(hash, bytes, || prefixes.number_of(key)),
             None if is_read => {}
-            // DEL of an evicted key would have removed it from a larger cache.
+            // A miss on a write: deleting an evicted key would have removed it from a larger cache
+            // too.
             None => stack.remove(hash),
         }
         let forecaster = &mut self.forecaster;
@@ -175,7 +183,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Notes a read of a sampled key, or one that the hot keys sample. One function for both spares other reads registers.
+    /// Tracks a read that is sampled for reuse distances or for hot keys. One function for both
+    /// reduces register pressure on other reads.
     #[cold]
     #[inline(never)]
     pub(crate) fn sample_read(&mut self, hash: KeyHash, key: &[u8], now_ms: u64) {
@@ -183,7 +192,7 @@ impl<E: Effects> Engine<E> {
             self.follow(hash, key, true, now_ms);
         }
         let Some(weight) = self.hot_keys.due() else { return };
-        // A sample of keys would overlook a prefix of few hot ones.
+        // Sample by access here: sampling by key would miss a prefix with a few hot keys.
         if self.forecaster.bound > 0 {
             let is_hit = self.live_at(hash, now_ms).is_some();
             self.forecaster.prefixes.count(key, is_hit, weight as f32);
@@ -191,7 +200,7 @@ impl<E: Effects> Engine<E> {
         self.hot_keys.sample(hash, key, now_ms);
     }
 
-    /// Notes that the item at `at` goes, even while the forecast rests.
+    /// Tracks the removal of the item at `at`, even while tracking is paused.
     #[inline(always)]
     pub(crate) fn note_removal(&mut self, hash: KeyHash, at: Address, cause: Cause) {
         let stack = &mut self.forecaster.stack;
@@ -203,7 +212,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Begins the forecast's next round when that is due.
+    /// Begins the next tracking round when it is due.
     #[inline]
     pub(crate) fn tend_forecast(&mut self, now_ms: u64) {
         if now_ms >= self.forecaster.round_ends_ms {
@@ -216,7 +225,7 @@ impl<E: Effects> Engine<E> {
     fn begin_round(&mut self, now_ms: u64) {
         let (forecaster, index) = (&mut self.forecaster, &self.index);
         forecaster.count_reads(&self.counters);
-        // An idle cache keeps what it knows.
+        // An idle cache keeps its estimate.
         if forecaster.uses_left < USES_PER_ROUND_MAX {
             forecaster.fade(FADE);
         }

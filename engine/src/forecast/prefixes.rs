@@ -1,4 +1,4 @@
-//! Memory and reads by the beginnings of keys, up to their first colon.
+//! Memory and reads by key prefix, up to the first colon.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,26 +7,27 @@ use super::stack::{Size, Stack};
 
 const PREFIXES_MAX: usize = 40;
 const NAME_LEN_MAX: usize = 32;
-/// The number of keys without a prefix, or with one that has found no room. Their name is empty.
+/// Index of the catch-all prefix, for keys without a prefix or whose prefix did not fit in the
+/// table. Its name is empty.
 const OTHERS: u8 = 0;
-/// When there is no room, prefixes go that have less than this share of both items and reads.
+/// When the table is full, prefixes with less than this share of both items and reads are dropped.
 const SHARE_MIN: f32 = 0.01;
 
 /// The memory of [`Prefixes`].
 pub(super) const BYTES: usize = PREFIXES_MAX * (size_of::<(Box<[u8]>, Reads)>() + NAME_LEN_MAX);
 
-/// Estimates about the keys that begin alike.
+/// Estimates for the keys that share a prefix.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Prefix {
-    /// With its colon; empty for all other keys.
+    /// The prefix, including its colon; empty for all other keys.
     pub name: String,
-    /// How many there are.
+    /// Number of keys.
     pub items: u64,
-    /// What they take.
+    /// Their memory usage.
     pub bytes: u64,
-    /// Recent reads of them.
+    /// Recent reads.
     pub reads: f32,
-    /// Those that have hit.
+    /// Of those, the hits.
     pub hits: f32,
 }
 
@@ -64,7 +65,7 @@ impl Prefixes {
         self.0.iter_mut().map(|(_, reads)| reads)
     }
 
-    /// All prefixes, by their numbers.
+    /// All prefixes, in index order.
     pub(super) fn report(&self, stack: &Stack) -> Vec<Prefix> {
         let mut sizes = [Size::default(); PREFIXES_MAX];
         for (number, size) in stack.items() {
@@ -78,7 +79,7 @@ impl Prefixes {
         prefixes.collect()
     }
 
-    /// Makes room for new prefixes if there is none.
+    /// Drops insignificant prefixes if the table is full.
     pub(super) fn tidy(&mut self, stack: &mut Stack) {
         if self.0.len() < PREFIXES_MAX {
             return;

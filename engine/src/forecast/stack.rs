@@ -1,7 +1,8 @@
-//! The sampled keys in the order of their last use.
+//! The LRU stack: sampled keys in order of last access.
 //!
-//! A key is sampled if its hash is below a bound, which sinks when there are too many. Each use appends an entry and
-//! empties the key's last one, so a key's reuse distance is the sum of the entries behind it.
+//! A key is sampled if its hash is below a threshold, which is lowered when there are too many.
+//! Each access appends an entry and clears the key's previous one, so a key's reuse distance is the
+//! sum of the entries after it.
 
 use core::num::NonZeroU64;
 
@@ -9,15 +10,15 @@ use crate::key::KeyHash;
 use crate::limits::FRAGMENT_BITS;
 
 const ENTRIES_MAX: usize = 2944;
-/// Keys that stay when the entries are used up.
+/// Keys kept when the entries are compacted.
 const KEYS_MAX: usize = ENTRIES_MAX / 2;
-/// Entries whose sum is kept.
+/// Entries per block. Each block caches the sum of its entries.
 const BLOCK_LEN: usize = 64;
 const CELLS: usize = 4096;
 const NO_ENTRY: u16 = u16::MAX;
 const ALL_HASHES: u32 = 1 << FRAGMENT_BITS;
-/// Most evicted keys. Keys that never come back would otherwise thin out the sample for ever. So the forecast sees up to
-/// 16 times as many keys as the cache has.
+/// Maximum number of evicted keys. Keys that never return would otherwise thin out the sample
+/// indefinitely. The curves therefore reach up to 16 times the cache's current number of keys.
 const EVICTED_MAX: usize = KEYS_MAX - KEYS_MAX / 16;
 
 /// The memory of a stack.
@@ -34,10 +35,10 @@ pub(super) struct Size {
 #[derive(Debug)]
 pub(super) struct Stack {
     bound: u32,
-    /// The oldest first.
+    /// Oldest first.
     entries: Vec<Entry>,
     blocks: Box<[Size]>,
-    /// A hash table with the place of each key's latest entry.
+    /// A hash table with the index of each key's latest entry.
     cells: Box<[u16]>,
 }
 
@@ -49,7 +50,7 @@ struct Entry {
     prefix: u8,
     /// 0 in an empty entry.
     bytes: u32,
-    /// Until when an evicted item would have lived; 0 for one that is there.
+    /// Expiry time of an evicted item, in seconds; 0 while the item is cached.
     evicted_until_s: u32,
 }
 
@@ -70,17 +71,18 @@ impl Stack {
         self.bound
     }
 
-    /// For how many keys a sampled one stands.
+    /// The number of keys that each sampled key represents.
     pub(super) fn weight(&self) -> f32 {
         ALL_HASHES as f32 / self.bound as f32
     }
 
-    /// A cache that would have all keys.
+    /// The size of a cache that would contain all keys.
     pub(super) fn total(&self) -> Size {
         self.blocks.iter().copied().fold(Size::default(), Size::plus).times(self.weight())
     }
 
-    /// The smallest cache that would still have this key; `None` if none would, as far as the stack knows.
+    /// The smallest cache that would still contain this key; `None` if, as far as the stack knows,
+    /// none would.
     pub(super) fn distance(&self, hash: KeyHash, is_there: bool, now_ms: u64) -> Option<Size> {
         let at = self.find(hash).filter(|at| is_there || self.entries[*at].would_live(now_ms))?;
         let in_block = self.entries[at..].iter().take(BLOCK_LEN - at % BLOCK_LEN).skip(1);
@@ -89,7 +91,7 @@ impl Stack {
         Some(others.times(self.weight()).plus(self.entries[at].size()))
     }
 
-    /// Makes this the key that was used last. `prefix` is asked only about a new one.
+    /// Makes this the most recently used key. `prefix` is called only for a new key.
     pub(super) fn push(&mut self, hash: KeyHash, bytes: u64, prefix: impl FnOnce() -> u8) {
         let prefix = self.find(hash).map_or_else(prefix, |at| self.empty(at).prefix);
         let KeyHash { slot, store, fragment } = hash;
@@ -121,7 +123,8 @@ impl Stack {
         self.compact();
     }
 
-    /// Forgets keys that have gone unseen or would have expired, and samples more if few are left.
+    /// Drops keys that were removed untracked or would have expired, and raises the sampling rate
+    /// if few are left.
     pub(super) fn tidy(&mut self, is_here: impl Fn(KeyHash) -> bool, now_ms: u64) {
         self.entries.retain(|entry| match entry.is_evicted() {
             true => entry.would_live(now_ms),
@@ -131,12 +134,13 @@ impl Stack {
         if self.entries.is_empty() {
             self.bound = ALL_HASHES;
         } else if self.entries.len() < KEYS_MAX / 2 {
-            // Slowly, because distances are too short until the new keys have been seen.
+            // Raise the rate slowly: distances are underestimated until the newly sampled keys have
+            // been seen.
             self.bound = (self.bound + self.bound.div_ceil(8)).min(ALL_HASHES);
         }
     }
 
-    /// The prefix and size of each sampled item that is there.
+    /// The prefix and size of each sampled item that is cached.
     pub(super) fn items(&self) -> impl Iterator<Item = (u8, Size)> {
         self.entries.iter().filter(|it| !it.is_evicted()).map(|it| (it.prefix, it.size()))
     }
@@ -180,7 +184,8 @@ impl Stack {
         self.entries.get(at).is_some_and(|entry| entry.bytes > 0).then_some(at)
     }
 
-    /// The cell that has this key, or a free one. There are more cells than entries.
+    /// The cell that contains this key, or a free one. There are more cells than entries, so
+    /// probing terminates.
     fn cell_of(&self, hash: KeyHash) -> usize {
         let mut cell = (hash.fragment as usize ^ usize::from(hash.slot)) % CELLS;
         while self.entries.get(usize::from(self.cells[cell])).is_some_and(|it| it.hash() != hash) {
@@ -243,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_never_come_back_do_not_thin_out_the_sample() {
+    fn one_hit_wonders_do_not_thin_out_the_sample() {
         let mut stack = Stack::default();
         for key in 10_000..3_000_000 {
             if hash(key).fragment < stack.bound() {

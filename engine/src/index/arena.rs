@@ -1,17 +1,17 @@
-//! The memory of the index's tables.
+//! The allocator for the index's tables.
 //!
-//! One reserved range of addresses is divided into chunks, and a chunk into blocks of one size. A
-//! block holds the buckets of one table, 64 bytes each. Blocks of a size fill its chunks from the
-//! front. A freed block becomes a gap, which the next block of that size fills. When gaps take more
-//! than their share, the last blocks of a size move into its gaps (`tidy.rs`), so memory stays
-//! dense however tables grow and shrink.
+//! One reserved address range is divided into chunks, and a chunk into blocks of one size class. A
+//! block contains the buckets of one table, 64 bytes each. Blocks of a size class fill its chunks
+//! from the start. A freed block becomes a gap, which the next allocation of that class fills. When
+//! gaps waste too much, the last blocks of a class move into its gaps (`compaction.rs`), so memory
+//! stays dense however tables grow and shrink.
 //!
 //! ```text
 //! gap   │ GAP 64 │ previous 32 │ next 32 │ …     in its first bucket; no entry looks like GAP
 //! ```
 //!
-//! Blocks and gaps fill a size's chunks without holes up to the end of the last block. Most of the
-//! pages behind it are released. The range is unmapped only if every block was given back.
+//! Blocks and gaps cover a class's chunks contiguously up to the end of the last block. Most of the
+//! pages after it are released. The range is unmapped only if every block was freed.
 
 #![allow(unsafe_code)]
 
@@ -25,26 +25,27 @@ use crate::limits::STEP_BYTES_MAX;
 use crate::memory::{Mapping, page_len};
 
 const LINE_LEN: usize = size_of::<Bucket>();
-/// Lines per chunk. With this length, every size up to a table's maximum leaves less than a page of
-/// its chunk unused.
+/// Cache lines per chunk. With this length, every size class up to a table's maximum leaves less
+/// than a page of its chunk unused.
 const CHUNK_LINES: u32 = 1 << 12;
 const CHUNK_LEN: usize = CHUNK_LINES as usize * LINE_LEN;
-/// Block sizes: every number up to eight, then four for each doubling, up to a whole chunk.
+/// Size classes: every number of lines up to eight, then four per doubling, up to a whole chunk.
 const SIZES: usize = 44;
 const NONE: u32 = u32::MAX;
 /// First word of a gap.
 const GAP: u64 = Entry::IMPOSSIBLE;
-/// Position of the words that link a gap to the others of its size.
+/// Offsets of the words that link a gap into the list of its size class.
 const PREVIOUS: usize = 2;
 const NEXT: usize = 3;
-/// Gaps may take this share of all lines, plus a few lines.
+/// Gaps may take 1/N of all lines, plus a few lines.
 const WASTE_SHARE: u32 = 256;
 const WASTE_LINES: u32 = 64;
-/// Lines that stay resident behind the last block of a size. They are released when there are twice
-/// as many.
+/// Lines that stay resident after the last block of a size class. They are released when there are
+/// twice as many.
 const IDLE_LINES: u32 = 256;
 
-const _: () = assert!(lines_of(SIZES - 1) == CHUNK_LINES, "a chunk holds a block of any size");
+const _: () =
+    assert!(lines_of(SIZES - 1) == CHUNK_LINES, "a block of any size class fits in a chunk");
 
 /// `lines` rounded up to whole pages.
 fn whole_pages(lines: u32) -> u32 {
@@ -56,7 +57,7 @@ const fn lines_of(size: usize) -> u32 {
     if size < 8 { size as u32 + 1 } else { (5 + (size as u32 & 3)) << (size / 4 - 1) }
 }
 
-/// The smallest size with at least `lines` lines.
+/// The smallest size class with at least `lines` lines.
 #[inline]
 const fn size_for(lines: u32) -> usize {
     if lines <= 8 {
@@ -71,8 +72,8 @@ pub(super) fn block_for(buckets: usize) -> usize {
     if buckets == 0 { 0 } else { lines_of(size_for(buckets as u32)) as usize }
 }
 
-/// A table's buckets: one block of the `Arena` that made it. It stays in place and belongs to this
-/// value alone until it is given back.
+/// A table's buckets: one block of the `Arena` that allocated it. The block is exclusively owned by
+/// this value until it is freed.
 #[derive(Debug)]
 pub(super) struct Buckets {
     at: NonNull<Bucket>,
@@ -88,7 +89,7 @@ unsafe impl Send for Buckets {}
 unsafe impl Sync for Buckets {}
 
 impl Buckets {
-    /// A block without buckets, which need not be given back.
+    /// A block without buckets, which need not be freed.
     pub(super) const NONE: Self = Self { at: NonNull::dangling(), count: 0, entries: 0 };
 }
 
@@ -97,9 +98,8 @@ impl Deref for Buckets {
 
     #[inline]
     fn deref(&self) -> &[Bucket] {
-        // SAFETY: `Arena::take` made these buckets from lines of its mapping, initialised them, and
-        // lends them to nobody else until they are given back. The mapping exists as long as any
-        // block is lent.
+        // SAFETY: `Arena::take` initialised these buckets in its mapping, and does not hand them
+        // out again until they are freed. The mapping outlives every allocated block.
         unsafe { core::slice::from_raw_parts(self.at.as_ptr(), self.count as usize) }
     }
 }
@@ -112,7 +112,7 @@ impl DerefMut for Buckets {
     }
 }
 
-/// The blocks of one size.
+/// The blocks of one size class.
 #[derive(Debug)]
 struct Size {
     chunks: Vec<u32>,
@@ -129,10 +129,10 @@ pub(crate) struct Arena {
     /// For each chunk, the line from which no page is resident.
     touched: Vec<u32>,
     sizes: [Size; SIZES],
-    /// Bit sets of the sizes that have gaps, and of those that may have pages to release.
+    /// Bitmaps of the size classes that have gaps, and of those that may have pages to release.
     gapped: u64,
     loose: u64,
-    /// Chunks that belong to no size: with resident pages, and without.
+    /// Chunks that belong to no size class: with resident pages, and without.
     idle: Vec<u32>,
     released: Vec<u32>,
     /// Number of lines in blocks, and in gaps.
@@ -143,9 +143,9 @@ pub(crate) struct Arena {
 }
 
 impl Arena {
-    /// Reserves addresses for tables that take up to `bytes_max` bytes together.
+    /// Reserves address space for tables that take up to `bytes_max` bytes together.
     pub(super) fn reserve(bytes_max: u64) -> io::Result<Self> {
-        // Every size may have one chunk that is nearly empty.
+        // Every size class may have one chunk that is nearly empty.
         let len = (bytes_max as usize).next_multiple_of(CHUNK_LEN) + SIZES * CHUNK_LEN;
         Ok(Self {
             mapping: ManuallyDrop::new(Mapping::reserve(len)?),
@@ -161,7 +161,8 @@ impl Arena {
         })
     }
 
-    /// Memory of blocks and gaps, without the pages kept behind the last block of a size.
+    /// Memory of blocks and gaps, excluding the resident pages after the last block of each size
+    /// class.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         (self.lent + self.waste) as usize * LINE_LEN
@@ -182,7 +183,7 @@ impl Arena {
         self.lent as usize * LINE_LEN
     }
 
-    /// Takes a block of empty buckets. Their number must fill a block exactly.
+    /// Allocates a block of empty buckets. Their number must be a size class.
     pub(super) fn take(&mut self, buckets: usize) -> Buckets {
         if buckets == 0 {
             return Buckets::NONE;
@@ -206,7 +207,7 @@ impl Arena {
         Buckets { at, count: lines, entries: 0 }
     }
 
-    /// Takes a block back from its table.
+    /// Frees a block.
     pub(super) fn give_back(&mut self, buckets: Buckets) {
         if buckets.count == 0 {
             return;
@@ -229,19 +230,19 @@ impl Arena {
     fn bucket(&self, line: u32) -> NonNull<Bucket> {
         let offset = line as usize * LINE_LEN;
         assert!(offset < self.mapping.bytes_usable());
-        // SAFETY: the offset lies within the mapping.
+        // SAFETY: the offset is within the mapping.
         unsafe { self.mapping.base().add(offset).cast() }
     }
 
-    /// Whether a gap begins at this line, at which a block or a gap must begin.
+    /// Whether a gap begins at this line, which must be the start of a block or a gap.
     fn is_gap(&self, line: u32) -> bool {
-        // SAFETY: blocks and gaps are both initialised. Nobody writes to the line now, because the
-        // owner of `self` also owns all tables, and it is busy with this call.
+        // SAFETY: blocks and gaps are both initialised. There is no concurrent write, because the
+        // owner of `self` also owns all tables and is executing this call.
         unsafe { self.bucket(line).cast::<u64>().read() == GAP }
     }
 
     fn word(&self, line: u32, nth: usize) -> u32 {
-        // SAFETY: the line begins a gap, so it belongs to no block, and `open` wrote its first
+        // SAFETY: the line begins a gap, so it belongs to no block, and `open_gap` wrote its first
         // words.
         unsafe { self.bucket(line).cast::<u32>().add(nth).read() }
     }
@@ -252,24 +253,24 @@ impl Arena {
         unsafe { self.bucket(line).cast::<u32>().add(nth).write(word) }
     }
 
-    /// The first line of the last block of a size. It may be a gap.
+    /// The first line of the last block of a size class. It may be a gap.
     fn last_of(&self, size: usize) -> Option<u32> {
         let Size { chunks, used, .. } = &self.sizes[size];
         Some(chunks.last()? * CHUNK_LINES + used - lines_of(size))
     }
 
-    /// Adds a block behind the last one of its size.
+    /// Appends a block to its size class.
     fn append(&mut self, size: usize) -> u32 {
         let lines = lines_of(size);
         if self.sizes[size].chunks.is_empty() || self.sizes[size].used + lines > CHUNK_LINES {
             let chunk = self.free_chunk();
             self.sizes[size].chunks.push(chunk);
             self.sizes[size].used = 0;
-            // The chunk may have belonged to another size and still have many resident pages.
+            // The chunk may have belonged to another size class and still have many resident pages.
             self.loose |= 1 << size;
         }
         let Size { chunks, used, .. } = &mut self.sizes[size];
-        let number = *chunks.last().expect("there is one now");
+        let number = *chunks.last().expect("a chunk was just added");
         let line = number * CHUNK_LINES + *used;
         *used += lines;
         let touched = &mut self.touched[number as usize];
@@ -290,7 +291,7 @@ impl Arena {
         number as u32
     }
 
-    /// Removes the last block of a size, which must not be in use.
+    /// Removes the last block of a size class, which must not be in use.
     fn shorten(&mut self, size: usize) {
         let lines = lines_of(size);
         let Size { chunks, used, .. } = &mut self.sizes[size];
@@ -319,7 +320,7 @@ impl Arena {
         self.waste += lines_of(size);
     }
 
-    /// Removes a gap from the list of its size.
+    /// Unlinks a gap from the list of its size class.
     fn close(&mut self, size: usize, line: u32) {
         let (previous, next) = (self.word(line, PREVIOUS), self.word(line, NEXT));
         if previous == NONE {
@@ -336,7 +337,7 @@ impl Arena {
         self.waste -= lines_of(size);
     }
 
-    /// Whether gaps take more than their share.
+    /// Whether gaps waste more than is allowed.
     #[inline]
     fn is_wasteful(&self) -> bool {
         self.waste > self.lent / WASTE_SHARE + WASTE_LINES.min(self.lent)
@@ -348,8 +349,8 @@ impl Arena {
         self.is_wasteful() || self.loose != 0 || !self.idle.is_empty()
     }
 
-    /// An entry of the last block of some size, which should `fill` a gap, as long as gaps take
-    /// more than their share. On the way to that block, up to `gaps` gaps behind it are removed.
+    /// While gaps waste too much, returns an entry of the last block of some size class; its table
+    /// should then `fill` a gap. Removes up to `gaps` trailing gaps to reach that block.
     pub(super) fn displaced(&mut self, gaps: &mut usize) -> Option<Entry> {
         while *gaps > 0 && self.is_wasteful() {
             let size = self.gapped.trailing_zeros() as usize;
@@ -361,8 +362,8 @@ impl Arena {
                 continue;
             }
             let entry = |line: u32| {
-                // SAFETY: the line belongs to a block, a bucket is plain words, and nobody writes
-                // to it now, as explained in `is_gap`.
+                // SAFETY: the line belongs to a block, a bucket is plain data, and there is no
+                // concurrent write, as explained in `is_gap`.
                 let bucket = unsafe { self.bucket(line).read() };
                 bucket.get(0)
             };
@@ -372,8 +373,8 @@ impl Arena {
         None
     }
 
-    /// Moves a block into a gap if it is the last one of its size. Returns the number of bytes
-    /// moved.
+    /// Moves a block into a gap if it is the last one of its size class. Returns the number of
+    /// bytes moved.
     pub(super) fn fill(&mut self, buckets: &mut Buckets) -> usize {
         let size = size_for(buckets.count);
         let gap = self.sizes[size].gap;
@@ -382,8 +383,8 @@ impl Arena {
         }
         self.close(size, gap);
         let target = self.bucket(gap);
-        // SAFETY: both places are mapped and as long as the block. The source is ours alone and the
-        // target belongs to no block, so they do not overlap.
+        // SAFETY: both ranges are mapped and as long as the block. The source is exclusively owned
+        // and the target belongs to no block, so they do not overlap.
         unsafe { buckets.at.copy_to_nonoverlapping(target, buckets.len()) };
         buckets.at = target;
         self.shorten(size);
@@ -445,7 +446,7 @@ mod tests {
     use super::*;
     use crate::memory::Address;
 
-    /// A block in which every bucket holds an entry with this name.
+    /// A block in which every bucket contains an entry with the address `name`.
     fn named(arena: &mut Arena, buckets: usize, name: u64) -> Buckets {
         let mut block = arena.take(block_for(buckets));
         assert!(block.len() >= buckets && block.iter().all(|bucket| bucket.get(0).is_none()));
@@ -453,8 +454,8 @@ mod tests {
         block
     }
 
-    /// Checks that all blocks kept their content, and that blocks and gaps fill the chunks of each
-    /// size.
+    /// Checks that all blocks kept their contents, and that blocks and gaps cover the chunks of
+    /// each size class.
     fn check(arena: &Arena, held: &[(u64, Buckets)]) {
         let mut lines: Vec<Vec<u32>> = vec![Vec::new(); SIZES];
         for (name, block) in held {
@@ -489,13 +490,13 @@ mod tests {
 
     fn pack_one(arena: &mut Arena, held: &mut [(u64, Buckets)]) -> bool {
         let Some(entry) = arena.displaced(&mut { usize::MAX }) else { return false };
-        let owner = held.iter_mut().find(|it| it.0 == entry.address().0).expect("is held");
+        let owner = held.iter_mut().find(|it| it.0 == entry.address().0).expect("is allocated");
         assert!(arena.fill(&mut owner.1) > 0);
         true
     }
 
     #[test]
-    fn blocks_keep_what_they_hold_and_stay_dense() {
+    fn blocks_keep_their_contents_and_stay_dense() {
         for seed in 0..6 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut arena = Arena::reserve(64 << 20).expect("reserves");
@@ -540,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_lost_keeps_the_memory() {
+    fn a_leaked_block_keeps_the_mapping_alive() {
         let mut arena = Arena::reserve(1 << 20).expect("reserves");
         let block = named(&mut arena, 3, 9);
         drop(arena);
@@ -549,14 +550,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "a block of another engine")]
-    fn a_block_of_another_engine_is_refused() {
+    fn freeing_a_block_of_another_engine_panics() {
         let [mut one, mut other] = [0; 2].map(|_| Arena::reserve(1 << 20).expect("reserves"));
         let (block, _kept) = (one.take(4), other.take(4));
         other.give_back(block);
     }
 
     #[test]
-    fn sizes_follow_each_other() {
+    fn size_classes_are_contiguous() {
         let sizes: Vec<u32> = (0..SIZES).map(lines_of).collect();
         assert_eq!(sizes[..14], [1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24]);
         for lines in 1..=CHUNK_LINES {

@@ -7,8 +7,8 @@
 //! └────────────────────────────────────┴─────────────────────────────┘
 //! ```
 //!
-//! Entries fill a bucket from the front, so its last cell tells whether it is full. All eight
-//! fragments are compared at once, with instructions that every x86-64 processor has.
+//! Entries fill a bucket from the front, so it is full exactly if its last cell is occupied. All
+//! eight fragments are compared at once with SSE2, which every x86-64 CPU has.
 
 #![allow(unsafe_code)]
 
@@ -75,7 +75,7 @@ impl Bucket {
     #[inline]
     pub(crate) fn matches(&self, fragment: u32) -> Matches {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: every x86-64 processor has SSE2.
+        // SAFETY: every x86-64 CPU has SSE2.
         unsafe {
             self.match_at_once(fragment)
         }
@@ -147,7 +147,7 @@ impl Bucket {
     }
 }
 
-/// A set of cells. Each has two bits, of which the lower one tells whether it is in the set.
+/// A set of cells. Each has two bits, of which the lower one indicates membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Matches(u32);
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_stay_in_front_whichever_goes() {
+    fn entries_stay_contiguous_after_any_removal() {
         for len in 1..=BUCKET_CELLS {
             for gone in 0..len {
                 let mut bucket = Bucket::EMPTY;

@@ -1,10 +1,10 @@
 //! The slots of one store.
 //!
 //! Slots are kept in pages of 64. A page is allocated when the first of its slots gets an item and
-//! freed when the last item is gone, so an empty directory takes only a few KiB. A slot's bit is
-//! set exactly while it has items.
+//! freed with its last item, so an empty directory takes only a few KiB. A slot's bit is set
+//! exactly while it has items.
 //!
-//! Some slots may be held as copies of another node's. Counts, samples and scans leave them out.
+//! Counts, samples and scans exclude replica slots.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -21,7 +21,7 @@ const PAGES: usize = SLOT_COUNT / PAGE_SLOTS;
 struct Page {
     trees: [Tree; PAGE_SLOTS],
     lens: [u32; PAGE_SLOTS],
-    /// Number of items with a deadline, by slot.
+    /// Number of items with a TTL, by slot.
     deadlines: [u32; PAGE_SLOTS],
 }
 
@@ -34,13 +34,13 @@ pub(crate) struct Directory {
     pages: [Option<Box<Page>>; PAGES],
     /// Which slots have items.
     filled: SlotSet,
-    /// Which slots are copies.
+    /// Which slots are replica slots.
     copies: SlotSet,
-    /// Number of items by page, without copies.
+    /// Number of items by page, excluding replica slots.
     page_lens: [u64; PAGES],
     len: u64,
     deadlines: u64,
-    /// Numbers of copied items, and of those with a deadline. `len` and `deadlines` include them.
+    /// Items in replica slots, and those of them with a TTL. `len` and `ttl_items` include them.
     copied: u64,
     copied_deadlines: u64,
 }
@@ -63,7 +63,7 @@ impl Directory {
         })
     }
 
-    /// Sets whether a slot is a copy.
+    /// Sets whether a slot is a replica slot.
     pub(super) fn set_copy(&mut self, slot: u16, is_copy: bool) {
         if has(&self.copies, slot) == is_copy {
             return;
@@ -83,12 +83,12 @@ impl Directory {
         }
     }
 
-    /// Number of items, without copies.
+    /// Number of items, excluding replica slots.
     pub(crate) fn len(&self) -> u64 {
         self.len - self.copied
     }
 
-    /// Number of items, with copies.
+    /// Number of items, including replica slots.
     pub(super) fn len_with_copies(&self) -> u64 {
         self.len
     }
@@ -98,17 +98,17 @@ impl Directory {
         self.pages[page].as_ref().map_or(0, |page| u64::from(page.lens[nth]))
     }
 
-    /// Number of items with a deadline, without copies.
+    /// Number of items with a TTL, excluding replica slots.
     pub(crate) fn deadlines(&self) -> u64 {
         self.deadlines - self.copied_deadlines
     }
 
-    /// Number of items with a deadline, with copies.
+    /// Number of items with a TTL, including replica slots.
     pub(super) fn deadlines_with_copies(&self) -> u64 {
         self.deadlines
     }
 
-    /// Counts an item of `slot` that got a deadline or lost one.
+    /// Counts an item of `slot` that gained or lost a TTL.
     pub(crate) fn count_deadline(&mut self, slot: u16, has: bool) {
         let (page, nth) = split(slot);
         let page = self.pages[page].as_mut().expect("a slot with items has a page");
@@ -185,7 +185,7 @@ impl Directory {
         }
     }
 
-    /// Takes out all tables of a slot at once. The footprint still counts them.
+    /// Detaches all tables of a slot at once. The footprint still counts them.
     pub(crate) fn take_slot(&mut self, slot: u16, footprint: &mut Footprint) -> Option<Tree> {
         let (number, nth) = split(slot);
         let page = self.pages[number].as_mut()?;
@@ -209,12 +209,12 @@ impl Directory {
         next(slot, |page| self.filled.get(page).copied())
     }
 
-    /// The first slot with items that is no copy, starting at `slot`.
+    /// The first non-empty primary slot, starting at `slot`.
     fn next_own(&self, slot: usize) -> Option<u16> {
         next(slot, |page| Some(self.filled.get(page)? & !self.copies[page]))
     }
 
-    /// The slots with items, without copies, starting at `slot`.
+    /// The non-empty primary slots, starting at `slot`.
     pub(crate) fn slots(&self, slot: usize) -> impl Iterator<Item = u16> {
         core::iter::successors(self.next_own(slot), |slot| self.next_own(usize::from(*slot) + 1))
     }
@@ -232,7 +232,7 @@ impl Directory {
         (number * PAGE_SLOTS + nth) as u16
     }
 
-    /// The slot of item number `at` among those with a deadline, counting slot by slot.
+    /// The slot of item number `at` among those with a TTL, counting slot by slot.
     pub(crate) fn slot_of_dated(&self, mut at: u64) -> u16 {
         let pages = self.pages.iter().enumerate();
         let mut pages = pages.filter_map(|(number, page)| Some((number, page.as_ref()?)));
@@ -240,7 +240,7 @@ impl Directory {
             let nth = nth_of(&page.deadlines, self.copies[number], &mut at)?;
             Some((number * PAGE_SLOTS + nth) as u16)
         });
-        found.expect("as many items have a deadline as were counted")
+        found.expect("the TTL count matches the slots")
     }
 
     /// Visits up to `count` entries of neighbouring slots. The first slot is random, weighted by
@@ -280,8 +280,8 @@ impl Directory {
         if all == 0 {
             return;
         }
-        // Start at an occupied cell. Going on from a free cell would favour the first entry of each
-        // bucket, because entries fill buckets from the front.
+        // Start at an occupied cell. Continuing from a free cell would favour the first entry of
+        // each bucket, because entries fill buckets from the front.
         let mut draw = || rng.random_range(0..all);
         let taken = (0..SAMPLE_DRAWS_MAX).map(|_| draw()).find(|cell| table.get(*cell).is_some());
         let start = taken.unwrap_or_else(draw);
@@ -289,7 +289,7 @@ impl Directory {
         entries.take(count).for_each(visit);
     }
 
-    /// Takes out the tables of the first page with items, up to 64 of them.
+    /// Detaches the tables of the first non-empty page, up to 64 of them.
     pub(crate) fn take_page(&mut self, footprint: &mut Footprint) -> Option<Vec<Tree>> {
         let number = self.filled.iter().position(|word| *word != 0)?;
         let page = self.pages[number].take()?;
@@ -299,8 +299,8 @@ impl Directory {
     }
 }
 
-/// The slot that holds item number `at`, counting slot by slot without copies. Subtracts the items of
-/// the slots before it from `at`.
+/// The slot that contains item number `at`, counting through the primary slots. Subtracts the items
+/// of the preceding slots from `at`.
 fn nth_of(lens: &[u32; PAGE_SLOTS], copies: u64, at: &mut u64) -> Option<usize> {
     lens.iter().enumerate().position(|(nth, len)| {
         let len = if copies >> nth & 1 == 0 { u64::from(*len) } else { 0 };
@@ -328,7 +328,7 @@ pub(super) fn has(set: &SlotSet, slot: u16) -> bool {
     set[number] >> nth & 1 == 1
 }
 
-/// A slot's page, and its position there. Slots were checked when their keys were made.
+/// A slot's page, and its position there. Slots were validated when their keys were created.
 #[inline]
 fn split(slot: u16) -> (usize, usize) {
     debug_assert!((slot as usize) < SLOT_COUNT);

@@ -1,4 +1,4 @@
-//! The index: finds the address of a key's record.
+//! The index: maps a key to the address of its record.
 //!
 //! ```text
 //! Index ─► Directory of a store ─► page of 64 slots ─► Tree ─┬► Table of ≤ 128 Buckets
@@ -6,9 +6,9 @@
 //! Bucket (64 bytes)  │ entry │ entry │ entry │ entry │ entry │ entry │ free │ free │
 //! ```
 //!
-//! An entry takes eight bytes: an address and 28 bits of the key's hash. Several keys may share
-//! them, so a lookup compares the key with the record. Flushing a database or dropping a slot takes
-//! out its tables at once; `drain` then walks through them in bounded steps.
+//! An entry takes eight bytes: an address and the *fragment*, 28 bits of the key's hash. Fragments
+//! may collide, so a lookup compares the key with the record. Flushing a database or dropping a
+//! slot detaches (*retires*) its tables at once; `drain` then frees them in bounded steps.
 
 mod arena;
 mod bucket;
@@ -35,14 +35,14 @@ use crate::limits::{DATABASES_MAX, STEP_ITEMS_MAX, STEP_TABLES_MAX};
 use crate::memory::{Address, prefetch};
 use crate::stats::Work;
 
-/// Tables that were taken out and wait to be drained.
+/// Detached tables that are waiting to be drained.
 #[derive(Debug)]
 struct Retired {
     directory: Option<Box<Directory>>,
     trees: Vec<Tree>,
     /// The table that is being drained, and its next cell.
     table: Option<(Table, usize)>,
-    /// Serial of the newest segment when the tables were taken out. They cannot point to records in
+    /// Serial of the newest segment when the tables were detached. They cannot point to records in
     /// later segments.
     segment_serial: u64,
 }
@@ -50,7 +50,7 @@ struct Retired {
 #[derive(Debug)]
 pub(crate) struct Index {
     stores: [Option<Box<Directory>>; DATABASES_MAX],
-    /// Which slots are copies. The directories know it too.
+    /// Which slots are replica slots. Each directory duplicates this set.
     copies: SlotSet,
     items: u64,
     pub(crate) footprint: Footprint,
@@ -59,7 +59,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// An empty index with addresses for tables that take up to `bytes_max` bytes together.
+    /// An empty index with address space for tables that take up to `bytes_max` bytes together.
     pub(crate) fn reserve(bytes_max: u64) -> io::Result<Self> {
         let footprint = Footprint::reserve(bytes_max)?;
         let (trimming, retired) = (Trimming::default(), VecDeque::new());
@@ -67,13 +67,13 @@ impl Index {
         Ok(Self { stores, copies, items: 0, footprint, trimming, retired })
     }
 
-    /// Whether a slot is held as a copy of another node's.
+    /// Whether this node is a replica for the slot.
     #[inline]
     pub(crate) fn is_copy(&self, slot: u16) -> bool {
         directory::has(&self.copies, slot)
     }
 
-    /// Sets which slots are copies. Returns whether any is now.
+    /// Marks slots as replica or primary slots. Returns whether there are any replica slots now.
     pub(crate) fn set_copy(&mut self, slots: Range<u16>, is_copy: bool) -> bool {
         for slot in slots {
             let (page, bit) = (usize::from(slot) / 64, 1 << (slot % 64));
@@ -83,7 +83,7 @@ impl Index {
         self.copies.iter().any(|word| *word != 0)
     }
 
-    /// Number of items in all databases, without copies.
+    /// Number of items in all databases, excluding replica slots.
     pub(crate) fn own_items(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.len()).sum()
     }
@@ -106,7 +106,8 @@ impl Index {
         self.directory(store)?.tree(slot)
     }
 
-    /// Prefetches the slots of all these keys, and then the buckets in which searches for them begin.
+    /// Prefetches the slots of all these keys, and then the buckets in which searches for them
+    /// begin.
     #[inline]
     pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
         hashes.clone().filter_map(|hash| self.tree(hash.store, hash.slot)).for_each(prefetch);
@@ -117,7 +118,7 @@ impl Index {
         }
     }
 
-    /// The address with this hash that satisfies `is_it`.
+    /// The address with this hash that satisfies `is_match`.
     #[inline(always)]
     pub(crate) fn find(
         &self,
@@ -127,7 +128,8 @@ impl Index {
         self.tree(hash.store, hash.slot)?.find(hash.fragment, is_it)
     }
 
-    /// Whether the index has `address` for the key of `hash`. Not inlined, as most callers seldom need it.
+    /// Whether the index contains `address` for the key of `hash`. Not inlined, as most callers
+    /// seldom need it.
     #[inline(never)]
     pub(crate) fn holds(&self, hash: KeyHash, address: Address) -> bool {
         self.find(hash, |at| at == address).is_some()
@@ -154,7 +156,7 @@ impl Index {
         assert!(moved, "a live record is in the index");
     }
 
-    /// Moves the table that holds `hash` into a gap among tables of its size. Returns the number of
+    /// Moves the table that contains `hash` into a gap of its size class. Returns the number of
     /// bytes moved.
     fn fill_gap(&mut self, hash: KeyHash) -> usize {
         let directory = self.stores[hash.store as usize].as_mut();
@@ -186,7 +188,7 @@ impl Index {
         self.trimming.step(&mut self.stores, &mut self.footprint);
     }
 
-    /// Counts an item that got a deadline or lost one.
+    /// Counts an item that gained or lost a TTL.
     #[inline]
     pub(crate) fn count_deadline(&mut self, hash: KeyHash, had: bool, has: bool) {
         if had == has {
@@ -196,17 +198,17 @@ impl Index {
         directory.expect("an item has a directory").count_deadline(hash.slot, has);
     }
 
-    /// Number of items with a deadline in all databases.
+    /// Number of items with a TTL in all databases.
     pub(crate) fn deadlines(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.deadlines_with_copies()).sum()
     }
 
-    /// Number of items with a deadline in all databases, without copies.
+    /// Number of items with a TTL in all databases, excluding replica slots.
     pub(crate) fn own_deadlines(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.deadlines()).sum()
     }
 
-    /// Takes out all tables of a store. Their records are drained later.
+    /// Detaches all tables of a store. Their records are drained later.
     pub(crate) fn retire_store(&mut self, store: u8, segment_serial: u64) {
         let Some(directory) = self.stores[store as usize].take() else { return };
         self.items -= directory.len_with_copies();
@@ -214,7 +216,7 @@ impl Index {
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
 
-    /// Takes out all tables of a slot. Their records are drained later.
+    /// Detaches all tables of a slot. Their records are drained later.
     pub(crate) fn retire_slot(&mut self, store: u8, slot: u16, segment_serial: u64) {
         let Some(directory) = &mut self.stores[store as usize] else { return };
         let len = directory.slot_len(slot);
@@ -242,7 +244,8 @@ impl Index {
         work
     }
 
-    /// Visits up to `count` neighbouring items, starting at a random one. No copies, here and below.
+    /// Visits up to `count` neighbouring items, starting at a random one. Like all sampling, it
+    /// excludes replica slots.
     pub(crate) fn sample(
         &self,
         rng: &mut SmallRng,
@@ -256,7 +259,7 @@ impl Index {
         }
     }
 
-    /// Visits up to `count` items of a random slot that has items with a deadline.
+    /// Visits up to `count` items of a random slot that has items with a TTL.
     pub(crate) fn sample_dated(
         &self,
         rng: &mut SmallRng,
@@ -289,7 +292,7 @@ impl Index {
         None
     }
 
-    /// Visits every item that is no copy. Only for indexes with few of them.
+    /// Visits every item of the primary slots. Only for small indexes.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(KeyHash, Address)) {
         for (store, directory) in self.stores.iter().enumerate() {
             let Some(directory) = directory else { continue };
@@ -307,7 +310,7 @@ fn hash_of(store: u8, slot: u16, entry: Entry) -> KeyHash {
 }
 
 impl Drop for Index {
-    /// Gives back all tables, because the arena is unmapped only then.
+    /// Frees all tables, because the arena is unmapped only then.
     fn drop(&mut self) {
         (0..DATABASES_MAX as u8).for_each(|store| self.retire_store(store, 0));
         for mut retired in core::mem::take(&mut self.retired) {
@@ -317,7 +320,7 @@ impl Drop for Index {
 }
 
 impl Retired {
-    /// Gives back all tables at once.
+    /// Frees all tables at once.
     fn give_back(&mut self, footprint: &mut Footprint) {
         let table = self.table.take();
         table.into_iter().for_each(|(table, _)| table.give_back(&mut footprint.arena));
@@ -379,7 +382,7 @@ mod tests {
     use super::*;
     use crate::limits::{SLOT_COUNT, SMALL_GROWTH_BYTES_MAX};
 
-    /// The growth that a deadline may add at the same time.
+    /// The growth that a TTL may add to the timing wheel at the same time.
     const WHEEL_CHUNK_BYTES: usize = 512;
 
     fn hash(i: u64, store: u8) -> KeyHash {
@@ -393,7 +396,7 @@ mod tests {
         hash(mixed ^ (mixed >> 27), 0)
     }
 
-    /// Shrinks tables and moves them into gaps. Upkeep does the same, but finds a table's hash
+    /// Shrinks tables and moves them into gaps. Maintenance does the same, but finds a table's hash
     /// through the record.
     fn pack(index: &mut Index, hash: impl Fn(u64) -> KeyHash) {
         while index.is_loose() {
@@ -406,8 +409,8 @@ mod tests {
     }
 
     #[test]
-    fn an_insertion_adds_no_more_than_was_said() {
-        // Items come and go in one slot, in a page of slots, and in all slots.
+    fn an_insertion_stays_within_growth_max() {
+        // Insert and remove items in one slot, in a page of slots, and in all slots.
         for slots in [1, 64, SLOT_COUNT as u16] {
             let mut index = Index::reserve(256 << 20).expect("reserves");
             let hash = |i: u64| KeyHash { slot: any_place(i).slot % slots, ..any_place(i) };
@@ -427,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_database_is_walked_in_bounded_steps() {
+    fn a_retired_database_is_drained_in_bounded_steps() {
         let mut index = Index::reserve(256 << 20).expect("reserves");
         for i in 0..100_000 {
             index.insert(hash(i, (i % 2) as u8), Address(i));
@@ -468,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn churn_leaves_an_item_as_small_as_it_was() {
+    fn churn_does_not_increase_bytes_per_item() {
         // As many items per slot as with 3.7, 5 and 7 million items in all slots.
         let slots = SLOT_COUNT as u64 / 32;
         let hash = |i| KeyHash { slot: any_place(i).slot % slots as u16, ..any_place(i) };
@@ -483,13 +486,13 @@ mod tests {
             }
             pack(&mut index, hash);
             let churned = index.footprint.bytes() as f64 / count as f64;
-            println!("{a_slot} items a slot: {fresh:.2} bytes each, {churned:.2} after churn");
+            println!("{a_slot} items per slot: {fresh:.2} bytes each, {churned:.2} after churn");
             assert!(churned <= 11.3 && churned <= fresh * 1.1);
         }
     }
 
     #[test]
-    fn what_many_removals_leave_is_trimmed() {
+    fn tables_are_trimmed_after_many_removals() {
         let (mut index, count) = (Index::reserve(256 << 20).expect("reserves"), 5_000_000);
         (0..count).for_each(|i| index.insert(any_place(i), Address(i)));
         (0..count / 2).for_each(|i| index.remove(any_place(i), Address(i)));
@@ -500,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_slot_leaves_the_others_alone() {
+    fn retiring_a_slot_does_not_affect_others() {
         let mut index = Index::reserve(256 << 20).expect("reserves");
         let at = |slot: u16, i: u64| KeyHash { slot, ..hash(i, 3) };
         (0..5000).for_each(|i| index.insert(at(9, i), Address(i)));

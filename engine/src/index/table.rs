@@ -1,13 +1,13 @@
-//! The leaves of the index: small hash tables of entries.
+//! The leaves of the index: small hash tables with linear probing over buckets.
 //!
-//! A table is a row of buckets that fills a block of the arena. Each entry is in its home bucket
+//! A table is an array of buckets that fills a block of the arena. Each entry is in its home bucket
 //! or, if that was full, in one of the next buckets, wrapping around at the end. A search stops at
 //! the first bucket with a free cell.
 //!
-//! So all buckets between an entry's home and its own bucket must be full. A removal restores this
-//! by moving entries back, which avoids tombstones: old removals slow nothing down. A hit reads 1.1
-//! cache lines on average, and 1.3 in a full table. A rebuild touches no items, because the
-//! fragment is enough to place an entry.
+//! So all buckets between an entry's home and its actual bucket must be full. A removal restores
+//! this by backward-shift deletion, which avoids tombstones. A hit reads 1.1 cache lines on
+//! average, and 1.3 in a full table. A rebuild touches no items, because the fragment determines an
+//! entry's position.
 
 use crate::index::arena::{Arena, Buckets, block_for};
 use crate::index::bucket::{BUCKET_CELLS, Bucket, Entry};
@@ -15,13 +15,14 @@ use crate::limits::TABLE_BUCKETS_MAX;
 use crate::memory::{Address, prefetch};
 
 pub(crate) const TABLE_BYTES_MAX: usize = TABLE_BUCKETS_MAX * size_of::<Bucket>();
-/// A table is full when four of its buckets, 32 cells, hold this many entries on average.
+/// A table is full when four of its buckets, 32 cells, contain this many entries on average.
 const FULL_LOAD: usize = 29;
-/// A table is loose if its entries would fit the next smaller size and still leave one cell in this
-/// many free.
+/// A table is loose if its entries would fit the next smaller size and still leave 1/N of the cells
+/// free.
 const TRIM_SLACK: usize = 16;
-/// Tables with more buckets than this are shrunk by a removal only if the smaller size would leave
-/// one cell in four free. Then removing half of all items costs about one rebuild per table.
+/// A removal shrinks a table of more than `SHRINKS_AT_ONCE_BUCKETS_MAX` buckets only if the smaller
+/// size would leave 1/N of the cells free. Removing half of all items then costs about one rebuild
+/// per table.
 const SHRINK_SLACK: usize = 4;
 const SHRINKS_AT_ONCE_BUCKETS_MAX: usize = 8;
 /// Low bits of a fragment that do not affect the position of its entry.
@@ -56,9 +57,9 @@ pub(crate) struct Table {
 /// Whether a table can take one more entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// It has room.
+    /// It has spare capacity.
     Ready,
-    /// It has room after a rebuild.
+    /// It was rebuilt with more buckets.
     Rebuilt,
     /// It is full and has the maximum size.
     Full,
@@ -90,7 +91,7 @@ impl Table {
         arena.give_back(self.buckets);
     }
 
-    /// Moves the table into a gap among tables of its size. Returns the number of bytes moved.
+    /// Moves the table into a gap of its size class. Returns the number of bytes moved.
     pub(crate) fn fill_gap(&mut self, arena: &mut Arena) -> usize {
         arena.fill(&mut self.buckets)
     }
@@ -139,7 +140,8 @@ impl Table {
         if bucket + 1 == self.buckets.len() { 0 } else { bucket + 1 }
     }
 
-    /// Finds the entry of `fragment` that satisfies `is_it`. Returns it with its bucket and cell.
+    /// Finds the entry of `fragment` that satisfies `is_match`. Returns it with its bucket and
+    /// cell.
     #[inline(always)]
     fn search(
         &self,
@@ -156,7 +158,7 @@ impl Table {
                     return Some((entry, at, cell));
                 }
             }
-            // This ends, because at least one bucket has a free cell.
+            // This terminates, because at least one bucket has a free cell.
             if !bucket.is_full() {
                 return None;
             }
@@ -172,7 +174,7 @@ impl Table {
         (self.after(at), wanted)
     }
 
-    /// The address with this `fragment` that satisfies `is_it`.
+    /// The address with this `fragment` that satisfies `is_match`.
     #[inline(always)]
     pub(crate) fn find(
         &self,
@@ -193,7 +195,7 @@ impl Table {
         self.buckets.get(self.home(fragment)).into_iter().for_each(prefetch);
     }
 
-    /// Makes room for one more entry. `unbounded` lets the table grow beyond its maximum.
+    /// Ensures capacity for one more entry. `unbounded` lets the table grow beyond its maximum.
     #[inline]
     pub(crate) fn make_room(&mut self, unbounded: bool, arena: &mut Arena) -> Room {
         if self.len() < full(self.buckets.len()) {
@@ -212,7 +214,7 @@ impl Table {
         Room::Rebuilt
     }
 
-    /// Adds an entry, which must not exist yet. `make_room` must have made room for it.
+    /// Adds an entry, which must not exist yet. The caller must have called `reserve_one`.
     #[inline]
     pub(crate) fn insert(&mut self, entry: Entry) {
         debug_assert!(self.len() < full(self.buckets.len()));
@@ -291,8 +293,8 @@ impl Table {
         }
     }
 
-    /// Finds an entry behind the bucket `freed` whose home is that bucket or one before it. The
-    /// search ends with the row of full buckets.
+    /// Finds an entry after the bucket `freed` whose home is that bucket or an earlier one. The
+    /// search ends with the run of full buckets.
     fn overflowed(&self, freed: usize) -> Option<(usize, usize)> {
         let mut at = self.after(freed);
         let mut distance = 1;
@@ -372,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_blocks() {
+    fn table_sizes_match_size_classes() {
         let arena = &mut arena();
         let sizes = [1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80];
         let mut expected = sizes.iter().chain(&[96, 112, 128, 160]).copied();
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_grows_to_its_maximum_and_then_asks_to_be_split() {
+    fn a_table_grows_to_its_maximum_and_then_reports_full() {
         let arena = &mut arena();
         let mut table = Table::new();
         assert_eq!((table.bytes(), table.cells(), table.find(1, |_| true)), (0, 0, None));
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn churn_leaves_no_trace() {
+    fn churn_does_not_lengthen_probes() {
         let arena = &mut arena();
         let mut table = Table::new();
         fill(&mut table, 0..700, arena);
@@ -444,13 +446,13 @@ mod tests {
                 }
                 (read, entries) = (read + lines(&table), entries + table.len());
             }
-            println!("load {load_percent} %: {:.3} lines a hit", read as f64 / entries as f64);
+            println!("load {load_percent} %: {:.3} lines per hit", read as f64 / entries as f64);
             assert!(read * 100 < entries * lines_percent, "{read} lines, {entries} entries");
         }
     }
 
     #[test]
-    fn a_table_shrinks_and_is_given_back_when_empty() {
+    fn a_table_shrinks_and_is_freed_when_empty() {
         let arena = &mut arena();
         let mut table = Table::new();
         fill(&mut table, 0..700, arena);
@@ -464,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_can_point_elsewhere() {
+    fn an_entry_can_be_replaced() {
         let arena = &mut arena();
         let mut table = Table::new();
         fill(&mut table, 0..10, arena);
@@ -528,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn it_agrees_with_a_set_whatever_the_fragments() {
+    fn a_table_matches_a_set_for_any_fragment_distribution() {
         let any = |rng: &mut SmallRng| rng.random_range(0..1 << FRAGMENT_BITS);
         for (seed, wanted) in [3, 7, 14, 29, 57, 200, 460, 920].into_iter().enumerate() {
             let seed = seed as u64;

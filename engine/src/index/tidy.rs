@@ -1,13 +1,13 @@
-//! Keeps the index dense: shrinks tables after removals, and closes the gaps between tables.
+//! Index compaction: shrinks tables after removals, and closes the gaps between tables.
 //!
 //! A removal shrinks its table only if the table is far too large. So when many items are removed
 //! at once, for example when half of them expire, few tables are rebuilt. Tables that are only a
 //! little too large are *loose*. Once many removals have left loose tables, a pass through all
 //! tables shrinks them.
 //!
-//! Tables that grow or shrink leave gaps in the arena. When these take more than their share, the
-//! last tables of a size move into the gaps of that size. The owner of such a table is found
-//! through the key of any of its entries.
+//! Tables that grow or shrink leave gaps in the arena. When these waste too much, the last tables
+//! of a size class move into its gaps. The owner of such a table is found through the key of any of
+//! its entries.
 
 use crate::change::Effects;
 use crate::engine::Engine;
@@ -19,8 +19,8 @@ use crate::limits::{
 };
 use crate::stats::Work;
 
-/// A trimming pass begins when removals from loose tables exceed this share of all items plus the
-/// number of tables.
+/// A trimming pass begins when removals from loose tables exceed 1/N of all items plus the number
+/// of tables.
 const LOOSENED_SHARE: u64 = 32;
 /// Bits of a position below the store: those of the slot and the fragment.
 const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
@@ -160,7 +160,7 @@ mod tests {
         let trimmed = footprint.arena.lent_bytes();
         assert!(trimmed < before * 9 / 10 && steps > 100, "{before} bytes, {trimmed}, {steps}");
         assert!(!trimming.is_due(footprint.loosened, 0), "nothing was removed since");
-        assert!(pass(&mut trimming, &mut dbs, &mut footprint) < 20, "nothing was left");
+        assert!(pass(&mut trimming, &mut dbs, &mut footprint) < 20, "no loose table was left");
         assert_eq!(footprint.arena.lent_bytes(), trimmed);
     }
 }

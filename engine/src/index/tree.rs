@@ -1,7 +1,7 @@
-//! The tables of one slot, as a tree over the top bits of the fragment.
+//! The tables of one slot, as a trie over the top bits of the fragment.
 //!
 //! A slot starts with one table. When a table is full and has the maximum size, it becomes a branch
-//! of sixteen tables, chosen by the next four bits of the fragment. So the leaves hold ascending
+//! of sixteen tables, selected by the next four bits of the fragment. So the leaves cover ascending
 //! ranges of fragments. Fragments that differ only in the lowest `HOME_IGNORES_BITS` bits are
 //! always in the same leaf.
 
@@ -19,7 +19,7 @@ use crate::stats::Work;
 
 /// Bits of the fragment used by one branch.
 const BRANCH_BITS: u32 = BRANCH_FANOUT.trailing_zeros();
-/// Sixteen sibling tables are merged when they have at most this many entries together.
+/// The sixteen tables of a branch are merged when they have at most this many entries in total.
 const MERGE_ENTRIES_MAX: usize = 384;
 
 /// The memory of the index, and the largest single change to it.
@@ -37,7 +37,7 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    /// An empty arena with addresses for tables that take up to `bytes_max` bytes together.
+    /// An empty arena with address space for tables that take up to `bytes_max` bytes together.
     pub(crate) fn reserve(bytes_max: u64) -> io::Result<Self> {
         Ok(Self {
             arena: Arena::reserve(bytes_max)?,
@@ -64,7 +64,7 @@ impl Footprint {
         self.fixed_bytes + self.arena.bytes()
     }
 
-    /// Notes that a table has grown.
+    /// Records that a table has grown.
     fn grew(&mut self, table: &Table) {
         if table.cells() > SMALL_TABLE_BUCKETS_MAX * BUCKET_CELLS {
             self.growth_max = INDEX_GROWTH_BYTES_MAX;
@@ -204,8 +204,8 @@ impl Tree {
         self.merge_above(fragment, FRAGMENT_BITS, footprint);
     }
 
-    /// Merges the branches above a leaf that became smaller, from the lowest up, while they hold
-    /// few entries. Returns whether this tree is now a single table.
+    /// Merges the branches above a leaf that shrank, bottom up, while they contain few entries.
+    /// Returns whether this tree is now a single table.
     fn merge_above(&mut self, fragment: u32, shift: u32, footprint: &mut Footprint) -> bool {
         let Self::Branch(children) = self else { return true };
         let shift = shift - BRANCH_BITS;
@@ -236,7 +236,7 @@ impl Tree {
         true
     }
 
-    /// Gives back all tables and leaves a slot without items.
+    /// Frees all tables and leaves an empty tree.
     pub(crate) fn give_back(&mut self, footprint: &mut Footprint) {
         match core::mem::replace(self, Self::empty()) {
             Self::Table(table) => table.give_back(&mut footprint.arena),
@@ -247,7 +247,7 @@ impl Tree {
         }
     }
 
-    /// An address with this `fragment` that satisfies `is_it`.
+    /// An address with this `fragment` that satisfies `is_match`.
     #[inline(always)]
     pub(crate) fn find(
         &self,
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn leaves_follow_each_other_in_order_of_fragments() {
+    fn leaves_are_ordered_by_fragment() {
         let (mut tree, mut footprint) = (Tree::empty(), footprint());
         (0..5000).for_each(|i| tree.insert(entry(i), &mut footprint));
         let (mut from, mut seen) = (0, 0);

@@ -1,7 +1,8 @@
-//! The memory of busy collections: large ones that were changed in the last seconds, such as a growing queue.
+//! Tracks the memory of busy collections: large ones that were modified in the last few seconds,
+//! such as a growing queue.
 //!
-//! Time is divided into periods. A collection is busy in the period of its last change and in the next one, so two sums
-//! suffice and nothing has to be swept.
+//! Time is divided into periods. A collection is busy in the period of its last change and in the
+//! next one, so two sums suffice and nothing has to be swept.
 
 use crate::limits::{BUSY_COLLECTION_BYTES_MIN, BUSY_PERIOD_MS};
 
@@ -32,7 +33,7 @@ impl Busy {
         BusyMark(Some(self.period))
     }
 
-    /// Stops counting a collection, which must have the memory that it was added with.
+    /// Stops counting a collection. `bytes` must be the size that it was added with.
     #[inline]
     pub(super) fn remove(&mut self, mark: &mut BusyMark, bytes: u64) {
         let age = mark.0.take().map(|period| (self.period - period) as usize);

@@ -1,11 +1,13 @@
-//! Active defragmentation: returns the heap memory that collections have freed to the system.
+//! Active defragmentation: returns heap memory that collections have freed to the system.
 //!
-//! Collections lie on the heap, and only their live bytes count against the limit. But the allocator returns free pages
-//! only when it is used again, and a single surviving block keeps a page resident. So whenever a small share of the heap
-//! has been freed or changed, upkeep has the allocator release its free pages and list those that are partly used.
+//! Collections are heap-allocated, and only their live bytes count against the limit. But the
+//! allocator releases free pages only when it is next called, and a single live block keeps a page
+//! resident. So whenever a small fraction of the heap has been freed or changed, maintenance has
+//! the allocator purge its free pages and list the partly used ones.
 //!
-//! If these waste enough, a pass over all collections allocates the blocks of sparse pages anew. They fill other sparse
-//! pages, which thereby become dense and keep their blocks. So one pass suffices, and it needs no extra memory.
+//! If these waste enough, a pass over all collections reallocates the blocks on sparse pages. The
+//! new blocks fill other sparse pages, which become dense and keep their blocks. So one pass
+//! suffices, and it needs no extra memory.
 
 use core::ops::Range;
 
@@ -17,18 +19,19 @@ use crate::limits::{STEP_BYTES_MAX, STEP_ITEMS_MAX};
 use crate::memory::LargeValues;
 use crate::stats::Work;
 
-/// The heap is checked when it has shrunk by one part in this many, and a pass begins when as much more is wasted.
+/// The heap is checked when it has shrunk by 1/N, and a pass begins when waste has grown by as
+/// much.
 const HEAP_SHARE: u64 = 32;
-/// The least that this may be: one part in this many of the memory limit, and so many bytes.
+/// Lower bounds of that threshold: 1/N of the memory limit, and an absolute number of bytes.
 const LIMIT_SHARE: u64 = 256;
 const SHARE_BYTES_MIN: u64 = 128 << 10;
-/// It is also checked when collections have changed by one part in this many of the limit, because blocks of one size
-/// cannot fill the holes of another.
+/// The heap is also checked when churn in collections reaches 1/N of the limit, because blocks of
+/// one size class cannot fill the holes of another.
 const CHURN_SHARE: u64 = 24;
-/// A page is sparse if one part in this many is unused.
+/// A page is sparse if at least 1/N of it is unused.
 const SPARSE_SHARE: usize = 24;
 
-/// What defragmentation needs of the allocator. Both functions concern the calling thread's memory.
+/// The allocator hooks that defragmentation needs. Both act on the calling thread's heap.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator {
     /// Returns the free pages to the system.
@@ -42,7 +45,7 @@ pub struct Allocator {
 pub struct HeapPage {
     /// The addresses of its blocks.
     pub addresses: Range<usize>,
-    /// Bytes of the blocks that were ever handed out.
+    /// Bytes of the blocks that were ever allocated.
     pub resident_bytes: usize,
     /// Bytes of the blocks in use.
     pub used_bytes: usize,
@@ -53,7 +56,7 @@ pub struct HeapPage {
 pub(super) struct Defragmenter {
     allocator: Allocator,
     pass: Option<Pass>,
-    /// The most heap memory since the last check, and the total churn at that time.
+    /// Peak heap usage since the last check, and the total churn at that check.
     peak_bytes: u64,
     churn_bytes: u64,
     /// The waste that the last pass could not remove.
@@ -63,7 +66,7 @@ pub(super) struct Defragmenter {
 /// A pass over all collections.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The pages that were partly used at its beginning, by address.
+    /// The pages that were partly used when the pass began, sorted by address.
     pages: Vec<HeapPage>,
     /// The next collection, and the cursor within it.
     number: u32,
@@ -73,8 +76,8 @@ struct Pass {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Lets `maintain` defragment the heap. How many steps that takes depends on addresses, so a simulation leaves it
-    /// off.
+    /// Lets `maintain` defragment the heap. The number of steps depends on addresses, so
+    /// deterministic simulations leave it off.
     pub fn enable_defragmentation(&mut self, allocator: Allocator) {
         let (peak_bytes, churn_bytes) = (self.heap_bytes(), self.large.churn_bytes());
         let state =
@@ -82,7 +85,8 @@ impl<E: Effects> Engine<E> {
         self.large.defragmenter = Some(Box::new(state));
     }
 
-    /// Checks the heap or takes one bounded step of a pass, if either is due. Returns whether it did.
+    /// Checks the heap or takes one bounded step of a pass, if either is due. Returns whether it
+    /// did.
     pub(crate) fn defragment_step(&mut self) -> bool {
         let Some(mut state) = self.large.defragmenter.take() else { return false };
         let heap_bytes = self.heap_bytes();
@@ -110,7 +114,8 @@ impl<E: Effects> Engine<E> {
 }
 
 impl Defragmenter {
-    /// Purges, and begins a pass if that is worth it. Returns whether the heap had changed enough for this.
+    /// Purges, and begins a pass if enough is wasted. Returns whether the heap had changed enough
+    /// to check.
     fn check(&mut self, heap_bytes: u64, churn_bytes: u64, memory_bytes: u64) -> bool {
         let share_bytes =
             (heap_bytes / HEAP_SHARE).max(memory_bytes / LIMIT_SHARE).max(SHARE_BYTES_MIN);
@@ -133,7 +138,8 @@ impl Defragmenter {
     }
 
     fn end_pass(&mut self) {
-        // What was freed during the pass is not in its figures, so it counts towards the next one.
+        // Memory freed during the pass is not in its page statistics, so it counts towards the next
+        // pass.
         self.residual_bytes = self.pass.take().map_or(0, |pass| wasted_bytes(&pass.pages));
         (self.allocator.purge)();
     }
@@ -165,7 +171,8 @@ impl Relocator for Pass {
         self.work.items += 1;
         self.page_of(allocation).is_some_and(|page| {
             let len = page.addresses.len();
-            // Without used bytes it was freed, and this is a new page in its place.
+            // A page with no used bytes was freed, so this allocation is on a new page at the same
+            // address.
             page.used_bytes > 0 && page.used_bytes + len / SPARSE_SHARE <= len
         })
     }
@@ -181,7 +188,8 @@ impl Relocator for Pass {
     }
 
     fn is_spent(&self) -> bool {
-        // A step goes on to the next page of a collection, past the branches above it.
+        // Half the budget, because a step overshoots to the collection's next page, through the
+        // branches above it.
         self.work.items >= STEP_ITEMS_MAX / 2 || self.work.bytes >= STEP_BYTES_MAX
     }
 }
@@ -218,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn waste_that_a_pass_could_not_remove_starts_no_other() {
+    fn residual_waste_does_not_start_another_pass() {
         let allocator =
             Allocator { purge: || (), partial_pages: || (0..64).map(half_used).collect() };
         let (limit, peak_bytes) = (32 << 20, 32 << 20);

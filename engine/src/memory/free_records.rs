@@ -1,9 +1,8 @@
-//! Free lists of dead records, so that a new record of the same length can take the place of an old
-//! one.
+//! Free lists of dead records, so that a new record can reuse a dead one of the same length.
 //!
-//! There is one stack for each length. The stacks are linked lists through the dead records: each
-//! record holds the address of the next one and the serial that the next one's segment had at that
-//! time. If items must stay in their queue, dead records among survivors have separate stacks.
+//! There is one stack per length. The stacks are intrusive linked lists: each dead record stores
+//! the address of the next one and the serial that the next one's segment had at that time. If the
+//! policy needs items to stay in their queue, survivor segments have separate stacks.
 //!
 //! ```text
 //! first word      address:36 | serial of the segment, lower bits:28
@@ -11,8 +10,8 @@
 //! ```
 //!
 //! Records are never unlinked. A link is invalid once its segment has another serial, is being
-//! emptied, or was walked past that address. The stack then ends there, and the records below are
-//! left to compaction.
+//! evacuated, or was scanned past that address. The stack then ends there, and the records below
+//! are left to compaction.
 
 use crate::limits::REUSED_RECORD_BYTES_MAX;
 use crate::memory::record::{ACCESS_BITS, RECORD_ALIGN};
@@ -51,7 +50,7 @@ impl Link {
 pub(super) struct FreeRecords(Box<[Link]>);
 
 impl FreeRecords {
-    /// Empty stacks. `apart` says whether survivors have separate ones.
+    /// Empty stacks. With `per_queue`, survivors have separate ones.
     pub(super) fn new(apart: bool) -> Self {
         Self(vec![Link::NONE; if apart { 2 * STACKS } else { STACKS }].into())
     }
@@ -60,7 +59,7 @@ impl FreeRecords {
         self.0.len() > STACKS
     }
 
-    /// The number of a stack. It is out of range for records that are too long to have one.
+    /// The index of a stack. It is out of range for records that are too long to have one.
     #[inline(always)]
     fn stack(&self, queue: Queue, len: usize) -> usize {
         let stack = len / RECORD_ALIGN;
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_read_back() {
+    fn links_round_trip() {
         for at in [0, 1, (1 << 36) - 1] {
             for serial in [0, 1, (1 << 28) - 1, 1 << 28, (1 << 48) - 2] {
                 let link = Link { at: Address(at), serial };
@@ -117,11 +116,11 @@ mod tests {
     }
 
     #[test]
-    fn queues_have_stacks_of_their_own() {
+    fn queues_have_separate_stacks() {
         let links = [1, 2].map(|serial| Link { at: Address(serial), serial });
         for (apart, main) in [(false, links[0]), (true, links[1])] {
             let mut free = FreeRecords::new(apart);
-            assert_eq!(free.top(Queue::New, 16), Some(Link::NONE), "nothing is known yet");
+            assert_eq!(free.top(Queue::New, 16), Some(Link::NONE), "the stack starts empty");
             free.set_top(Queue::Survivors, 16, links[1]);
             free.set_top(Queue::New, 16, links[0]);
             assert_eq!(free.top(Queue::New, 16), Some(links[0]));

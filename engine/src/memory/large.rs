@@ -1,9 +1,9 @@
-//! What is too long for a record: large values, each with a mapping of its own, and collections.
+//! Values stored out of line: large strings, each in its own mapping, and large collections.
 //!
-//! The record then holds only a number, and `LargeValues` maps the number to the value and the record's
-//! address. Values are shared as `Arc<LargeValue>`. Cloning the handle pins the
-//! value, and a pinned value never changes. After a value is replaced or removed, its memory is
-//! freed in steps once nobody pins it.
+//! The record then contains only a number, which `LargeValues` maps to the value and the record's
+//! address. Values are shared as `Arc<LargeValue>`. Cloning the handle pins the value, and a pinned
+//! value is immutable. After a value is replaced or removed, its memory is freed incrementally once
+//! it is no longer pinned.
 
 use core::ops::{Deref, Range};
 use std::collections::{BTreeSet, VecDeque};
@@ -20,22 +20,22 @@ use crate::memory::mapping::{Mapping, page_len};
 use crate::memory::segments::Address;
 use crate::refused::Refused;
 
-/// Bytes of a request that may stay in the mapping of its value.
+/// Bytes of the surrounding request that may stay in a value's mapping.
 const REQUEST_BYTES_KEPT_MAX: usize = 8 << 10;
-/// Length of the line end after an argument of a request.
+/// Length of the CRLF after a bulk argument.
 const LINE_END_LEN: usize = 2;
 /// Retired values checked in one step for whether they are still pinned.
 const PIN_CHECKS_MAX: usize = 16;
 /// Capacity that the queue of retired collections may keep when it is empty.
 const RETIRED_KEPT_MAX: usize = 256;
-/// Entries that one sample looks at to find a stored value.
+/// Entries that one sample probes to find a stored value.
 const SAMPLE_ENTRIES_MAX: usize = 64;
 
-/// A value in a mapping of its own.
+/// A value in its own mapping.
 #[derive(Debug)]
 pub struct LargeValue {
     mapping: Mapping,
-    /// Offset of the value in the mapping. The start of its request comes before it.
+    /// Offset of the value in the mapping. The start of its request precedes it.
     start: usize,
     len: usize,
     /// Bytes beyond this offset were never written, so they are zero.
@@ -58,23 +58,23 @@ impl AsRef<[u8]> for LargeValue {
 }
 
 impl LargeValue {
-    /// An unwritten value of `len` bytes, `start` bytes into a mapping of `room` bytes. Memory is
-    /// used only as bytes are written.
+    /// An unwritten value of `len` bytes at offset `start` of a mapping of `capacity` bytes. Pages
+    /// become resident only as they are written.
     fn within(start: usize, len: usize, room: usize) -> Result<Self, Refused> {
-        assert!(start + len <= room, "a value lies within its mapping");
+        assert!(start + len <= room, "the value fits in its mapping");
         let mapped = pages(room);
         let mapping = Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?;
         Ok(Self { mapping, start, len, written: 0 })
     }
 
-    /// A copy of `bytes` that can grow to `room` bytes in place.
+    /// A copy of `bytes` that can grow to `capacity` bytes in place.
     pub(crate) fn copied(bytes: &[u8], room: usize) -> Result<Self, Refused> {
         let mut value = Self::within(0, bytes.len(), room.max(bytes.len()))?;
         value.fill(bytes);
         Ok(value)
     }
 
-    /// A copy of `bytes` that no engine stores yet, such as an answer from another node.
+    /// A copy of `bytes` that no engine stores yet, such as a reply from another node.
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
@@ -92,7 +92,7 @@ impl LargeValue {
         self.mapping.len() - self.start
     }
 
-    /// Appends as much of `bytes` as fits. Returns how much that was.
+    /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
     fn fill(&mut self, bytes: &[u8]) -> usize {
         let (from, room) = (self.written, self.mapping.len() - self.written);
         let taken = bytes.len().min(room);
@@ -103,7 +103,6 @@ impl LargeValue {
         taken
     }
 
-    /// The bytes for writing, while nobody else shares them.
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         let (start, end) = (self.start, self.start + self.len);
         self.written = self.written.max(end);
@@ -125,8 +124,8 @@ impl LargeValue {
         Ok(())
     }
 
-    /// Frees about `bytes` of memory at the end. Returns how much, and the value unless all of it
-    /// is freed.
+    /// Frees about `bytes` from the end. Returns the number of bytes freed, and the remainder if
+    /// there is one.
     fn shrink(mut self, bytes: usize) -> (usize, Option<Self>) {
         let mapped = self.mapping.len();
         let kept = mapped.saturating_sub(bytes.max(page_len())).next_multiple_of(page_len());
@@ -139,8 +138,8 @@ impl LargeValue {
     }
 }
 
-/// A received value is stored without a copy only if its mapping is at most this much longer than
-/// the value.
+/// A received value is stored zero-copy only if its mapping is at most this much longer than the
+/// value.
 pub(crate) fn mapping_slack_max() -> usize {
     pages(REQUEST_BYTES_KEPT_MAX)
 }
@@ -166,8 +165,8 @@ fn out_of_memory(needed: usize) -> Refused {
 /// mapping: │ *3 $3 SET $1 k $len │ value │ what follows, to the end of the last page │
 /// ```
 ///
-/// The bytes of the request are contiguous, as a parser needs them, and
-/// [`Engine::offer`](crate::Engine::offer) lets the value be stored without a copy.
+/// The request is contiguous, as the parser requires, and [`Engine::offer`](crate::Engine::offer)
+/// lets the value be stored zero-copy.
 #[derive(Debug)]
 pub struct Collected {
     pub(crate) value: Arc<LargeValue>,
@@ -183,7 +182,7 @@ impl Collected {
         Ok(Self { value: Arc::new(LargeValue::within(value.start, value.len(), room)?) })
     }
 
-    /// Appends as much of `bytes` as fits. Returns how much that was.
+    /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
     ///
     /// # Panics
     /// If the value has already been stored.
@@ -191,7 +190,7 @@ impl Collected {
         self.own().fill(bytes)
     }
 
-    /// Makes room for a request of `room` bytes.
+    /// Grows the mapping to fit a request of `capacity` bytes.
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
@@ -220,13 +219,13 @@ impl Collected {
     }
 }
 
-/// Whether `bytes` are the value of this collected request, and its mapping is not much longer.
+/// Whether `bytes` is the value of this request, and its mapping is not much longer than the value.
 pub(crate) fn is_value_of(bytes: &[u8], collected: &LargeValue) -> bool {
     let snug = collected.mapped_len() <= pages(bytes.len()) + mapping_slack_max();
     core::ptr::eq::<[u8]>(bytes, &**collected) && snug
 }
 
-/// What lies beside a record.
+/// A value that is stored outside its record.
 #[derive(Clone, Debug)]
 pub(crate) enum Beside {
     Value(Arc<LargeValue>),
@@ -234,7 +233,7 @@ pub(crate) enum Beside {
 }
 
 impl Beside {
-    /// The memory that it takes.
+    /// Its memory usage in bytes.
     pub(crate) fn memory(&self) -> u64 {
         match self {
             Self::Value(value) => value.mapped_len() as u64,
@@ -259,20 +258,21 @@ pub(crate) struct LargeValues {
     free: BTreeSet<u32>,
     busy: Busy,
     pub(super) defragmenter: Option<Box<Defragmenter>>,
-    /// The part of `bytes` that collections take, stored or retired.
+    /// The part of `bytes` used by collections, stored or retired.
     collection_bytes: u64,
-    /// By how many bytes collections were changed or freed, in total.
+    /// Cumulative bytes by which collections have grown, shrunk or been freed.
     churn_bytes: u64,
-    /// Memory that counts against the limit: stored values, retired ones that nobody pins, and what
-    /// is reserved for codecs.
+    /// Memory that counts against the limit: stored values, unpinned retired values, and the
+    /// reservation for codecs.
     bytes: u64,
-    /// The part of `bytes` reserved for codecs. It is included there to save writes an addition.
+    /// The part of `bytes` reserved for codecs. Including it there saves an addition on the write
+    /// path.
     set_apart_bytes: u64,
-    /// Memory that only clients still need: values that were pinned when they were retired, or
+    /// Memory that only clients still reference: values that were pinned when they were retired, or
     /// never stored.
     pinned_bytes: u64,
     retired: VecDeque<Arc<LargeValue>>,
-    /// Collections that nobody reads any more.
+    /// Retired collections that have no readers left.
     emptied: VecDeque<Arc<Collection>>,
     /// How many of the stored values are collections, which need no mapping.
     collections: usize,
@@ -296,7 +296,7 @@ impl LargeValues {
         self.set_apart_bytes = bytes;
     }
 
-    /// Memory of stored values alone.
+    /// Memory of stored values only.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let retired = self.retired.iter().map(|value| value.mapped_len() as u64).sum::<u64>();
         let leaving = self.leaving.as_ref().filter(|(_, counts)| *counts);
@@ -353,7 +353,7 @@ impl LargeValues {
         self.stored[number as usize].value.as_ref().expect("a large record's value is stored")
     }
 
-    /// Changes a collection. Whoever else holds it keeps it as it was.
+    /// Edits a collection, copy-on-write: other handles keep the old contents.
     pub(crate) fn edit(&mut self, number: u32, edits: &[u8], now_ms: u64) -> Option<&Collection> {
         let Stored { value, busy, .. } = &mut self.stored[number as usize];
         let Some(Beside::Collection(collection)) = value else { return None };
@@ -382,8 +382,9 @@ impl LargeValues {
         self.stored.len() as u32
     }
 
-    /// Removes the last entry of a table that is more than half empty, so that samples find values and the table's
-    /// memory follows them. If that moves a value, returns its old and its new number and the address of its record.
+    /// Removes the last entry of a table that is more than half empty, so that sampling stays
+    /// efficient and the table shrinks with its contents. If that renumbers a value, returns its
+    /// old and new number and the address of its record.
     pub(crate) fn shorten_table(&mut self) -> Option<(u32, u32, Address)> {
         if self.stored.len() <= SAMPLE_ENTRIES_MAX.max(2 * self.count()) {
             return None;
@@ -401,15 +402,15 @@ impl LargeValues {
         Some((old, new, at))
     }
 
-    /// Notes the new address of a value's record.
+    /// Records the new address of a value's record.
     pub(crate) fn moved(&mut self, number: u32, at: Address) {
         self.stored[number as usize].at = at;
     }
 
-    /// Takes out a value that is about to be replaced. Its number stays taken until `retire`.
+    /// Takes out a value that is about to be replaced. Its number stays reserved until `retire`.
     pub(crate) fn lend(&mut self, number: u32) -> Beside {
         let stored = &mut self.stored[number as usize];
-        let value = stored.value.take().expect("a value is lent once");
+        let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
         if let Beside::Collection(collection) = &value {
             self.collections -= 1;
@@ -419,7 +420,7 @@ impl LargeValues {
         value
     }
 
-    /// Removes a value. Its memory is freed in steps.
+    /// Removes a value. Its memory is freed incrementally.
     pub(crate) fn retire(&mut self, number: u32) {
         self.free.insert(number);
         match self.stored[number as usize].value.take() {
@@ -453,10 +454,10 @@ impl LargeValues {
         self.pinned.push_back(value);
     }
 
-    /// Frees, in steps, the memory of a value that may not have been stored.
+    /// Incrementally frees a value that may never have been stored.
     pub(crate) fn let_go(&mut self, mut value: Arc<LargeValue>) {
         if let Some(own) = Arc::get_mut(&mut value) {
-            // The part that was never received took no memory. Cutting it off cannot fail for lack
+            // The part that was never received is not resident. Truncating it cannot fail for lack
             // of memory.
             if own.mapping.resize(pages(own.written)).is_ok() {
                 own.len = own.len.min(own.mapping.len().saturating_sub(own.start));
@@ -475,7 +476,7 @@ impl LargeValues {
         entries.find(|stored| stored.value.is_some()).map(|stored| stored.at)
     }
 
-    /// Whether there may be retired values that nobody pins.
+    /// Whether there may be unpinned retired values to free.
     pub(crate) fn is_retiring(&self) -> bool {
         self.leaving.is_some() || !self.retired.is_empty() || !self.emptied.is_empty()
     }
@@ -511,7 +512,7 @@ impl LargeValues {
 
     fn next_leaving(&mut self) -> Option<(LargeValue, bool)> {
         if let Some(value) = self.retired.pop_front() {
-            let value = Arc::into_inner(value).expect("nobody pins a value after it was retired");
+            let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");
             return Some((value, true));
         }
         for _ in 0..self.pinned.len().min(PIN_CHECKS_MAX) {
@@ -535,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_filled_in_parts_and_read_back() {
+    fn a_value_keeps_its_bytes_when_it_grows() {
         let mut value = copied(10_000);
         assert_eq!((value.len(), value[9_999]), (10_000, (9_999 % 251) as u8));
         value.lengthen(19_000).expect("grows");
@@ -543,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_given_back_in_steps() {
+    fn memory_is_freed_incrementally() {
         let mut left = Some(copied(100_000));
         let mut given = 0;
         while let Some(value) = left.take() {
@@ -556,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_lies_in_one_row_around_its_value() {
+    fn a_request_is_contiguous_around_its_value() {
         let head = b"*3 SET k ";
         let value: Vec<u8> = (0..300_000).map(|i| (i % 251) as u8).collect();
         let mut collected = Collected::new(head.len()..head.len() + value.len()).expect("maps");
@@ -575,15 +576,15 @@ mod tests {
         assert_eq!(collected.as_bytes(), request);
         collected.widen(request.len() + 3 * page_len()).expect("grows");
         let same = &collected.as_bytes()[head.len()..][..value.len()];
-        assert!(!is_value_of(same, &collected.value), "too much lies beside it");
+        assert!(!is_value_of(same, &collected.value), "the mapping has too much slack");
     }
 
     #[test]
-    fn a_value_that_grows_afterwards_is_followed_by_zeroes() {
+    fn growing_a_received_value_zero_fills() {
         let mut collected = Collected::new(3..200_003).expect("maps");
         collected.extend(&[9; 200_003]);
         collected.extend(b"\r\nbehind");
-        let mut value = Arc::into_inner(collected.value).expect("nobody else has it");
+        let mut value = Arc::into_inner(collected.value).expect("is not shared");
         value.lengthen(200_040).expect("grows");
         assert_eq!((value.len(), value[199_999]), (200_040, 9));
         assert!(value[200_000..].iter().all(|byte| *byte == 0));
@@ -597,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn retired_memory_is_counted_until_it_is_given_back() {
+    fn retired_memory_is_accounted_until_it_is_freed() {
         let mut larges = LargeValues::default();
         let number = larges.insert(Beside::Value(Arc::new(copied(1 << 20))));
         assert_eq!(larges.bytes(), 1 << 20);
@@ -611,13 +612,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pinned_value_lives_until_its_holder_lets_go() {
+    fn a_pinned_value_is_freed_after_its_last_handle() {
         let mut larges = LargeValues::default();
         let pin = Arc::new(copied(200_000));
         let number = larges.insert(Beside::Value(Arc::clone(&pin)));
         larges.retire(number);
         assert_eq!((larges.bytes(), larges.free_step()), (0, 0));
-        assert_eq!(larges.pinned_bytes(), pages(200_000) as u64, "it is the client's");
+        assert_eq!(larges.pinned_bytes(), pages(200_000) as u64, "counted as pinned");
         assert_eq!((pin[250], pin[251]), (250, 0));
         drop(pin);
         while larges.free_step() > 0 {}
@@ -625,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_came_is_not_given_back_step_by_step() {
+    fn unreceived_bytes_are_freed_at_once() {
         let mut larges = LargeValues::default();
         let mut value = LargeValue::within(10, 64 << 20, (64 << 20) + 12).expect("maps");
         value.fill(&[7; 100_000]);

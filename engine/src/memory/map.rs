@@ -1,13 +1,13 @@
-//! A map of the segments in use, for people who want to see where memory goes.
+//! A map of the segments in use, for inspecting memory usage.
 
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::memory::{Queue, Segment};
 
-/// One segment, or several of the same kind that were opened one after the other.
+/// One segment, or several consecutive ones of the same queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentUse {
-    /// What kind of items is in it: `new`, `survivors`, `cooler`, `cold` or `copies`.
+    /// The segment's queue: `new`, `survivors`, `cooler`, `cold` or `copies` (replica slots).
     pub kind: &'static str,
     /// Its length.
     pub bytes: u64,
@@ -20,8 +20,8 @@ pub struct SegmentUse {
 }
 
 impl<E: Effects> Engine<E> {
-    /// The segments in use by kind, oldest first. If there are more than `count_max`, neighbours are
-    /// summed up, so that little more than `count_max` remain.
+    /// The segments in use by queue, oldest first. If there are more than `count_max`, neighbours
+    /// are aggregated, so that little more than `count_max` entries remain.
     pub fn segment_map(&self, count_max: usize, now_ms: u64) -> Vec<SegmentUse> {
         let together = self.segments.in_use().div_ceil(count_max).max(1);
         let mut map = Vec::new();
@@ -61,7 +61,7 @@ mod tests {
         let names: Vec<String> = (0..4000).map(|number| format!("key:{number}")).collect();
         for (at, name) in names.iter().enumerate() {
             let key = engine.hasher().key(0, 0, name.as_bytes());
-            engine.set(&key, Write::plain(&[7; 1000]), at as u64).expect("there is room");
+            engine.set(&key, Write::plain(&[7; 1000]), at as u64).expect("fits");
         }
         for name in names.iter().step_by(50) {
             let key = engine.hasher().key(0, 0, name.as_bytes());

@@ -1,7 +1,7 @@
-//! Anonymous memory from the operating system.
+//! Anonymous memory mappings.
 //!
 //! The first `usable` bytes of a mapping are readable and writable, and therefore always
-//! initialised. Only `index/arena.rs` keeps pointers into a mapping outside of this file.
+//! initialised. Outside this file, only `index/arena.rs` keeps pointers into a mapping.
 
 #![allow(unsafe_code)]
 
@@ -11,11 +11,10 @@ use std::io;
 
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags};
 
-/// The only huge pages that are asked for. With base pages of 16 or 64 KiB they have 32 or 512 MiB, which would be
-/// resident for a single record.
+/// The only huge page size that is requested. With base pages of 16 or 64 KiB, huge pages have 32
+/// or 512 MiB, which a single record would make resident.
 const HUGE_PAGE_LEN: usize = 2 << 20;
-/// The first part of a reserved range uses small pages, so that a store with little data takes
-/// little memory.
+/// The start of a reserved range uses base pages, so that a small dataset takes little memory.
 const SMALL_PAGES_BYTES: usize = 32 << 20;
 
 /// The kernel's page size in bytes: 4 KiB on x86-64, and 4, 16 or 64 KiB on ARM64.
@@ -28,32 +27,34 @@ pub(crate) fn page_len() -> usize {
     rustix::param::page_size()
 }
 
-/// Whether a huge page, which is what one page of 8-byte table entries maps, has `HUGE_PAGE_LEN` bytes.
+/// Whether a huge page, which is what one page of 8-byte table entries maps, has `HUGE_PAGE_LEN`
+/// bytes.
 fn wants_huge_pages() -> bool {
     page_len() / 8 * page_len() == HUGE_PAGE_LEN
 }
 
-/// An anonymous private mapping whose first part is usable.
+/// An anonymous private mapping with an accessible prefix.
 #[derive(Debug)]
 pub(crate) struct Mapping {
     base: NonNull<u8>,
     /// Length of the address range, in whole pages.
     len: usize,
-    /// Length of the readable and writable first part, in whole pages.
+    /// Length of the readable and writable prefix, in whole pages.
     usable: usize,
     /// Whether new huge pages are allowed.
     has_huge_pages: bool,
 }
 
-// SAFETY: this value alone owns the mapping. Shared access only reads, and writing needs `&mut`, as
-// with a `Box<[u8]>`.
+// SAFETY: this value is the mapping's sole owner. Shared access only reads, and writing needs
+// `&mut`, as with a `Box<[u8]>`.
 unsafe impl Send for Mapping {}
 // SAFETY: as above.
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Reserves `len` bytes of address space, none of them usable yet. All but the first part asks
-    /// for huge pages, because lookups in a large store would otherwise miss the TLB every time.
+    /// Reserves `len` bytes of address space, none of them usable yet. Beyond `SMALL_PAGES_BYTES`
+    /// it requests huge pages, because lookups in a large dataset would otherwise miss the TLB
+    /// every time.
     pub(crate) fn reserve(len: usize) -> io::Result<Self> {
         let mut mapping = Self::map(len, ProtFlags::empty(), 0)?;
         mapping.advise(0..len.min(SMALL_PAGES_BYTES), Advice::LinuxNoHugepage);
@@ -61,7 +62,7 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// Sets whether a reserved range gets new huge pages. Those that it has stay.
+    /// Sets whether a reserved range gets new huge pages. Existing ones stay.
     pub(crate) fn allow_huge_pages(&mut self, are_allowed: bool) {
         if self.has_huge_pages != are_allowed {
             self.has_huge_pages = are_allowed;
@@ -79,8 +80,8 @@ impl Mapping {
     fn advise(&self, range: Range<usize>, advice: Advice) {
         assert!(matches!(advice, Advice::LinuxHugepage | Advice::LinuxNoHugepage));
         assert!(range.start <= range.end && range.end <= self.len);
-        // SAFETY: the range lies within this mapping, and the advice changes no bytes. A kernel
-        // without huge pages refuses it, which does no harm.
+        // SAFETY: the range is within this mapping, and the advice changes no bytes. A kernel
+        // without huge pages rejects it, which is harmless.
         let _ =
             unsafe { mm::madvise(self.base.as_ptr().add(range.start).cast(), range.len(), advice) };
     }
@@ -124,7 +125,7 @@ impl Mapping {
             return Ok(());
         }
         let flags = MprotectFlags::READ | MprotectFlags::WRITE;
-        // SAFETY: the assertion above ensures that the range lies within this mapping.
+        // SAFETY: the assertion above ensures that the range is within this mapping.
         unsafe {
             let from = self.base.as_ptr().add(self.usable);
             mm::mprotect(from.cast(), usable - self.usable, flags)?;
@@ -137,16 +138,17 @@ impl Mapping {
     pub(crate) fn release(&mut self, range: Range<usize>) {
         assert!(range.start.is_multiple_of(page_len()) && range.end.is_multiple_of(page_len()));
         assert!(range.start <= range.end && range.end <= self.usable);
-        // SAFETY: the range lies within the usable part and nobody borrows it (`&mut self`). A
+        // SAFETY: the range is within the usable prefix and is not borrowed (`&mut self`). A
         // released page of a private anonymous mapping reads as zero, which is a valid byte.
         let given = unsafe {
             let from = self.base.as_ptr().add(range.start);
             mm::madvise(from.cast(), range.len(), Advice::LinuxDontNeed)
         };
-        assert!(given.is_ok(), "a range of our own can be given back");
+        assert!(given.is_ok(), "MADV_DONTNEED succeeds on an owned range");
     }
 
-    /// Allocates the pages of `range` at once. This is a hint, and written pages stay as they are.
+    /// Prefaults the pages of `range`. This is a hint; pages that were already written are
+    /// unchanged.
     pub(crate) fn populate(&mut self, range: Range<usize>) {
         let from = range.start.next_multiple_of(page_len());
         let to = range.end.next_multiple_of(page_len());
@@ -154,8 +156,8 @@ impl Mapping {
         if from >= to {
             return;
         }
-        // SAFETY: the range lies within the usable part, and its bytes do not change. A kernel that
-        // does not know this advice allocates the pages one by one as they are written.
+        // SAFETY: the range is within the usable prefix, and its bytes do not change. A kernel
+        // without `MADV_POPULATE_WRITE` faults the pages in as they are written.
         let _ = unsafe {
             let start = self.base.as_ptr().add(from);
             mm::madvise(start.cast(), to - from, Advice::LinuxPopulateWrite)
@@ -165,8 +167,8 @@ impl Mapping {
     /// Changes the length of a mapping that is usable throughout. The start may move.
     pub(crate) fn resize(&mut self, len: usize) -> io::Result<()> {
         assert!(len > 0 && len.is_multiple_of(page_len()) && self.usable == self.len);
-        // SAFETY: the whole mapping is ours and nobody borrows it (`&mut self`). The kernel moves
-        // its content along, and new pages are zero.
+        // SAFETY: the whole mapping is owned and not borrowed (`&mut self`). The kernel preserves
+        // its contents, and new pages are zero.
         let base = unsafe {
             let old = self.base.as_ptr().cast();
             mm::mremap(old, self.len, len, MremapFlags::MAYMOVE)?
@@ -192,7 +194,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: the range is ours, and no borrow of it outlives this value.
+        // SAFETY: the range is owned by this value, and no borrow outlives it.
         let unmapped = unsafe { mm::munmap(self.base.as_ptr().cast(), self.len) };
         debug_assert!(unmapped.is_ok());
     }
@@ -201,7 +203,7 @@ impl Drop for Mapping {
 /// Bytes in a cache line.
 pub(crate) const LINE_LEN: usize = 64;
 
-/// Prefetches the cache line of `place`. This is a hint and reads nothing.
+/// Prefetches the cache line of `target`. This is a hint and reads nothing.
 #[inline(always)]
 pub(crate) fn prefetch<T>(place: &T) {
     #[cfg(target_arch = "x86_64")]
@@ -237,8 +239,8 @@ pub(crate) mod tests {
         pub(super) static PAGE_LEN_GIVEN: Cell<Option<usize>> = const { Cell::new(None) };
     }
 
-    /// Runs a test as on a kernel with pages of 4, 16 and 64 KiB, as far as these are multiples of the real size. A
-    /// `Mapping` then asserts the alignment that such a kernel demands.
+    /// Runs a test with simulated page sizes of 4, 16 and 64 KiB, skipping those below the real
+    /// size. `Mapping` then asserts the alignment that such a kernel requires.
     pub(crate) fn with_each_page_len(test: impl Fn(usize)) {
         for len in [4 << 10, 16 << 10, 64 << 10] {
             if len >= rustix::param::page_size() {

@@ -1,8 +1,8 @@
-//! The memory in which items are stored.
+//! Item storage.
 //!
-//! Records are packed one after another into segments, which are parts of one reserved range of
-//! addresses. A value longer than an eighth of a segment has a mapping of its own, a long collection has
-//! pages, and their records refer to them.
+//! Records are stored contiguously in segments, which are slices of one reserved address range. A
+//! value longer than an eighth of a segment has its own mapping, a large collection has heap pages,
+//! and their records refer to them.
 
 mod busy;
 mod defragment;

@@ -58,7 +58,7 @@ fn large_values_are_accounted_in_whole_pages() {
         let received = &request.as_bytes()[9..];
         engine.set(&first, Write::plain(received), NOW_MS).expect("fits");
         engine.end_offer();
-        let stored = engine.peek(&first, NOW_MS).expect("it is there").value.as_bytes();
+        let stored = engine.peek(&first, NOW_MS).expect("exists").value.as_bytes();
         assert!(core::ptr::eq(&*stored, received), "it is stored without a copy");
         engine.let_go(request);
 

@@ -3,22 +3,22 @@
 //! ```text
 //! 8 bytes    version                 epoch:20 | seq:44
 //! 8 bytes    shape                   access:20 | value_len:17 | key_len:16 | store:4 | flags:7
-//! [6 bytes]  deadline, if DEADLINE   deadline_ms:42 | digit:6
-//! [8 bytes]  extra, if EXTRA         client_flags:32 | tag:8 | deadline_high:16 | 0:8
+//! [6 bytes]  expiry, if EXPIRY       expires_at_ms:42 | digit:6
+//! [8 bytes]  extra, if EXTRA         client_flags:32 | tag:8 | expiry_high:16 | 0:8
 //! key, value, a byte of padding where their length is odd
 //! ```
 //!
-//! The diagram shows the highest bits on the left; in memory the lowest byte comes first. The
-//! access field belongs to the eviction policy. The flag ROUND and `digit` are the mark of the
-//! expiry wheel. LOADED says that the deadline comes from a file (`change/loaded.rs`).
+//! The diagram shows the highest bits on the left; words are little-endian. The access field
+//! belongs to the eviction policy. The ROUND flag and `digit` form the timing wheel's mark. LOADED
+//! means that the expiry time was loaded from disk (`change/loaded.rs`).
 //!
-//! The value of a LARGE record is the number of a large value. The value of a PACKED record begins
-//! with its prefix (`codec.rs`). If a record is both, its value is the prefix, length and number of
-//! the packed value. A dead record holds a link of `free_records.rs` in place of version and
-//! access.
+//! The value of a LARGE record is the number of an out-of-line value. The value of a COMPRESSED
+//! record begins with its prefix (`compression/codec.rs`). If a record is both, its value is the
+//! prefix, length and number of the compressed value. A dead record stores a free-list link
+//! (`free_records.rs`) in place of version and access.
 //!
-//! A record's length depends only on its shape and never changes. So a segment can be walked from
-//! its front, even across dead records.
+//! A record's length depends only on its shape word and never changes, so a segment can be scanned
+//! sequentially, even across dead records.
 
 use core::num::NonZeroU64;
 
@@ -29,7 +29,7 @@ use crate::limits::{DATABASES_MAX, DEADLINE_MS_MAX};
 const HEAD_LEN: usize = 16;
 const DEADLINE_LEN: usize = 6;
 const EXTRA_LEN: usize = 8;
-/// Where the tag is in the extra word.
+/// Offset of the tag in the extra word.
 const TAG_OFFSET: usize = 3;
 /// The most bytes that a record takes in addition to key and value.
 pub(crate) const BESIDE_LEN_MAX: usize = HEAD_LEN + DEADLINE_LEN + EXTRA_LEN + RECORD_ALIGN;
@@ -43,7 +43,7 @@ const DEAD: u64 = 8;
 const PACKED: u64 = 16;
 const ROUND: u64 = 32;
 const LOADED: u64 = 64;
-/// These two flags are the highest bits of `Watched::mark`.
+/// Shift of ROUND and LOADED, which are the highest bits of `ScheduledExpiry::mark`.
 const MARK_FLAGS_SHIFT: u32 = 5;
 const STORE_SHIFT: u32 = 7;
 const KEY_LEN_SHIFT: u32 = 11;
@@ -52,16 +52,16 @@ const ACCESS_SHIFT: u32 = 44;
 /// The bits of a shape that determine the record's length.
 const FORM: u64 = DEADLINE | EXTRA | ((1 << ACCESS_SHIFT) - (1 << KEY_LEN_SHIFT));
 pub(crate) const ACCESS_BITS: u32 = 20;
-/// Bits of the wheel's mark: six next to the deadline, and the flag ROUND.
+/// Bits of the timing wheel's mark: six stored with the expiry time, and the ROUND flag.
 pub(crate) const MARK_BITS: u32 = 7;
 const DIGIT_BITS: u32 = 6;
-/// The bit of `Watched::mark` that does not belong to the wheel.
+/// The bit of `ScheduledExpiry::mark` that does not belong to the wheel.
 const LOADED_MARK: u8 = 1 << MARK_BITS;
-/// Bits of a deadline that are stored next to the digit. Higher bits are in the extra word.
+/// Bits of an expiry time that are stored next to the digit. Higher bits are in the extra word.
 const DEADLINE_LOW_BITS: u32 = 42;
 
 pub(crate) const LARGE_NUMBER_LEN: usize = 4;
-/// Length of what a record holds for a packed large value: prefix, length and number.
+/// Length of a record's reference to a compressed large value: prefix, length and number.
 pub(crate) const PACKED_PLACE_LEN: usize = PREFIX_LEN + 4 + LARGE_NUMBER_LEN;
 /// The longest value that can be stored inside a record.
 pub(crate) const INLINE_LEN_MAX: usize = (1 << 17) - 1;
@@ -77,7 +77,7 @@ pub(crate) struct Meta {
     pub(crate) tag: u8,
 }
 
-/// The second word of a record. It determines the record's length and holds the access field.
+/// The second word of a record. It determines the record's length and contains the access field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape(u64);
 
@@ -131,8 +131,8 @@ impl Shape {
         self.0 & PACKED != 0
     }
 
-    /// Whether the value is stored in the record as the client sent it. Then nothing else must be
-    /// updated when the record is removed or overwritten.
+    /// Whether the value is inline and uncompressed. Then nothing else must be updated when the
+    /// record is removed or overwritten.
     #[inline]
     pub(crate) fn is_plain(self) -> bool {
         self.0 & (LARGE | PACKED) == 0
@@ -178,7 +178,7 @@ impl Shape {
         Self(self.0 | (u64::from(access) << ACCESS_SHIFT))
     }
 
-    /// This shape for a value that is large, packed, or both.
+    /// This shape for a value that is large, compressed, or both.
     #[inline]
     pub(crate) fn with_value(self, large: bool, packed: bool) -> Self {
         Self(self.0 | (u64::from(large) * LARGE) | (u64::from(packed) * PACKED))
@@ -191,7 +191,7 @@ impl Shape {
         Self((self.0 & !(ROUND | LOADED)) | (flags << MARK_FLAGS_SHIFT))
     }
 
-    /// The shape that the record needs to hold this deadline: the same one, or a longer one.
+    /// The shape needed to store this expiry time: the same one, or a longer one.
     #[inline]
     pub(crate) fn with_deadline(self, deadline_ms: Option<NonZeroU64>) -> Self {
         let dated = if deadline_ms.is_some() { DEADLINE } else { 0 };
@@ -199,24 +199,24 @@ impl Shape {
         Self(self.0 | dated | far)
     }
 
-    /// The shape that the record needs to hold this tag: the same one, or a longer one.
+    /// The shape needed to store this tag: the same one, or a longer one.
     #[inline]
     pub(crate) fn with_tag(self, tag: u8) -> Self {
         Self(self.0 | if tag == 0 { 0 } else { EXTRA })
     }
 }
 
-/// Whether a deadline needs more bits than there are next to the mark.
+/// Whether an expiry time needs more bits than there are next to the mark.
 #[inline]
 fn is_far(deadline_ms: Option<NonZeroU64>) -> bool {
     deadline_ms.is_some_and(|it| it.get() >> DEADLINE_LOW_BITS != 0)
 }
 
-/// A record's deadline, and the mark of the wheel entry that watches it.
+/// A record's expiry time, and the mark of the timing wheel entry that tracks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Watched {
     pub(crate) deadline_ms: NonZeroU64,
-    /// `loaded:1 | round:1 | digit:6`; the wheel's mark has no first bit.
+    /// `loaded:1 | round:1 | digit:6`; the wheel's own mark excludes the `loaded` bit.
     pub(crate) mark: u8,
 }
 
@@ -226,13 +226,12 @@ impl Watched {
         self.mark & !LOADED_MARK == mark
     }
 
-    /// Whether the deadline comes from a file.
+    /// Whether the expiry time was loaded from disk.
     pub(crate) fn is_loaded(self) -> bool {
         self.mark & LOADED_MARK != 0
     }
 
-    /// The same entry for an item with this deadline. Another one than before does not come from a
-    /// file.
+    /// The same wheel entry with this expiry time. Changing the time clears the `loaded` bit.
     #[inline]
     pub(crate) fn until(self, deadline_ms: NonZeroU64) -> Self {
         let kept = if deadline_ms == self.deadline_ms { u8::MAX } else { !LOADED_MARK };
@@ -276,16 +275,16 @@ fn write_head(
     watched: Option<Watched>,
     (client_flags, tag): (u32, u8),
 ) -> &mut [u8] {
-    let (words, mut rest) = bytes.split_first_chunk_mut::<HEAD_LEN>().expect("room was made");
+    let (words, mut rest) = bytes.split_first_chunk_mut::<HEAD_LEN>().expect("space was reserved");
     words[..8].copy_from_slice(&version.0.to_le_bytes());
     words[8..].copy_from_slice(&shape.with_mark(watched).0.to_le_bytes());
     let deadline_ms = watched.map_or(0, |it| it.deadline_ms.get());
     if shape.is_dated() {
-        let (field, after) = rest.split_first_chunk_mut().expect("room was made");
+        let (field, after) = rest.split_first_chunk_mut().expect("space was reserved");
         (*field, rest) = (deadline_field(watched), after);
     }
     if shape.has_extra() {
-        let (field, after) = rest.split_first_chunk_mut::<EXTRA_LEN>().expect("room was made");
+        let (field, after) = rest.split_first_chunk_mut::<EXTRA_LEN>().expect("space was reserved");
         let high = deadline_ms >> DEADLINE_LOW_BITS;
         let extra = (u64::from(client_flags) << 32) | (u64::from(tag) << 24) | (high << 8);
         (*field, rest) = (extra.to_le_bytes(), after);
@@ -293,7 +292,7 @@ fn write_head(
     rest
 }
 
-/// The lower bits of a deadline, with the wheel's digit.
+/// The lower bits of an expiry time, with the wheel's digit.
 #[inline]
 fn deadline_field(watched: Option<Watched>) -> [u8; DEADLINE_LEN] {
     let deadline_ms = watched.map_or(0, |it| it.deadline_ms.get());
@@ -313,12 +312,12 @@ pub(crate) struct Record<'a> {
 impl<'a> Record<'a> {
     #[inline]
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { head: bytes.first_chunk().expect("a record is whole"), bytes }
+        Self { head: bytes.first_chunk().expect("the record is in bounds"), bytes }
     }
 
     #[inline]
     fn word<const AT: usize>(self) -> u64 {
-        let word = self.head[AT..].first_chunk().expect("the head has two words");
+        let word = self.head[AT..].first_chunk().expect("the header has two words");
         u64::from_le_bytes(*word)
     }
 
@@ -345,7 +344,8 @@ impl<'a> Record<'a> {
         if !shape.has_extra() {
             return 0;
         }
-        let extra = self.bytes[shape.extra_offset()..].first_chunk().expect("a record is whole");
+        let extra =
+            self.bytes[shape.extra_offset()..].first_chunk().expect("the record is in bounds");
         u64::from_le_bytes(*extra)
     }
 
@@ -383,7 +383,7 @@ impl<'a> Record<'a> {
         &self.bytes[shape.key_offset()..][..shape.key_len()]
     }
 
-    /// The value; for a large value, the bytes that refer to it.
+    /// The value; for a large value, the reference to it.
     #[inline]
     pub(crate) fn value(self) -> &'a [u8] {
         let shape = self.shape();
@@ -393,17 +393,17 @@ impl<'a> Record<'a> {
     #[inline]
     pub(crate) fn large_number(self) -> Option<u32> {
         let place = self.shape().is_large().then(|| self.value())?;
-        Some(u32::from_le_bytes(*place.last_chunk().expect("a large record holds four bytes")))
+        Some(u32::from_le_bytes(*place.last_chunk().expect("a large record stores a number")))
     }
 
-    /// Lengths of a packed record's value: unpacked, and as stored.
+    /// Uncompressed and stored length of a compressed record's value.
     pub(crate) fn packed_lens(self) -> (usize, usize) {
         debug_assert!(self.shape().is_packed());
         let (value, raw_len) = (self.value(), Prefix::read(self.value()).raw_len());
         if !self.shape().is_large() {
             return (raw_len, value.len());
         }
-        let len = value[PREFIX_LEN..].first_chunk().expect("the place of a packed large value");
+        let len = value[PREFIX_LEN..].first_chunk().expect("a compressed large value has a length");
         (raw_len, u32::from_le_bytes(*len) as usize)
     }
 
@@ -413,8 +413,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Copies the record at `from` to `to` and sets its deadline and tag. The record at `to` must be long
-/// enough.
+/// Copies the record at `from` to `to` and sets its expiry time and tag. The record at `to` must be
+/// long enough.
 pub(crate) fn copy_changed(
     bytes: &mut [u8],
     (from, to): (usize, usize),
@@ -456,10 +456,10 @@ impl RecordMut<'_> {
         }
     }
 
-    /// Sets the tag. The record must have room for it.
+    /// Sets the tag. The record must have a field for it.
     pub(crate) fn set_tag(&mut self, tag: u8) {
         let shape = self.shape();
-        assert!(shape.has_extra() || tag == 0, "room was made");
+        assert!(shape.has_extra() || tag == 0, "space was reserved");
         if shape.has_extra() {
             self.bytes[shape.extra_offset() + TAG_OFFSET] = tag;
         }
@@ -488,14 +488,14 @@ impl RecordMut<'_> {
         self.bytes[..8].copy_from_slice(&version.0.to_le_bytes());
     }
 
-    /// Sets the version and the deadline. The record must have room for them.
+    /// Sets the version and the expiry time. The record must have the fields for them.
     #[inline]
     pub(crate) fn set_deadline(&mut self, version: Version, watched: Option<Watched>) {
         let shape = self.shape();
         let high = watched.map_or(0, |it| it.deadline_ms.get()) >> DEADLINE_LOW_BITS;
         self.bytes[..8].copy_from_slice(&version.0.to_le_bytes());
-        assert!(shape.is_dated() || watched.is_none(), "room was made");
-        assert!(shape.has_extra() || high == 0, "room was made");
+        assert!(shape.is_dated() || watched.is_none(), "space was reserved");
+        assert!(shape.has_extra() || high == 0, "space was reserved");
         if !shape.is_dated() {
             return;
         }
@@ -507,7 +507,7 @@ impl RecordMut<'_> {
         }
     }
 
-    /// Sets the wheel's mark. The record must have a deadline.
+    /// Sets the wheel's mark. The record must have an expiry time.
     pub(crate) fn set_mark(&mut self, mark: u8) {
         let record = Record::new(self.bytes);
         let (version, watched) = (record.version(), record.watched());
@@ -515,7 +515,7 @@ impl RecordMut<'_> {
         self.set_deadline(version, watched.map(marked));
     }
 
-    /// Notes that the item's deadline, if it has one, comes from a file.
+    /// Flags the item's expiry time, if it has one, as loaded from disk.
     pub(crate) fn set_loaded(&mut self) {
         let shape = self.shape();
         if shape.is_dated() {
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_is_read_back_at_every_boundary() {
+    fn every_field_round_trips_at_every_boundary() {
         for key_len in [0, 1, 7, 8, 9, 250, 65_535] {
             for value_len in [0, 1, 4, 7, 8, 9, 4096, INLINE_LEN_MAX] {
                 for deadline in [0, 1, (1 << 42) - 1, 1 << 42, DEADLINE_MS_MAX] {
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_weighs_its_bytes_and_sixteen_more_or_twenty_two() {
+    fn record_overhead_is_16_bytes_or_22_with_a_ttl() {
         let of = |deadline, tag| Shape::new(0, (24, 32), &meta(deadline, tag)).len() - 24 - 32;
         assert_eq!((of(0, 0), of(1_800_000_000_000, 0)), (16, 22));
         assert_eq!((of(0, 1), of(1_800_000_000_000, 1), of(1 << 42, 0)), (24, 30, 30));
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn equally_long_are_those_whose_lengths_agree() {
+    fn has_same_len_agrees_with_len() {
         let shapes = [30, 31, 32, 36, 37, 38, 40, 44].into_iter().flat_map(|value_len| {
             [(0, 0), (0, 1), (9, 0), (9, 1), (1 << 42, 0)]
                 .map(|(deadline, tag)| Shape::new(3, (5, value_len), &meta(deadline, tag)))
@@ -619,7 +619,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "value_len <= INLINE_LEN_MAX")]
-    fn a_longer_value_never_gets_a_record() {
+    fn an_oversized_inline_value_panics() {
         check(1, INLINE_LEN_MAX + 1, 0, 0, 0);
     }
 }

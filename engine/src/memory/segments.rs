@@ -1,21 +1,21 @@
 //! Segments: the memory in which records are stored.
 //!
-//! One reserved range of addresses is divided into segments of equal length. Each segment in use
-//! belongs to a queue, which holds items of one kind. A queue appends to its open segment. The
-//! previously open one becomes its *spare*: short records can still fill its end.
+//! One reserved address range is divided into segments of equal length. Each segment in use belongs
+//! to a queue, which groups items of one kind. A queue appends to its open segment. The previously
+//! open one becomes its *spare*: short records can still fill its end.
 //!
 //! ```text
-//! open      │ front: walked past │ records, live and dead │ free │
-//! sealed    │ front: walked past │ records, live and dead │ tail │
+//! open      │ front: scanned     │ records, live and dead │ free │
+//! sealed    │ front: scanned     │ records, live and dead │ tail │
 //!                                └──── charged ───────────┴──────┘ charged when sealed
 //! ```
 //!
-//! Charged bytes count against the memory limit. The *front* is the part that was walked past. All
-//! of its records are dead and no longer charged, so a survivor that is copied out of it takes no
-//! more room than before.
+//! To *evacuate* a segment is to scan it, evict some records and copy the *survivors* out. Charged
+//! bytes count against the memory limit. The *front* is the prefix that was already scanned. All of
+//! its records are dead and no longer charged, so copying a survivor out of it needs no additional
+//! memory.
 //!
-//! Records follow each other without gaps up to `used`, and `live` is the total length of those
-//! that are not dead.
+//! Records are contiguous up to `used`, and `live` is the total length of those that are not dead.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,7 +29,8 @@ use crate::memory::mapping::{LINE_LEN, Mapping, prefetch};
 use crate::memory::record::{Head, RECORD_ALIGN, Record, RecordMut, Watched, copy_changed};
 use crate::stats::Work;
 
-/// Segments are oversized if fewer than this many fit into the memory limit, unless they are short anyway.
+/// Segments are oversized if fewer than this many fit into the memory limit, unless they are short
+/// anyway.
 const OVERSIZED_SEGMENTS: u64 = 64;
 
 /// The address of a record, in units of `RECORD_ALIGN` bytes.
@@ -42,26 +43,26 @@ pub(crate) enum State {
     Free,
     /// Being filled; also the spare segment of a queue.
     Open,
-    /// Filled.
+    /// Full; nothing more is appended.
     Sealed,
     /// Its survivors are being copied out.
     Emptying,
 }
 
-/// The kind of items in a segment. Survivors are used more than new items. Within a queue, segments
-/// become due in the order in which they were opened.
+/// The kind of items in a segment. Survivors are accessed more than new items. Within a queue,
+/// segments are evacuated in the order in which they were opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queue {
     /// Items that commands write.
     New,
-    /// Items copied out of segments that were emptied.
+    /// Items copied out of evacuated segments.
     Survivors,
     /// Survivors that have not been used for a while.
     Cooler,
     /// Survivors that have not been used for a long time.
     Cold,
-    /// Items of slots that are copies of another node's. In segments of their own, they are not in
-    /// the way when others are evicted.
+    /// Items of replica slots. They have separate segments, so that evicting other items does not
+    /// have to copy them.
     Copies,
 }
 
@@ -81,19 +82,19 @@ pub(crate) struct Segment {
     pub(crate) used: u32,
     /// Bytes of live records.
     pub(crate) live: u32,
-    /// Bytes from the start that were walked past.
+    /// Length of the prefix that was already scanned.
     pub(crate) front: u32,
-    /// Charged bytes behind `used`.
+    /// Charged but unused bytes after `used`.
     tail: u32,
-    /// Number of the opening: it rises each time any segment is opened.
+    /// Sequence number, incremented each time any segment is opened.
     pub(crate) serial: u64,
     /// Serial of the segment to which its oldest records were first written.
     pub(crate) born: u64,
-    /// The earliest and the latest last use of its records when they were added, on the scale of
-    /// `lru`.
+    /// The earliest and the latest access tick of its records when they were added, on the LRU
+    /// clock.
     oldest: u64,
     pub(crate) newest: u64,
-    /// Wall time of the opening, as exact as `Segments::now_ms`.
+    /// When the segment was opened, as precise as `Segments::now_ms`.
     pub(crate) opened_ms: u64,
 }
 
@@ -117,7 +118,7 @@ impl Segment {
         (self.used - self.front - self.live) as usize
     }
 
-    /// The average time of its records' last use; 0 if unknown.
+    /// The midpoint of its records' access ticks; 0 if unknown.
     pub(crate) fn middle(&self) -> u64 {
         if self.newest == 0 { 0 } else { self.oldest.midpoint(self.newest) }
     }
@@ -129,7 +130,7 @@ pub(crate) struct Totals {
     live_of: [u64; QUEUES],
     items_of: [u64; QUEUES],
     pub(crate) live_bytes: u64,
-    /// Bytes filled, without fronts.
+    /// Bytes filled, excluding the scanned fronts.
     used_bytes: u64,
     tail_bytes: u64,
 }
@@ -179,7 +180,7 @@ pub(crate) struct Segments {
     queues: [VecDeque<(u32, u64)>; QUEUES],
     totals: Totals,
     serial: u64,
-    /// Wall time of the last upkeep or write that opened a segment.
+    /// Wall time of the last maintenance or write that opened a segment.
     pub(crate) now_ms: u64,
     /// Free segments with resident pages (the last freed at the back), and those without.
     free: VecDeque<u32>,
@@ -187,9 +188,10 @@ pub(crate) struct Segments {
     /// Bytes already released from the first segment in `free`.
     released_bytes: usize,
     free_records: FreeRecords,
-    /// Whether new records may currently take the places of dead ones.
+    /// Whether new records may currently reuse dead ones.
     reuses: bool,
-    /// Whether a segment is a large part of the memory limit, which was lowered. No free one stays resident then.
+    /// Whether one segment is a large fraction of a lowered memory limit. No free segment stays
+    /// resident then.
     is_oversized: bool,
 }
 
@@ -284,7 +286,7 @@ impl Segments {
         RecordMut { bytes: &mut self.mapping.bytes_mut()[byte_of(at)..] }
     }
 
-    /// A byte `offset` bytes behind the start of a record, for prefetching.
+    /// The byte at `offset` from the start of a record, for prefetching.
     #[inline]
     pub(crate) fn byte(&self, at: Address, offset: usize) -> Option<&u8> {
         self.mapping.bytes().get(byte_of(at) + offset)
@@ -313,7 +315,7 @@ impl Segments {
         })
     }
 
-    /// Whether the queue's open or spare segment has room for `len` bytes.
+    /// Whether `len` bytes fit in the queue's open or spare segment.
     #[inline]
     pub(crate) fn has_room(&self, queue: Queue, len: usize) -> bool {
         self.room_in(self.open[queue as usize]) >= len
@@ -325,8 +327,8 @@ impl Segments {
         number.map_or(0, |number| self.segment_len() - self.segment(number).used as usize)
     }
 
-    /// Bytes that become charged when the queue opens a segment: the unused end of the one that is
-    /// sealed then. `None` if the whole range is in use.
+    /// Bytes that become charged when the queue opens a segment: the unused tail of the one that
+    /// this seals. `None` if the address range is exhausted.
     pub(crate) fn charge_of_opening(&self, queue: Queue) -> Option<usize> {
         let more = (self.segments.len() + 1) << self.len_bits <= self.mapping.len();
         let any = more || self.in_use() < self.segments.len();
@@ -363,7 +365,7 @@ impl Segments {
     }
 
     fn take_free(&mut self) -> Option<u32> {
-        // The part of an open segment that is not filled yet would be resident.
+        // A reused segment would keep its unfilled part resident.
         while self.is_oversized && self.release_step() > 0 && self.released_bytes > 0 {}
         let resident = if self.is_oversized { None } else { self.free.pop_back() };
         let free = resident.or_else(|| self.released.pop());
@@ -388,8 +390,8 @@ impl Segments {
         unsealed.into_iter().flatten().map(|number| self.segment(number).dead()).max().unwrap_or(0)
     }
 
-    /// Seals the queue's spare segment, or else its open one, so that it can be emptied. If it has
-    /// no live records, it is free at once. Returns its number.
+    /// Seals the queue's spare segment, or else its open one, so that it can be evacuated. If it
+    /// has no live records, it is freed immediately. Returns its number.
     pub(crate) fn seal(&mut self, queue: Queue) -> Option<u32> {
         self.seal_spare(queue).or_else(|| {
             let open = self.open[queue as usize].take()?;
@@ -410,7 +412,7 @@ impl Segments {
         number
     }
 
-    /// Notes that the queue's open segment gets a record that was last used at `tick`.
+    /// Records that the queue's open segment receives a record last accessed at `tick`.
     #[inline]
     pub(crate) fn stamp(&mut self, queue: Queue, tick: u64) {
         if let Some(open) = self.open[queue as usize] {
@@ -420,7 +422,8 @@ impl Segments {
         }
     }
 
-    /// Notes that the queue's open segment gets a record from a segment with this `born`.
+    /// Records that the queue's open segment receives a record from a segment with this
+    /// `origin_serial`.
     pub(crate) fn inherit(&mut self, queue: Queue, born: u64) {
         if let Some(open) = self.open[queue as usize] {
             let segment = &mut self.segments[open as usize];
@@ -428,44 +431,45 @@ impl Segments {
         }
     }
 
-    /// Takes `len` bytes at the end of the queue's open or spare segment, which must have room.
+    /// Allocates `len` bytes at the end of the queue's open or spare segment, in which they must
+    /// fit.
     #[inline(always)]
     pub(crate) fn append(&mut self, queue: Queue, len: usize) -> Address {
         let spare = self.spare[queue as usize];
         let fits = self.room_in(spare) >= len;
         let number = if fits { spare } else { self.open[queue as usize] };
-        let number = number.expect("room was made");
+        let number = number.expect("space was reserved");
         let segment = &mut self.segments[number as usize];
         let offset = segment.used as usize;
         segment.used += len as u32;
         segment.live += len as u32;
         self.totals.came(queue, len);
         self.totals.used_bytes += len as u64;
-        assert!(segment.used as usize <= 1 << self.len_bits, "room was made");
+        assert!(segment.used as usize <= 1 << self.len_bits, "space was reserved");
         self.address(number, offset)
     }
 
-    /// Sets whether new records may take the places of dead ones. They must not while a segment is
-    /// being emptied, because new items would end up among old ones.
+    /// Sets whether new records may reuse dead ones. They must not while a segment is being
+    /// evacuated, because new items would end up among old ones.
     #[inline]
     pub(crate) fn set_reuse(&mut self, reuses: bool) {
         self.reuses = reuses;
     }
 
-    /// Sets whether new items may only take the places of dead ones in their own queue.
+    /// Sets whether new items may only reuse dead records of their own queue.
     pub(crate) fn tell_queues_apart(&mut self, apart: bool) {
         if self.free_records.tells_apart() != apart {
             self.free_records = FreeRecords::new(apart);
         }
     }
 
-    /// Whether there is room for a new record of this length.
+    /// Whether a new record of this length can be allocated.
     #[inline(always)]
     pub(crate) fn has_place(&self, len: usize) -> bool {
         self.reusable(Queue::New, len).is_some() || self.has_room(Queue::New, len)
     }
 
-    /// The place of a dead record of this length, if it may be reused.
+    /// The address of a reusable dead record of this length.
     #[inline(always)]
     pub(crate) fn reusable(&self, queue: Queue, len: usize) -> Option<Address> {
         if !self.reuses || queue == Queue::Copies {
@@ -478,13 +482,14 @@ impl Segments {
         (stands && offset >= segment.front as usize).then_some(at)
     }
 
-    /// Takes room for a new record. `has_place` must have confirmed that there is some.
+    /// Allocates a new record. `can_allocate` must have returned true.
     #[inline(always)]
     pub(crate) fn take_place(&mut self, queue: Queue, len: usize) -> Address {
         let Some(at) = self.reusable(queue, len) else { return self.append(queue, len) };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
-        // Dead records lie anywhere, so the next write would wait for memory.
+        // Dead records are scattered, so without a prefetch the next write would miss the CPU
+        // cache.
         let next = Link::unpack(dead.link());
         self.prefetch(next.at);
         self.free_records.set_top(queue, len, next);
@@ -505,7 +510,8 @@ impl Segments {
         self.mapping.bytes_mut().copy_within(from..from + len, to);
     }
 
-    /// Copies a record and sets its deadline and tag. The record at `to` must have room for them.
+    /// Copies a record and sets its expiry time and tag. The record at `to` must be long enough for
+    /// them.
     pub(crate) fn copy_changed(
         &mut self,
         from: Address,
@@ -518,13 +524,14 @@ impl Segments {
         copy_changed(bytes, (byte_of(from), byte_of(to)), version, watched, tag);
     }
 
-    /// Marks a record as dead. A new record may take its place.
+    /// Marks a record as dead and puts it on its free list.
     pub(crate) fn kill(&mut self, at: Address) {
         let (number, len) = (self.locate(at).0, self.record(at).shape().len());
         self.mark_dead(at, number, len);
         let Segment { serial, state, queue, front, .. } = *self.segment(number);
         // A link to a record in the front would be invalid and would cut off the stack below it.
-        // Copies go in about the order in which they came, so their segments empty by themselves.
+        // Replicated items are removed in roughly insertion order, so their segments drain without
+        // reuse.
         if matches!(state, State::Open | State::Sealed)
             && queue != Queue::Copies
             && self.locate(at).1 >= front as usize
@@ -535,14 +542,15 @@ impl Segments {
         }
     }
 
-    /// Marks a record as dead whose place must not be reused, because something may still point to
+    /// Marks a record as dead without allowing reuse, because a retired table may still point to
     /// it.
     #[inline(always)]
     pub(crate) fn abandon(&mut self, at: Address) {
         self.mark_dead(at, self.locate(at).0, self.record(at).shape().len());
     }
 
-    /// The same for a caller that knows the record's segment, which may be free afterwards, and its length.
+    /// Like `abandon`, for a caller that knows the record's length and segment. The segment may be
+    /// freed.
     #[inline(always)]
     pub(crate) fn mark_dead(&mut self, at: Address, number: u32, len: usize) {
         debug_assert!(!self.record(at).shape().is_dead());
@@ -565,7 +573,7 @@ impl Segments {
         if *spare == Some(number) {
             *spare = None;
         } else if *open == Some(number) && queue != Queue::New {
-            // Survivors may be rare, so an empty segment does not wait for them.
+            // Survivors may be rare, so an empty survivor segment is not kept open for them.
             *open = None;
         } else if state != State::Sealed {
             return;
@@ -574,14 +582,14 @@ impl Segments {
     }
 
     /// Starts copying the survivors out of a sealed segment. It is not freed before
-    /// `stop_emptying`.
+    /// `stop_evacuation`.
     pub(crate) fn start_emptying(&mut self, number: u32) {
         let segment = &mut self.segments[number as usize];
         assert_eq!(segment.state, State::Sealed);
         segment.state = State::Emptying;
     }
 
-    /// Ends the emptying of a segment. It is free if no live records are left.
+    /// Ends the evacuation of a segment, and frees it if no live records are left.
     pub(crate) fn stop_emptying(&mut self, number: u32) {
         assert_eq!(self.segment(number).state, State::Emptying);
         self.seal_number(number);
@@ -632,7 +640,7 @@ impl Segments {
         self.free.len() > if self.is_oversized { 0 } else { FREE_RESIDENT_SEGMENTS_MAX }
     }
 
-    /// Adapts how much stays resident for reuse to the memory limit.
+    /// Adapts the number of resident free segments to the memory limit.
     #[inline]
     pub(crate) fn fit_to_limit(&mut self, memory_bytes_max: u64) {
         self.is_oversized = memory_bytes_max >> self.len_bits < OVERSIZED_SEGMENTS
@@ -695,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_freed_with_its_last_live_record_and_used_again() {
+    fn a_segment_is_freed_with_its_last_live_record_and_reused() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let addresses: Vec<_> =
             (0..100_u8).map(|i| append(&mut segments, &[i; 9], &[i; 4000])).collect();
@@ -714,7 +722,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_takes_the_place_of_a_dead_record_of_its_length() {
+    fn a_write_reuses_a_dead_record_of_the_same_length() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..30_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let len = segments.record(at[0]).shape().len();
@@ -732,7 +740,7 @@ mod tests {
             (at[4], at[3])
         );
         assert_eq!(segments.totals().dead_bytes(), dead - 3 * len as u64);
-        // The place of an abandoned record is never reused.
+        // An abandoned record is never reused.
         assert!(
             segments.reusable(Queue::New, len).is_none()
                 && segments.record(at[6]).shape().is_dead()
@@ -740,7 +748,7 @@ mod tests {
     }
 
     #[test]
-    fn places_of_a_segment_that_is_cleaned_or_was_freed_are_not_taken() {
+    fn dead_records_of_evacuating_or_freed_segments_are_not_reused() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..64_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let (first, len) = (segments.locate(at[0]).0, segments.record(at[0]).shape().len());
@@ -759,13 +767,13 @@ mod tests {
         (0..64_u8).for_each(|i| _ = append(&mut segments, &[i], &[i; 2015]));
         segments.set_reuse(true);
         assert_ne!(segments.segment(first).state, State::Free);
-        assert_eq!(segments.reusable(Queue::New, len), None, "the segment is another one now");
+        assert_eq!(segments.reusable(Queue::New, len), None, "the segment has a new serial");
         segments.kill(at[41]);
         assert_eq!(segments.take_place(Queue::New, len), at[41]);
     }
 
     #[test]
-    fn what_dies_in_a_front_hides_no_place() {
+    fn a_record_killed_in_the_front_does_not_cut_off_the_free_list() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..9_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let len = segments.record(at[0]).shape().len();
@@ -777,7 +785,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_filled_is_charged_and_ends_that_stay_empty() {
+    fn filled_bytes_and_sealed_tails_are_charged() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let append = |segments: &mut Segments| append(segments, b"key", &[1; 20_000]);
         let at: Vec<_> = (0..3).map(|_| append(&mut segments)).collect();
@@ -795,13 +803,13 @@ mod tests {
         segments.stop_emptying(0);
         assert_eq!((segments.segment(0).dead(), segments.totals().dead_bytes()), (0, 0));
         segments.set_reuse(true);
-        assert_eq!(segments.reusable(Queue::New, len), None, "the front is nobody's place");
+        assert_eq!(segments.reusable(Queue::New, len), None, "the front is never reused");
         at[1..].iter().for_each(|at| segments.kill(*at));
         assert_eq!((segments.totals().charged_bytes(), segments.in_use()), (4 * len as u64, 2));
     }
 
     #[test]
-    fn a_full_range_opens_nothing() {
+    fn no_segment_opens_when_the_address_range_is_full() {
         let mut segments = Segments::reserve(LEN, 2 * LEN as u64).expect("reserves");
         assert!(segments.open_next(Queue::New));
         append(&mut segments, b"k", b"v");
@@ -811,7 +819,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_idle_segments_are_given_back_in_steps() {
+    fn idle_segments_are_released_incrementally() {
         let mut segments = Segments::reserve(2 * STEP_BYTES_MAX, 64 << 20).expect("reserves");
         let at: Vec<_> = (0..40).map(|_| append(&mut segments, b"k", &[1; 120_000])).collect();
         at[..38].iter().for_each(|at| segments.kill(*at));
@@ -828,7 +836,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_forget_segments_that_were_freed_in_their_midst() {
+    fn queues_drop_segments_freed_in_the_middle() {
         let mut segments = Segments::reserve(LEN, 64 << 20).expect("reserves");
         let first = append(&mut segments, b"k", &[1; 60_000]);
         for _ in 0..1000 {

@@ -1,7 +1,7 @@
-//! Changes of collections: lists, sets, hashes, sorted sets.
+//! Edits of collections: lists, sets, hashes, sorted sets and streams.
 //!
-//! A short collection is the value of its record and is written anew. A long one lies beside its record, and only
-//! the pages that change are touched.
+//! A small collection is stored inline and rewritten as a whole. A large one is stored out of line,
+//! and only the pages that change are touched.
 
 use core::num::NonZeroU64;
 use std::sync::Arc;
@@ -16,25 +16,26 @@ use crate::memory::{Address, Beside, Meta};
 use crate::ops::{Condition, Deadline, ValueRef, Write};
 use crate::refused::Refused;
 
-/// Changes of one collection, made here or by another engine.
+/// Edits of one collection, local or replicated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Edit<'a> {
     pub(crate) kind: Kind,
     pub(crate) bytes: &'a [u8],
-    /// Whether it needs room.
+    /// Whether it may need more memory.
     pub(crate) adds: bool,
-    /// The version that another engine has given it.
+    /// The version that the originating engine assigned, if it is replayed.
     pub(crate) given: Option<Version>,
 }
 
 impl<E: Effects> Engine<E> {
-    /// The secret with which collections hash their names. It is the same on all nodes of a cluster.
+    /// The secret seed with which collections hash members and fields. It is the same on all nodes
+    /// of a cluster.
     pub fn collection_seed(&self) -> u64 {
         self.hasher.secret()
     }
 
-    /// Changes the collection of a key, which must be of that kind or not there. A new one gets the deadline; others keep
-    /// theirs. One without rows is removed.
+    /// Edits the collection at `key`, which must be of that kind or absent. A new collection gets
+    /// `expiry`; an existing one keeps its TTL. A collection that ends up empty is removed.
     ///
     /// # Errors
     /// Those of `set`. Nothing has changed then.
@@ -77,8 +78,8 @@ impl<E: Effects> Engine<E> {
         self.set_long(key, write, now_ms).map(|_| ())
     }
 
-    /// Gives a key a collection that others have as well. They share its pages until somebody changes them, so this takes
-    /// no time, however long it is.
+    /// Stores a copy-on-write clone of `collection` at `key`. Pages are shared until one side
+    /// modifies them, so this is O(1).
     ///
     /// # Errors
     /// Those of `set`.
@@ -103,7 +104,7 @@ impl<E: Effects> Engine<E> {
         self.store(NewItem { key, found, value, meta }, None, now_ms).map(|_| ())
     }
 
-    /// Changes the collection of a key whose record is at `found`. A new one gets the properties `new`.
+    /// Edits the collection whose record is at `found`. A new collection gets the metadata `new`.
     pub(crate) fn edit_found(
         &mut self,
         key: &Key<'_>,
@@ -155,8 +156,8 @@ impl<E: Effects> Engine<E> {
         stored
     }
 
-    /// Writes an item that has become shorter. The old record will be dead soon, so the new one may use the bytes that
-    /// writes must leave free. This way a full store can remove something.
+    /// Writes an item that has shrunk. The old record is about to die, so the new one may use the
+    /// reserve. This lets clients remove elements while memory is full.
     fn store_shorter(
         &mut self,
         mut item: NewItem<'_>,
@@ -165,7 +166,7 @@ impl<E: Effects> Engine<E> {
     ) -> Result<(), Refused> {
         self.find(item.key).into_iter().for_each(|at| self.mark_used(at));
         self.reserve_for_note(item.shape(false).len(), now_ms)?;
-        // Making room may have moved or evicted the record.
+        // Reserving memory may have moved or evicted the record.
         item.found = self.find(item.key);
         self.write::<false>(&item, b"", given, now_ms);
         self.keep_within(now_ms);
@@ -183,7 +184,7 @@ impl<E: Effects> Engine<E> {
         if edit.adds {
             self.reserve_beside(at, growth, now_ms)?;
         }
-        // Making room may have moved or evicted the record.
+        // Reserving memory may have moved or evicted the record.
         let found = self.find(key);
         let number = found.and_then(|at| self.segments.record(at).large_number());
         let Some((at, number)) = found.zip(number) else {
@@ -215,7 +216,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Tells what was changed, or the whole collection if somebody does not know edits yet.
+    /// Emits the edit, or the whole collection if a consumer does not support edits yet.
     fn tell_edited(&mut self, key: &Key<'_>, at: Address, version: Version, change: Change<'_>) {
         let (slot, db) = (key.slot, key.db);
         if self.effects.repeats_edits() {

@@ -1,5 +1,5 @@
-//! Partial changes of a value: increment, append, overwrite a range. The item keeps its deadline
-//! and client flags. The caller chooses the new type tag; a number has none.
+//! Partial updates of a string: increment, append, overwrite a range. The item keeps its TTL and
+//! client flags. The caller chooses the new type tag; a number has none.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl<E: Effects> Engine<E> {
             None => 0,
             Some(at) => {
                 let value = self.item(at).value;
-                // A value this long is no integer, so do not unpack it.
+                // A value this long cannot be an integer, so do not decompress it.
                 if value.len() > INTEGER_LEN_MAX {
                     return Err(Refused::NotAnInteger);
                 }
@@ -65,7 +65,7 @@ impl<E: Effects> Engine<E> {
         self.overwrite(key, found, Part { offset, bytes: tail, tag }, now_ms)
     }
 
-    /// Overwrites the value with `part`, starting at `offset`. If the value ends before `offset`,
+    /// Overwrites the value with `patch`, starting at `offset`. If the value ends before `offset`,
     /// the gap is filled with zeroes. Returns the new length.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl<E: Effects> Engine<E> {
         done.map(|()| len)
     }
 
-    /// Overwrites part of a large value: in place if nobody else holds it, otherwise in a copy.
+    /// Overwrites part of a large value: in place unless it is pinned, otherwise in a copy.
     fn overwrite_large(
         &mut self,
         key: &Key<'_>,
@@ -157,7 +157,7 @@ impl<E: Effects> Engine<E> {
         grown.map(|()| len)
     }
 
-    /// Writes a value and keeps the key's deadline and flags.
+    /// Writes a value and keeps the key's TTL and flags.
     fn replace_value(
         &mut self,
         key: &Key<'_>,
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_have_one_form() {
+    fn only_canonical_integers_are_accepted() {
         for number in [0, 1, -1, 9, 10, -10, 12345, i64::MAX, i64::MIN] {
             let mut digits = [0; INTEGER_LEN_MAX];
             let text = format_integer(number, &mut digits);

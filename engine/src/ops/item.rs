@@ -1,5 +1,5 @@
-//! Items as callers see them. An item borrows the engine, so its record cannot move while it is
-//! held.
+//! Items as callers see them. An item borrows the engine, so its record cannot move while it is in
+//! use.
 
 use core::num::NonZeroU64;
 use std::borrow::Cow;
@@ -18,7 +18,7 @@ pub struct Item<'a> {
     pub value: ValueRef<'a>,
     /// Version of the item's last change.
     pub version: Version,
-    /// Absolute deadline in the engine's time, if any.
+    /// Absolute expiry time on the engine's clock, if any.
     pub deadline_ms: Option<NonZeroU64>,
     /// memcached's client flags.
     pub client_flags: u32,
@@ -26,16 +26,16 @@ pub struct Item<'a> {
     pub tag: u8,
 }
 
-/// A value, by the way it is stored.
+/// A value, by storage form.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
     /// In the record.
     Inline(&'a [u8]),
-    /// In a mapping of its own. Clone the handle to pin the value while it is sent.
+    /// In its own mapping. Clone the handle to pin the value while it is sent.
     Large(&'a Arc<LargeValue>),
     /// A collection that is too long for its record. Its bytes are the flat form.
     Collection(&'a Arc<Collection>),
-    /// Packed, in the record or in a mapping.
+    /// Compressed, in the record or in a mapping.
     Packed(Packed<'a>),
 }
 
@@ -48,7 +48,7 @@ impl PartialEq for ValueRef<'_> {
 impl Eq for ValueRef<'_> {}
 
 impl<'a> ValueRef<'a> {
-    /// The bytes, unpacked if necessary.
+    /// The bytes, decompressed if necessary.
     #[inline]
     pub fn as_bytes(&self) -> Cow<'a, [u8]> {
         match self {
@@ -73,13 +73,14 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// Whether the value equals `bytes`. A packed value is unpacked only if the lengths agree.
+    /// Whether the value equals `bytes`. A compressed value is decompressed only if the lengths
+    /// agree.
     #[inline]
     pub fn equals(&self, bytes: &[u8]) -> bool {
         self.len() == bytes.len() && *self.as_bytes() == *bytes
     }
 
-    /// Length of the value, unpacked.
+    /// Uncompressed length of the value.
     #[inline]
     pub fn len(&self) -> usize {
         match self {

@@ -1,7 +1,7 @@
-//! The operations on keys.
+//! Operations on keys.
 //!
-//! This file has get, delete, redate and flush; `set.rs` has writes. An expired item is never
-//! returned, not even in the millisecond of its deadline.
+//! This file has reads, deletion, TTL changes and flushes; `set.rs` has writes. An expired item is
+//! never returned, not even in the millisecond of its expiry time.
 
 mod collection;
 mod edit;
@@ -68,14 +68,13 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Returns the item of `key`. Counts as a hit or a miss, and as a use of the item.
+    /// Returns the item of `key`. Counts as a hit or a miss, and as an access for eviction.
     #[inline(always)]
     pub fn get(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Item<'_>> {
         if self.hot_keys.is_sample() || self.forecaster.follows(key.fragment) {
             self.sample_read(key.hash(), key.bytes, now_ms);
         }
-        // Use the parts of the key: without a borrow of the whole, it need not be written to
-        // memory.
+        // Capture only the key's fields: borrowing the whole key would spill it to the stack.
         let (segments, bytes) = (&self.segments, key.bytes);
         let found = self.index.find(
             key.hash(),
@@ -96,8 +95,8 @@ impl<E: Effects> Engine<E> {
         None
     }
 
-    /// Removes an item that a reader has found expired. It computes the hash again, because keeping it ready
-    /// would cost every reader.
+    /// Lazy expiry: removes an item that a read found expired. It recomputes the hash, because
+    /// keeping it live would slow down every read.
     #[cold]
     #[inline(never)]
     fn remove_expired(&mut self, at: Address, now_ms: u64) {
@@ -106,7 +105,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Returns the item of `key` without counting a hit, a miss or a use.
+    /// Returns the item of `key` without counting a hit, a miss or an access.
     #[inline]
     pub fn peek(&self, key: &Key<'_>, now_ms: u64) -> Option<Item<'_>> {
         let at = self.find(key)?;
@@ -119,7 +118,7 @@ impl<E: Effects> Engine<E> {
         let segments = &self.segments;
         self.index.find(
             key.hash(),
-            // Apart, it leaves its registers to a write.
+            // Not inlined, to leave the registers to the write path.
             #[inline(never)]
             |at| segments.record(at).key() == key.bytes,
         )
@@ -136,8 +135,8 @@ impl<E: Effects> Engine<E> {
         comparisons
     }
 
-    /// Counts an access to the key and finds its live item. Not inlined, for callers that need not
-    /// be fast.
+    /// Counts an access to the key and finds its live item. Not inlined, for callers off the hot
+    /// path.
     #[inline(never)]
     pub(crate) fn find_live(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Address> {
         self.hot_keys.access(key, now_ms);
@@ -177,8 +176,8 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn item(&self, at: Address) -> Item<'_> {
         let record = self.segments.record(at);
         let shape = record.shape();
-        // The functions called here return their results in registers. Reading a result from memory
-        // would wait for all writes before it.
+        // The functions called here return their results in registers. Loading a result from memory
+        // would stall on the preceding stores.
         let value = if shape.is_plain() {
             ValueRef::Inline(record.value())
         } else if shape.is_packed() {
@@ -201,14 +200,14 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The stored bytes of a packed value.
+    /// The stored bytes of a compressed value.
     #[cold]
     #[inline(never)]
     fn packed_value(&self, at: Address) -> &[u8] {
         let record = self.segments.record(at);
         match record.large_number().map(|number| self.large.get(number)) {
             Some(Beside::Value(value)) => value,
-            // Collections are never packed.
+            // Collections are never compressed.
             Some(Beside::Collection(_)) | None => record.value(),
         }
     }
@@ -226,7 +225,7 @@ impl<E: Effects> Engine<E> {
         self.keep_within(now_ms);
     }
 
-    /// Counts as a use of the item. Returns whether the key exists.
+    /// Counts as an access to the item. Returns whether the key exists.
     pub fn touch(&mut self, key: &Key<'_>, now_ms: u64) -> bool {
         self.hot_keys.access(key, now_ms);
         self.note_use(key, now_ms);
@@ -235,11 +234,12 @@ impl<E: Effects> Engine<E> {
         found.is_some()
     }
 
-    /// Changes or removes an item's deadline. A deadline that has already passed removes the key.
-    /// Returns whether the key existed.
+    /// Sets or removes an item's expiry time. A time in the past deletes the key. Returns whether
+    /// the key existed.
     ///
     /// # Errors
-    /// `OutOfMemory` if the item's record must grow to hold a deadline and there are no addresses left.
+    /// `OutOfMemory` if the record must grow to store an expiry time and the address space is
+    /// exhausted.
     pub fn redate(
         &mut self,
         key: &Key<'_>,
@@ -255,7 +255,7 @@ impl<E: Effects> Engine<E> {
         Ok(true)
     }
 
-    /// Changes the deadline of an existing item, after making room for it.
+    /// Changes the expiry time of an existing item, after reserving memory for it.
     pub(crate) fn redate_found(
         &mut self,
         key: &Key<'_>,
@@ -277,10 +277,10 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Changes the type tag of an item and nothing else. Its version stays, and other copies are not told.
+    /// Changes only the type tag of an item. Its version stays, and the change is not replicated.
     ///
     /// # Errors
-    /// `OutOfMemory` if the item's record must grow to hold a tag and there are no addresses left.
+    /// `OutOfMemory` if the record must grow to store a tag and the address space is exhausted.
     pub fn retag(&mut self, key: &Key<'_>, tag: u8, now_ms: u64) -> Result<(), Refused> {
         let Some(at) = self.find(key) else { return Ok(()) };
         let shape = self.segments.record(at).shape();
@@ -288,21 +288,20 @@ impl<E: Effects> Engine<E> {
         if longer != shape {
             self.reserve_for_note(longer.len(), now_ms)?;
         }
-        // Making room may have moved or evicted the record.
+        // Reserving memory may have moved or evicted the record.
         if let Some(at) = self.find(key) {
             self.retag_at(key.hash(), at, tag);
         }
         Ok(())
     }
 
-    /// Removes all keys of one database, or of all, but no copies. They are gone at once; `maintain` frees the
-    /// memory.
+    /// Removes all keys of one database, or of all, except in replica slots. They disappear
+    /// immediately; `maintain` frees the memory.
     pub fn flush(&mut self, db: Option<u8>) {
         db.map_or(0..DATABASES_MAX as u8, |db| db..db + 1).for_each(|db| self.flush_db(db));
     }
 
-    /// Swaps all keys of two databases at once, however many there are. A `Key` made before the
-    /// swap still refers to the same item.
+    /// Swaps two databases in O(1). A `Key` created before the swap still refers to the same item.
     ///
     /// # Panics
     /// If there is no such database.

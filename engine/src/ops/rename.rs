@@ -18,11 +18,11 @@ impl<E: Effects> Engine<E> {
     /// # Panics
     /// If the keys are the same.
     pub fn rename(&mut self, from: &Key<'_>, to: &Key<'_>, now_ms: u64) -> Result<bool, Refused> {
-        assert!((from.db, from.bytes) != (to.db, to.bytes), "a key has its own item already");
+        assert!((from.db, from.bytes) != (to.db, to.bytes), "source and destination must differ");
         self.check(to.bytes.len(), 0)?;
         self.find_live(to, now_ms);
         let Some(at) = self.find_live(from, now_ms) else { return Ok(false) };
-        // Mark the item as used, so that it is not evicted to make room for itself.
+        // Mark the item as used, so that its own reservation does not evict it.
         self.mark_used(at);
         let record = self.segments.record(at);
         let (is_packed, meta) = (record.shape().is_packed(), record.meta());
@@ -40,11 +40,10 @@ impl<E: Effects> Engine<E> {
             }
         };
         let mut item = NewItem { key: to, found: None, value, meta };
-        // A large value takes no more room under another name. The old record will be dead soon, so
-        // the new one may use the bytes that writes must leave free. This way a full store can
-        // rename.
+        // A large value needs no more memory under another key. The old record is about to die, so
+        // the new one may use the reserve. This lets RENAME succeed while memory is full.
         self.reserve_for_deadline(item.shape(is_packed).len(), now_ms)?;
-        // Making room may have moved or evicted the records.
+        // Reserving memory may have moved or evicted the records.
         let Some(at) = self.find(from) else { return Ok(false) };
         item.found = self.find(to);
         if let Some(number) = self.segments.record(at).large_number() {

@@ -1,7 +1,7 @@
 //! Scans, random keys, and the keys of a slot.
 //!
-//! A scan goes slot by slot, and within a slot by ascending fragment of the hash. So a key that
-//! exists throughout a scan is visited exactly once, even if other keys come and go and tables
+//! A scan proceeds slot by slot, and within a slot by ascending hash fragment. So a key that exists
+//! throughout a scan is visited exactly once, even if other keys are added or removed and tables
 //! grow. Keys that share slot and fragment are always visited together.
 
 use rand::Rng;
@@ -13,7 +13,7 @@ use crate::limits::{FRAGMENT_BITS, RANDOM_TRIES_MAX, SCAN_ITEMS_MAX, SLOT_COUNT}
 use crate::memory::Address;
 use crate::ops::Item;
 
-/// The average lot of an engine with one item; about a thirtieth of what an integer can hold.
+/// The mean sampling key of an engine with one item; about a thirtieth of the integer range.
 const LOT_SCALE: f64 = (1_u64 << 58) as f64;
 
 /// Where to continue a scan. 0 is the start. A cursor means the same on every shard.
@@ -33,7 +33,7 @@ impl Cursor {
         Self(((slot as u64) << FRAGMENT_BITS) | u64::from(fragment))
     }
 
-    /// The first slot not visited completely; `SLOT_COUNT` or more behind the last one.
+    /// The first slot not visited completely; `SLOT_COUNT` or more after the last one.
     #[must_use]
     pub fn slot(self) -> usize {
         usize::try_from(self.0 >> FRAGMENT_BITS).unwrap_or(SLOT_COUNT)
@@ -110,10 +110,10 @@ impl<E: Effects> Engine<E> {
         self.rng.random_range(0..count)
     }
 
-    /// Draws a lot for choosing among several engines: the one with the lowest lot wins. Its chance
-    /// is proportional to its number of items.
+    /// Draws a key for weighted random sampling across engines: the lowest key wins, with a
+    /// probability proportional to the engine's number of items.
     pub fn lot(&mut self, db: u8) -> u64 {
-        // The first of `len` independent events with random, exponentially distributed times.
+        // The minimum of `len` independent, exponentially distributed variables.
         let drawn: f64 = self.rng.random();
         let earliest = -(1.0 - drawn).ln() / self.len(db).max(1) as f64;
         (earliest * LOT_SCALE) as u64

@@ -1,8 +1,8 @@
 //! Writing a value.
 //!
-//! For a short value, `set` finds the key, checks the condition, makes room (`put`) and changes the
-//! state (`Engine::write`). A long value may also be packed or get a mapping of its own. A value as
-//! long as the old one overwrites it in place and needs no room.
+//! For a short value, `set` finds the key, checks the condition, reserves memory (`put`) and
+//! applies the change (`Engine::write`). A long value may also be compressed or get its own
+//! mapping. A value as long as the old one overwrites it in place and needs no reservation.
 
 use core::num::NonZeroU64;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const _: () = assert!(SHORT_LEN_MAX <= INLINE_LEN_MAX && SHORT_LEN_MAX <= KEY_LE
 pub struct Write<'a> {
     /// The new value.
     pub value: &'a [u8],
-    /// The new deadline.
+    /// The new TTL.
     pub deadline: Deadline,
     /// The condition for the write.
     pub condition: Condition,
@@ -42,21 +42,21 @@ pub struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// An unconditional write of `value` without a deadline.
+    /// An unconditional write of `value` without a TTL.
     pub fn plain(value: &'a [u8]) -> Self {
         let (deadline, condition) = (Deadline::Never, Condition::Always);
         Self { value, deadline, condition, client_flags: 0, tag: 0 }
     }
 }
 
-/// The deadline after a write.
+/// What a write does to the key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
-    /// The key keeps its deadline.
+    /// The key keeps its TTL.
     Keep,
-    /// No deadline.
+    /// The key has no TTL.
     Never,
-    /// This wall time in milliseconds. A time that has already passed removes the key.
+    /// The key expires at this time in milliseconds. A time in the past deletes the key.
     At(NonZeroU64),
 }
 
@@ -83,7 +83,7 @@ pub enum Stored {
         /// Whether the key existed before.
         replaced: bool,
     },
-    /// The condition did not hold.
+    /// The condition was not met.
     Unmet {
         /// The key's version, if it exists.
         current: Option<Version>,
@@ -91,14 +91,14 @@ pub enum Stored {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Writes a value if the condition holds. A deadline that has already passed removes the key.
+    /// Writes a value if the condition is met. An expiry time in the past deletes the key.
     ///
     /// # Errors
-    /// `KeyTooLong`, `ItemTooLong`, `OutOfMemory`. The key then has its old item, unless that was
+    /// `KeyTooLong`, `ItemTooLong`, `OutOfMemory`. The key then keeps its old item, unless that was
     /// evicted.
     #[inline]
     pub fn set(&mut self, key: &Key<'_>, write: Write<'_>, now_ms: u64) -> Result<Stored, Refused> {
-        // A separate function: a call from here would cost every write the registers that it saves.
+        // A tail call to a separate function: sampling here would make every write save registers.
         if self.hot_keys.is_sample() {
             return self.set_sampled(key, write, now_ms);
         }
@@ -123,8 +123,8 @@ impl<E: Effects> Engine<E> {
         self.set_long(key, write, now_ms)
     }
 
-    /// Writes a value that may have to be packed, get its own mapping, be refused as too long, or be noted for the
-    /// forecast.
+    /// The slow path of `set`: the value may need compression or its own mapping, may be too long,
+    /// or its key is sampled for the hit-ratio curves.
     #[cold]
     #[inline(never)]
     pub(crate) fn set_long(
@@ -189,7 +189,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Makes room for an item and writes it. For a packed value, `raw` is the original.
+    /// Reserves memory for an item and writes it. For a compressed value, `raw` is the original.
     #[inline(always)]
     pub(crate) fn put<const PACKED: bool>(
         &mut self,
@@ -208,7 +208,7 @@ impl<E: Effects> Engine<E> {
                 true => self.reserve(record_len, mapped_len as u64, now_ms)?,
                 false => self.reserve_here(record_len, mapped_len as u64, now_ms)?,
             }
-            // Making room may have moved or evicted the record.
+            // Reserving memory may have moved or evicted the record.
             if existed {
                 item.found = self.find_again(item.key);
             }
@@ -221,7 +221,7 @@ impl<E: Effects> Engine<E> {
         self.find(key)
     }
 
-    /// Whether the new record overwrites the old one in place. Without a deadline, neither the
+    /// Whether the new record overwrites the old one in place. Without an expiry time, neither the
     /// index nor the wheel can grow then.
     #[inline(always)]
     fn fits_in_place(&self, item: &NewItem<'_>, packed: bool) -> bool {
@@ -231,7 +231,7 @@ impl<E: Effects> Engine<E> {
             && (item.meta.deadline_ms.is_none() || self.has_margin())
     }
 
-    /// Refuses keys and values that are too long to be stored at all.
+    /// Rejects keys and values that are too long to be stored at all.
     ///
     /// # Errors
     /// `KeyTooLong`, `ItemTooLong`.
@@ -250,7 +250,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// The same for an item with this type tag: a collection has a limit of its own.
+    /// Like `check`, for an item with this type tag: collections have their own limit.
     pub(crate) fn check_item(&self, key_len: usize, len: usize, tag: u8) -> Result<(), Refused> {
         if !Kind::is_any(tag) {
             return self.check(key_len, len);
@@ -265,25 +265,25 @@ impl<E: Effects> Engine<E> {
         self.check(key_len, 0)
     }
 
-    /// The longest value for which there can be room.
+    /// The longest value that can ever fit.
     pub(crate) fn value_len_max(&self) -> usize {
         self.limits.value_len_max().min(self.room_beside())
     }
 
-    /// The most that one item can have beside its record.
+    /// The maximum out-of-line size of one item.
     fn room_beside(&self) -> usize {
         let all = self.limits.memory_bytes_max + self.effects.spare_bytes();
         self.room_for_one(all).saturating_sub(mapping_slack_max() as u64) as usize
     }
 
-    /// What one value can have of a memory limit.
+    /// How much of a memory limit a single value can use.
     pub(crate) fn room_for_one(&self, memory_bytes: u64) -> u64 {
         let others = OTHERS_SEGMENTS_MIN * self.segments.segment_len() as u64;
         memory_bytes.saturating_sub(others + 2 * INDEX_GROWTH_BYTES_MAX)
     }
 
-    /// The longest value that is stored inside its record. Longer ones are worth receiving as
-    /// [`Collected`].
+    /// The longest value that is stored inline. Longer ones should be received as a
+    /// [`LargeRequest`].
     #[inline]
     pub fn inline_len_max(&self) -> usize {
         INLINE_LEN_MAX.min(self.segments.segment_len() / SEGMENT_SHARE)
@@ -300,7 +300,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// The same for the value of a string.
+    /// Like `source_of`, for a string value.
     #[inline]
     pub(crate) fn source_of_bytes<'a>(&self, bytes: &'a [u8]) -> Result<Source<'a>, Refused> {
         if bytes.len() <= self.inline_len_max() {
@@ -312,7 +312,7 @@ impl<E: Effects> Engine<E> {
         }))
     }
 
-    /// Lets writes store the value of `collected` without a copy, until [`Engine::end_offer`].
+    /// Lets writes store the value of `large_request` zero-copy, until [`Engine::end_offer`].
     pub fn offer(&mut self, collected: &Collected) {
         self.offered = Some(Arc::clone(&collected.value));
     }
@@ -327,8 +327,8 @@ impl<E: Effects> Engine<E> {
         self.offered = None;
     }
 
-    /// Frees the memory of a request that is no longer needed, in steps. If its value was stored,
-    /// it stays.
+    /// Incrementally frees a request that is no longer needed. If its value was stored, the value
+    /// stays.
     pub fn let_go(&mut self, collected: Collected) {
         self.large.let_go(collected.value);
     }

@@ -1,9 +1,9 @@
 //! Big keys: a bounded list of the items that take the most memory.
 //!
-//! The list is divided into sets by the key's hash, and each set keeps the biggest items of its
-//! part. An item enters when it is written to a new place and is bigger than the smallest item of
-//! its set. Each entry is checked again within ten seconds, so a removed item does not keep others
-//! out for longer. Those that were kept out enter the next time they are written.
+//! The list is set-associative by key hash, and each set keeps its biggest items. An item enters
+//! when it is written to a new address and is bigger than the smallest item of its set. Each entry
+//! is revalidated within ten seconds, so a removed item blocks others for at most that long. Items
+//! that were blocked enter the next time they are written.
 
 use crate::key::KeyHash;
 use crate::limits::BIG_KEYS_MAX;
@@ -12,7 +12,7 @@ use crate::limits::BIG_KEYS_MAX;
 const WAYS: usize = 8;
 const SETS: usize = BIG_KEYS_MAX / WAYS;
 
-/// An item and its size; 0 if the place is free.
+/// An item and its size; 0 if the entry is free.
 #[derive(Clone, Copy, Debug, Default)]
 struct Listed {
     hash: KeyHash,
@@ -21,7 +21,8 @@ struct Listed {
 
 #[derive(Debug, Default)]
 pub(crate) struct BigKeys {
-    /// Size of the smallest item in the whole list, and in each set; 0 while there is room.
+    /// Size of the smallest item in the whole list, and in each set; 0 while there are free
+    /// entries.
     floor: usize,
     floors: [u32; SETS],
     sets: [[Listed; WAYS]; SETS],
@@ -31,7 +32,7 @@ pub(crate) struct BigKeys {
 }
 
 impl BigKeys {
-    /// Notes that an item of `bytes` was written.
+    /// Records that an item of `bytes` was written.
     #[inline]
     pub(crate) fn written(&mut self, hash: KeyHash, bytes: usize) {
         if bytes > self.floor && bytes > self.floors[set_of(hash)] as usize {
@@ -57,7 +58,7 @@ impl BigKeys {
         self.floor = least(&mut self.floors.iter().copied()) as usize;
     }
 
-    /// Forgets the items of a store that was flushed.
+    /// Drops the items of a flushed store.
     pub(crate) fn flushed(&mut self, store: u8) {
         for number in 0..SETS {
             let gone = self.sets[number].iter_mut().filter(|it| it.hash.store == store);
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_or_shrank_makes_room() {
+    fn removed_and_shrunk_items_are_displaced() {
         let mut big = BigKeys::default();
         (0..10_000).for_each(|number| big.written(hash(number), 1000));
         let before: Vec<KeyHash> = big.hashes().collect();
@@ -131,6 +132,6 @@ mod tests {
         (20_000..30_000).for_each(|number| big.written(hash(number), 500));
         let after: Vec<KeyHash> = big.hashes().collect();
         assert_eq!(after.len(), SETS * WAYS);
-        assert!(before.iter().all(|hash| !after.contains(hash)), "they gave way");
+        assert!(before.iter().all(|hash| !after.contains(hash)), "they were displaced");
     }
 }

@@ -2,19 +2,19 @@
 //!
 //! ```text
 //!       now − 60 s          now − 30 s                        now
-//!  ├─ oldest, counted by ─┼─ before ──────────┼─ present ──────┤     HOT_PART_MS each, but for
-//!  │  what of it is left  │                   │                │     the present one
+//!  ├─ oldest, weighted by ┼─ previous ────────┼─ current ──────┤     HOT_INTERVAL_MS each,
+//!  │  its remaining share │                   │                │     except the current one
 //! ```
 //!
-//! Each part has its own sketch, which consists of sets of counters. A key without a counter takes
-//! over the smallest one in its set, and that counter's old value becomes the key's error. So the
-//! number reported for a key is never higher than what was sampled of it.
+//! Each interval has its own set-associative Space-Saving sketch. A key without a counter replaces
+//! the smallest one in its set, and that counter's old value becomes the key's error. So the count
+//! reported for a key never exceeds its sampled accesses.
 //!
-//! Accesses are sampled at random distances, so that no pattern of requests can hide a key. In each
-//! part, all of the first `HOT_STAGE_MAX` accesses are sampled, then half of them, and so on down
-//! to one in `HOT_DISTANCE_MAX` on average. With `n` accesses in all, a key with one percent of
-//! them is counted with a standard error of √(12800 / n), which is 11 % for a million. With little
-//! traffic, most accesses are counted.
+//! Accesses are sampled at random distances, so that no request pattern can hide a key. In each
+//! interval, all of the first `HOT_STAGE_MAX` accesses are sampled, then half of them, and so on
+//! down to one in `HOT_DISTANCE_MAX` on average. With `n` accesses in total, a key with one percent
+//! of them is counted with a standard error of √(12800 / n), which is 11 % for a million. With
+//! little traffic, most accesses are counted.
 
 use std::collections::BTreeMap;
 
@@ -23,17 +23,18 @@ use crate::limits::{
     HOT_DISTANCE_MAX, HOT_NAME_BYTES_MAX, HOT_PART_MS, HOT_SHARE_MIN, HOT_STAGE_MAX,
 };
 
-/// Parts of the window: two complete half minutes and the current, incomplete one.
+/// Intervals of the window: two complete half minutes and the current, incomplete one.
 const PARTS: usize = 3;
 /// Sets per sketch, a power of two.
 const SETS: usize = 32;
 /// Counters per set.
 const WAYS: usize = 8;
-/// Once a sample stands for this many accesses, a key's name is stored only with its second sample.
-/// Keys that were sampled once in each part do not reach `HOT_SHARE_MIN` anyway.
+/// Once a sample represents this many accesses, a key's name is stored only on its second sample.
+/// Keys sampled once per interval do not reach `HOT_SHARE_MIN` anyway.
 const LATE_NAME_WEIGHT: u32 = 8;
 
-// Before samples get this weight, a part has taken `HOT_STAGE_MAX` samples of each lower weight.
+// Before samples reach this weight, an interval has taken `HOT_STAGE_MAX` samples of each lower
+// weight.
 const _: () = assert!(
     HOT_STAGE_MAX as u64 * (LATE_NAME_WEIGHT as u64 - 1) > LATE_NAME_WEIGHT as u64 * HOT_SHARE_MIN
 );
@@ -78,7 +79,7 @@ struct Counter {
     name: Vec<u8>,
 }
 
-/// The sketch for one part of the window.
+/// The sketch for one interval of the window.
 #[derive(Debug, Default)]
 struct Part {
     counters: Vec<Counter>,
@@ -95,9 +96,9 @@ pub(crate) struct Sketches {
     distance: u32,
     weight: u32,
     random: u64,
-    /// End of the current part; 0 before the first access.
+    /// End of the current interval; 0 before the first access.
     ends_ms: u64,
-    /// The current part comes first.
+    /// The current interval comes first.
     parts: [Part; PARTS],
 }
 
@@ -124,13 +125,13 @@ impl Sketches {
         self.countdown == 0
     }
 
-    /// For how many accesses the last one stands, if it must be sampled.
+    /// The weight of the last access, if it must be sampled.
     pub(crate) fn due(&self) -> Option<u32> {
         (self.countdown == 0).then_some(self.weight)
     }
 
-    /// Samples an access. Takes the parts of the key, because passing its address would force it
-    /// into memory.
+    /// Samples an access. Takes the key's fields, because passing its address would spill it to the
+    /// stack.
     #[cold]
     #[inline(never)]
     pub(crate) fn sample(&mut self, hash: KeyHash, key: &[u8], now_ms: u64) {
@@ -189,7 +190,7 @@ impl Sketches {
 }
 
 impl Part {
-    /// Resets the part, but keeps the memory allocated for names.
+    /// Resets the interval, but keeps the memory allocated for names.
     fn clear(&mut self) {
         self.counters.iter_mut().for_each(|it| (it.count, it.error) = (0, 0));
         (self.samples, self.accesses) = (0, 0);
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_accesses_are_counted_one_by_one() {
+    fn few_accesses_are_counted_exactly() {
         let mut traffic = Traffic::new();
         for number in 0..100 {
             traffic.access(if number % 4 == 0 { "quarter" } else { "rest" }, START_MS);
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_hot_is_forgotten_in_a_minute() {
+    fn a_hot_key_leaves_the_window_after_a_minute() {
         let mut traffic = Traffic::new();
         (0..600).for_each(|at| traffic.access("old", START_MS + at));
         let mut counts = Vec::new();
@@ -319,14 +320,14 @@ mod tests {
             counts.push(found.iter().find(|(name, _)| name == "old").map_or(0, |it| it.1));
         }
         assert!(counts[..4].iter().all(|count| count.abs_diff(600) < 60), "{counts:?}");
-        assert!((200..400).contains(&counts[4]), "half of its part is left: {counts:?}");
+        assert!((200..400).contains(&counts[4]), "half of its interval is left: {counts:?}");
         assert_eq!(counts[5], 0);
-        // After a long silence, everything is forgotten.
+        // After a long idle period, the window is empty.
         assert_eq!(traffic.hottest(START_MS + 10_000_000), (0, Vec::new()));
     }
 
     #[test]
-    fn even_traffic_has_no_hot_keys() {
+    fn uniform_traffic_has_no_hot_keys() {
         let mut traffic = Traffic::new();
         for at in 0..1_000_000_u64 {
             traffic.access(&(at * 7919 % 100_000).to_string(), START_MS);
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kept_within_bounds() {
+    fn memory_for_names_is_bounded() {
         let mut traffic = Traffic::new();
         let long = "k".repeat(HOT_NAME_BYTES_MAX + 1);
         (0..100).for_each(|_| traffic.access(&long, START_MS));

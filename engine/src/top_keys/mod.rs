@@ -47,7 +47,7 @@ impl<E: Effects> Engine<E> {
         HotKeys { accesses, keys }
     }
 
-    /// Up to `count` keys whose items take the most memory, biggest first, without copies.
+    /// Up to `count` keys whose items take the most memory, biggest first, excluding replica slots.
     pub fn big_keys(&self, count: usize, now_ms: u64) -> Vec<BigKey> {
         let own = self.big_keys.hashes().filter(|hash| !self.index.is_copy(hash.slot));
         let listed = own.filter_map(|hash| {

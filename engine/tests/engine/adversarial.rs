@@ -1,8 +1,8 @@
-//! Compares hostile loads with random ones: they must cost nearly the same, and deleted items must
-//! leave nothing behind.
+//! Compares adversarial workloads with random ones: they must cost nearly the same, and deleted
+//! items must leak nothing.
 //!
 //! Work is counted, not timed: records compared, index memory, bytes copied per byte written, and
-//! the longest step. A chosen load may cost at most 1.2 times as much as a random one.
+//! the longest step. An adversarial workload may cost at most 1.2 times as much as a random one.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -25,12 +25,12 @@ struct Work {
 }
 
 impl Work {
-    /// Checks that the chosen load took less than 1.2 times the work of this random one.
+    /// Checks that the adversarial workload took less than 1.2 times the work of this random one.
     fn check(&self, chosen: &Self) {
-        println!("nobody's {self:?}\nchosen   {chosen:?}");
+        println!("random   {self:?}\nchosen   {chosen:?}");
         assert!(chosen.comparisons < 1.2 * self.comparisons, "records compared");
-        assert!(chosen.index_bytes < 1.2 * self.index_bytes, "bytes of index an item");
-        assert!(chosen.written_bytes < 1.2 * self.written_bytes, "bytes written an item");
+        assert!(chosen.index_bytes < 1.2 * self.index_bytes, "index bytes per item");
+        assert!(chosen.written_bytes < 1.2 * self.written_bytes, "bytes written per item");
         assert!(chosen.longest_entries <= 1024 && chosen.longest_items <= 256, "one step");
     }
 }
@@ -43,7 +43,7 @@ fn load(keys: impl Iterator<Item = Vec<u8>> + Clone) -> Work {
     let mut count = 0;
     for name in keys.clone() {
         let key = key(&hasher, 0, &name);
-        engine.set(&key, Write::plain(b"value"), START_MS).expect("there is room");
+        engine.set(&key, Write::plain(b"value"), START_MS).expect("fits");
         count += 1;
     }
     check_bounds(&engine);
@@ -141,8 +141,8 @@ fn keys_with_a_long_common_prefix_are_like_any_others() {
 }
 
 #[test]
-fn secrets_decide_where_keys_lie() {
-    // Keys chosen against one process do not work against the next.
+fn secrets_determine_key_positions() {
+    // Keys crafted to collide under one pair of secrets do not collide under another.
     let (known, next) = (KeyHasher::new([1, 2]), KeyHasher::new([3, 4]));
     let low = |hasher: &KeyHasher, name: &[u8]| hasher.key(0, 7, name).fragment & 0x3ff;
     let chosen: Vec<Vec<u8>> = colliding_keys("").filter(|name| low(&known, name) == 0).collect();
@@ -150,8 +150,8 @@ fn secrets_decide_where_keys_lie() {
     let mut places: Vec<u32> = chosen.iter().map(|name| low(&next, name)).collect();
     places.sort_unstable();
     places.dedup();
-    // With as many random places as bins, 37 % of the 1024 bins stay empty.
-    assert!(places.len() * 2 > chosen.len(), "{} places for {}", places.len(), chosen.len());
+    // With as many random positions as bins, 37 % of the 1024 bins stay empty.
+    assert!(places.len() * 2 > chosen.len(), "{} positions for {}", places.len(), chosen.len());
 }
 
 /// Lengths around the boundaries at which the engine treats values differently.
@@ -168,7 +168,7 @@ fn boundary_lens(engine: &Engine<()>) -> Vec<usize> {
 }
 
 #[test]
-fn every_length_changes_into_every_other() {
+fn any_value_length_can_overwrite_any_other() {
     let mut engine = engine(64 << 20, None, ());
     let empty = engine.accounted_bytes();
     let lens = boundary_lens(&engine);
@@ -200,7 +200,7 @@ fn pressed(memory: u64, keys: u32, lens: &[usize]) -> (f64, f64) {
     for (at, len) in lens.iter().enumerate() {
         let name = (at as u32 % keys).to_le_bytes();
         let key = key(&hasher, 0, &name);
-        engine.set(&key, Write::plain(&bytes[..*len]), START_MS).expect("there is room");
+        engine.set(&key, Write::plain(&bytes[..*len]), START_MS).expect("fits");
         check_bounds(&engine);
         if at % 16 == 0 {
             engine.maintain(START_MS, 1);
@@ -231,7 +231,7 @@ fn huge_and_tiny_values_may_alternate_at_the_limit() {
 }
 
 #[test]
-fn a_few_sizes_in_turn_are_rarely_copied() {
+fn cycling_through_a_few_sizes_causes_little_copying() {
     let mut rng = SmallRng::seed_from_u64(seed(32));
     let lens: Vec<usize> = (0..400_000).map(|at| [10, 2000, 300, 9000][at % 4]).collect();
     let mixed: Vec<usize> =
@@ -246,7 +246,7 @@ fn a_few_sizes_in_turn_are_rarely_copied() {
 
 #[test]
 fn deletes_at_the_limit_stay_within_it() {
-    // Tables shrink one after another, and no upkeep closes the gaps that they leave.
+    // Tables shrink one after another, and no maintenance closes the gaps that they leave.
     let mut rng = SmallRng::seed_from_u64(seed(34));
     let hasher = support::hasher();
     for policy in [Policy::Lru, Policy::S3Fifo, Policy::Lfu] {
@@ -255,7 +255,7 @@ fn deletes_at_the_limit_stay_within_it() {
         let mut names: Vec<String> = (0..60_000).map(|i| format!("{{{}}}{i}", i % 200)).collect();
         for name in &names {
             let key = key(&hasher, 0, name.as_bytes());
-            engine.set(&key, Write::plain(b""), START_MS).expect("there is room");
+            engine.set(&key, Write::plain(b""), START_MS).expect("fits");
         }
         names.shuffle(&mut rng);
         for name in &names {
@@ -286,7 +286,7 @@ fn deletes_cost_no_more_than_overwrites_and_leak_nothing() {
             let key_name = name((round, number));
             let value = vec![3; rng.random_range(0..600)];
             let key = key(&hasher, 0, &key_name);
-            engine.set(&key, Write::plain(&value), START_MS).expect("there is room");
+            engine.set(&key, Write::plain(&value), START_MS).expect("fits");
             if number % 16 == 0 {
                 engine.maintain(START_MS, 1);
                 check_bounds(&engine);
@@ -302,7 +302,7 @@ fn deletes_cost_no_more_than_overwrites_and_leak_nothing() {
     assert_eq!((stats.items, stats.evicted), (20_000, 0), "{stats:?}");
     assert!(peak < peak_first + peak_first / 5, "{peak} bytes, {peak_first} after five rounds");
     let copied = stats.copied_bytes as f64 / stats.written_bytes as f64;
-    println!("{copied} bytes copied a byte written");
+    println!("{copied} bytes copied per byte written");
     assert!(copied < 1.2, "{copied}");
     for number in 0..20_000_u32 {
         let name = [39_u32.to_le_bytes(), number.to_le_bytes()].concat();

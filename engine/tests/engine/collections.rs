@@ -1,4 +1,4 @@
-//! Collections among other items: their effects, their memory, and engines that repeat their changes.
+//! Collections in the engine: their effects, memory accounting and replication.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ fn rows(content: BTreeMap<Vec<u8>, support::Held>) -> Vec<(Vec<u8>, u64, Vec<Str
 }
 
 #[test]
-fn whoever_repeats_the_effects_has_the_same_collections() {
+fn replaying_effects_reproduces_collections() {
     let mut rng = SmallRng::seed_from_u64(seed(3));
     let mut primary = engine(MEMORY, None, Log::default());
     let mut copy = engine(4 * MEMORY, None, ());
@@ -68,7 +68,7 @@ fn whoever_repeats_the_effects_has_the_same_collections() {
         for effect in take(&mut primary) {
             model.follow(&effect.borrow(), now_ms);
             copy.apply(&effect.borrow(), now_ms).expect("fits");
-            // Whoever hears something twice has it once.
+            // Replaying an effect twice is idempotent.
             if rng.random_bool(0.1) {
                 late.push(effect);
             }
@@ -90,13 +90,13 @@ fn an_intset_from_an_earlier_release_is_sorted() {
     let value = ValueRef::Inline(b"\x03\x0230\x02-1\x015");
     let (version, tag) = (Version(1), Kind::Set.tag());
     let item = Item { value, version, deadline_ms: None, client_flags: 0, tag };
-    engine.apply(&item.written(&key), START_MS).expect("there is room");
-    let stored = engine.peek(&key, START_MS).expect("it is there").value.as_bytes();
+    engine.apply(&item.written(&key), START_MS).expect("fits");
+    let stored = engine.peek(&key, START_MS).expect("exists").value.as_bytes();
     assert!(Rows::of(Kind::Set, &stored).map(|row| row.name).eq([&b"-1"[..], b"5", b"30"]));
 }
 
 #[test]
-fn a_store_full_of_collections_evicts_them_whole() {
+fn collections_are_evicted_whole() {
     let mut rng = SmallRng::seed_from_u64(seed(4));
     let mut engine = engine(MEMORY, None, Log::default());
     let mut evicted = 0;
@@ -122,7 +122,7 @@ fn a_store_full_of_collections_evicts_them_whole() {
 }
 
 #[test]
-fn a_collection_that_finds_no_room_stays_as_it_was() {
+fn a_collection_is_unchanged_by_a_rejected_edit() {
     let mut engine = engine(MEMORY, None, ());
     engine.set_policy(velodrome_engine::Policy::NoEviction);
     let key = key(engine.hasher(), 0, b"list");
@@ -136,14 +136,14 @@ fn a_collection_that_finds_no_room_stays_as_it_was() {
         }
         check_bounds(&engine);
     }
-    let item = engine.peek(&key, START_MS).expect("it is there");
+    let item = engine.peek(&key, START_MS).expect("exists");
     assert_eq!(Rows::of(Kind::List, &item.value.as_bytes()).count() as u64, count);
     assert!(count > 6_000, "{count}");
     let mut edits = Edits::new(Kind::List);
     edits.cut(0, count);
     engine.edit(&key, &edits, Deadline::Never, START_MS).expect("removes");
     assert!(engine.peek(&key, START_MS).is_none());
-    engine.set(&key, Write::plain(&element), START_MS).expect("there is room");
+    engine.set(&key, Write::plain(&element), START_MS).expect("fits");
 }
 
 #[test]
@@ -155,41 +155,41 @@ fn a_collection_may_be_longer_than_a_value() {
     for first in (0..80_000_u32).step_by(1_000) {
         let mut edits = Edits::new(Kind::Set);
         (first..first + 1_000).for_each(|name| edits.put(&Row::named(&name.to_le_bytes())));
-        engine.edit(&key, &edits, Deadline::Never, START_MS).expect("there is room");
+        engine.edit(&key, &edits, Deadline::Never, START_MS).expect("fits");
     }
-    let item = engine.peek(&key, START_MS).expect("it is there");
+    let item = engine.peek(&key, START_MS).expect("exists");
     let write = item.written(&key);
-    let later = LongWrite::of(&write, item.value.len()).expect("it is long");
+    let later = LongWrite::of(&write, item.value.len()).expect("is large");
     assert!(LongWrite::of(&write, item.value.len() + 1).is_none());
     let [mut now, mut records] = [Vec::new(), Vec::new()];
     log::push_effect(&write, &mut now);
     log::push_effect(&later.effect(), &mut records);
     assert!(now == records && now.len() > 2 * config.limits.value_len_max);
     for effect in log::effects(&records, |_| {}) {
-        copy.apply(&effect.expect("it is one"), START_MS).expect("there is room");
+        copy.apply(&effect.expect("is valid"), START_MS).expect("fits");
     }
     assert_eq!(rows(content(&mut engine, 0, START_MS)), rows(content(&mut copy, 0, START_MS)));
 }
 
 #[test]
-fn a_long_collection_is_copied_and_sent_as_it_was() {
+fn a_large_collection_is_cloned_and_transferred_as_a_snapshot() {
     let [mut engine, mut other] = [(); 2].map(|()| engine(MEMORY, None, ()));
     let [set, twin] = [&b"set"[..], b"twin"].map(|name| key(engine.hasher(), 0, name));
     let add = |engine: &mut Engine<()>, names: std::ops::Range<u32>| {
         let mut edits = Edits::new(Kind::Set);
         names.for_each(|name| edits.put(&Row::named(&name.to_le_bytes())));
-        engine.edit(&set, &edits, Deadline::Never, START_MS).expect("there is room");
+        engine.edit(&set, &edits, Deadline::Never, START_MS).expect("fits");
     };
     let count = |engine: &Engine<()>, key| match engine.peek(key, START_MS).map(|item| item.value) {
         Some(ValueRef::Collection(collection)) => collection.len(),
         _ => 0,
     };
     add(&mut engine, 0..50_000);
-    let item = engine.peek(&set, START_MS).expect("it is there");
-    let write = LongWrite::of(&item.written(&set), 1).expect("it is long");
-    let ValueRef::Collection(collection) = item.value else { panic!("it is long") };
+    let item = engine.peek(&set, START_MS).expect("exists");
+    let write = LongWrite::of(&item.written(&set), 1).expect("is large");
+    let ValueRef::Collection(collection) = item.value else { panic!("is large") };
     let shared = Collection::clone(collection);
-    engine.share_collection(&twin, &shared, None, START_MS).expect("there is room");
+    engine.share_collection(&twin, &shared, None, START_MS).expect("fits");
     drop(shared);
     add(&mut engine, 50_000..60_000);
     assert_eq!((count(&engine, &set), count(&engine, &twin)), (60_000, 50_000));
@@ -203,17 +203,17 @@ fn a_long_collection_is_copied_and_sent_as_it_was() {
         pages.push(in_index, &rows);
         rows.clear();
     }
-    let arrived = LongWrite::arrived(&head, pages).expect("it makes sense");
+    let arrived = LongWrite::arrived(&head, pages).expect("is well-formed");
     assert_eq!((arrived.kind(), arrived.value_len()), (write.kind(), write.value_len()));
-    other.apply(&arrived.effect(), START_MS).expect("there is room");
+    other.apply(&arrived.effect(), START_MS).expect("fits");
     let Some(ValueRef::Collection(sent)) = other.peek(&set, START_MS).map(|it| it.value) else {
-        panic!("it is there")
+        panic!("exists")
     };
     assert_eq!(sent.len(), 50_000);
     assert!((0..50_000_u32).all(|name| sent.view().get(&name.to_le_bytes()).is_some()));
     assert!(LongWrite::arrived(&head, Builder::new(Kind::Set, 1)).is_none());
 
-    // What both had is freed with the second one.
+    // Shared pages are freed with their last owner.
     drop((write, arrived, slices));
     for key in [&set, &twin] {
         assert!(engine.delete(key, START_MS));

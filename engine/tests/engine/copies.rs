@@ -1,4 +1,4 @@
-//! Slots held as copies of another node's, beside own ones.
+//! Engines that have both replica slots and primary slots.
 
 use std::num::NonZeroU64;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use crate::support::{START_MS, check_bounds, config, content, key, seed, slot_of
 const GROUP: u16 = 16;
 const MEMORY: u64 = 32 << 20;
 
-/// Of three groups, one is our own.
+/// This node is the primary for one group in three.
 fn is_own(slot: u16) -> bool {
     (slot / GROUP).is_multiple_of(3)
 }
@@ -31,7 +31,7 @@ fn node(policy: Policy) -> Engine<()> {
     engine
 }
 
-/// Names of keys, in own slots or in copies.
+/// Keys in primary slots or in replica slots.
 fn names(own: bool) -> impl Iterator<Item = [u8; 8]> {
     (0_u64..).map(u64::to_le_bytes).filter(move |name| is_own(slot_of(name)) == own)
 }
@@ -51,7 +51,7 @@ fn set(engine: &mut Engine<()>, name: &[u8], value: &[u8]) -> Result<(), Refused
 }
 
 #[test]
-fn only_own_items_are_evicted_and_copies_take_their_room() {
+fn only_primary_items_are_evicted_even_for_replicated_writes() {
     let mut rng = SmallRng::seed_from_u64(seed(71));
     for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::NoEviction) {
         for value_len in [100, 600] {
@@ -66,21 +66,21 @@ fn only_own_items_are_evicted_and_copies_take_their_room() {
             }
             let count = 3 * held.len();
             for name in own.by_ref().take(count) {
-                set(&mut engine, &name, &value(&mut rng)).expect("own items go");
+                set(&mut engine, &name, &value(&mut rng)).expect("primary items are evicted");
                 check_bounds(&engine);
             }
             let stats = engine.stats();
             assert_eq!(stats.copies, held.len() as u64);
             println!(
-                "{:15} {value_len}: {} copies, {} own, copied {:.1} times as much as written, {:?}",
+                "{:15} {value_len}: {} replica, {} primary, copied {:.1} times as much as written, {:?}",
                 policy.name(),
                 stats.copies,
                 engine.len(0),
                 stats.copied_bytes as f64 / stats.written_bytes as f64,
                 start.elapsed()
             );
-            assert!(engine.len(0) as usize > held.len() / 3, "{} own", engine.len(0));
-            // Now copies come until there is nothing else.
+            assert!(engine.len(0) as usize > held.len() / 3, "{} primary", engine.len(0));
+            // Now replicated writes arrive until no primary item is left.
             let refused = copies.by_ref().find_map(|name| {
                 let value = value(&mut rng);
                 let refused = engine.apply(&written(&name, &value, 1), START_MS).err();
@@ -89,7 +89,11 @@ fn only_own_items_are_evicted_and_copies_take_their_room() {
                 refused
             });
             assert!(matches!(refused, Some(Refused::OutOfMemory { .. })), "{refused:?}");
-            println!("{} copies and {} own at the end", engine.stats().copies, engine.len(0));
+            println!(
+                "{} replica and {} primary items at the end",
+                engine.stats().copies,
+                engine.len(0)
+            );
             assert_eq!((engine.stats().copies, engine.len(0)), (held.len() as u64, 0));
             assert!(engine.accounted_bytes() > MEMORY / 100 * 90);
             assert!(set(&mut engine, &own.next().expect("one"), &[1; 3000]).is_err());
@@ -102,7 +106,7 @@ fn only_own_items_are_evicted_and_copies_take_their_room() {
 }
 
 #[test]
-fn a_full_node_becomes_a_copy_without_losing_much() {
+fn a_full_node_becomes_a_replica_with_little_eviction() {
     for policy in [Policy::Lru, Policy::S3Fifo, Policy::Random] {
         let mut engine =
             Engine::new(Config { policy, ..config(MEMORY, None) }, ()).expect("starts");
@@ -112,7 +116,7 @@ fn a_full_node_becomes_a_copy_without_losing_much() {
         set_roles(&mut engine, START_MS);
         let copies = engine.stats().copies;
         for name in names(true).take(1000) {
-            set(&mut engine, &name, &[1; 500]).expect("own items go");
+            set(&mut engine, &name, &[1; 500]).expect("primary items are evicted");
             check_bounds(&engine);
         }
         let stats = engine.stats();
@@ -122,7 +126,7 @@ fn a_full_node_becomes_a_copy_without_losing_much() {
 }
 
 #[test]
-fn a_copy_is_read_but_neither_counted_nor_expired() {
+fn replica_items_are_readable_but_neither_counted_nor_expired() {
     let mut engine = node(Policy::Lru);
     let [own, copy] = [true, false].map(|own| names(own).next().expect("one"));
     set(&mut engine, &own, b"value").expect("fits");
@@ -135,7 +139,7 @@ fn a_copy_is_read_but_neither_counted_nor_expired() {
     assert_eq!(engine.random_key(0, START_MS), Some(own.bytes));
     engine.flush(None);
     assert_eq!((engine.len(0), engine.stats().items), (0, 1));
-    // Past its deadline it is hidden, but waits for its primary's word.
+    // Once expired it is hidden, but stays until its primary removes it.
     let late_ms = START_MS + 2_000_000;
     while engine.maintain(late_ms, 10).more {}
     assert!(engine.get(&copy, late_ms).is_none() && !engine.touch(&copy, late_ms));

@@ -1,6 +1,6 @@
-//! The memory that an item takes in addition to its key and value, as accounted by the engine.
+//! Per-item memory overhead beyond key and value, as accounted by the engine.
 //!
-//! These stores have fewer slots and items than a large one, but as many items per slot, which is
+//! These datasets have fewer slots and items than a large one, but as many items per slot, which is
 //! what matters.
 
 use std::num::NonZeroU64;
@@ -17,11 +17,11 @@ const SLOTS: u64 = 819;
 const KEY_LEN: usize = 24;
 const DAY_MS: u64 = 86_400_000;
 const VALUE: [u8; 1000] = [7; 1000];
-/// Allowed overhead in bytes, without and with a deadline. With so few deadlines, half-filled
-/// chunks of the wheel add a quarter of a byte per item; in a large store they add nothing.
+/// Allowed overhead in bytes, without and with a TTL. With so few TTLs, half-filled chunks of the
+/// timing wheel add a quarter of a byte per item; in a large dataset they add nothing.
 const FRESH_MAX: [f64; 2] = [32.0, 38.0];
 const TURNED_OVER_MAX: [f64; 2] = [40.0, 46.0];
-/// So many items that walks prefetch, also after a fifth of them is gone.
+/// Enough items that walks prefetch, even after a fifth of them is deleted.
 const THINNED_OUT: u64 = 150_000;
 
 fn slot_of(key: &[u8]) -> u16 {
@@ -91,24 +91,25 @@ fn turn_over(count: u64, value_len: usize, dated: bool) -> (f64, f64) {
         held[place] = number;
     }
     let copied = store.engine.stats().copied_bytes;
-    assert_eq!(copied, 0, "equal lengths take each other's places");
+    assert_eq!(copied, 0, "records of equal length are reused");
     (fresh, store.overhead(payload))
 }
 
 #[test]
-fn an_items_overhead_is_bounded_fresh_and_after_ten_turnovers() {
+fn item_overhead_is_bounded_initially_and_after_ten_turnovers() {
     let cases = [(185_000, 32), (250_000, 32), (350_000, 100), (250_000, 216)];
     for dated in [false, true] {
         for (count, value_len) in cases {
             let (fresh, turned) = turn_over(count, value_len, dated);
-            println!("{count} of {value_len} B, dated {dated}: {fresh:.1} B, then {turned:.1} B");
+            println!("{count} of {value_len} B, TTL {dated}: {fresh:.1} B, then {turned:.1} B");
             let at = usize::from(dated);
             assert!(fresh <= FRESH_MAX[at] && turned <= TURNED_OVER_MAX[at]);
         }
     }
 }
 
-/// A store from which every fifth item was deleted, and the time at which its upkeep wants to go on.
+/// A store from which every fifth item was deleted, and the time at which its maintenance is next
+/// due.
 fn thinned_out() -> (Store, Option<u64>) {
     let mut store = Store::new(false);
     (0..THINNED_OUT).for_each(|number| store.set(number, 100));
@@ -124,7 +125,7 @@ fn is_compact(store: &mut Store, now_ms: u64) -> bool {
 }
 
 #[test]
-fn what_is_written_again_soon_takes_the_dead_places_and_nothing_is_copied() {
+fn prompt_rewrites_reuse_dead_records_without_compaction() {
     let (mut store, _) = thinned_out();
     (0..THINNED_OUT).step_by(5).for_each(|number| store.set(number, 100));
     assert_eq!(store.engine.maintain(START_MS, usize::MAX).next_due_ms, None);
@@ -133,7 +134,7 @@ fn what_is_written_again_soon_takes_the_dead_places_and_nothing_is_copied() {
 }
 
 #[test]
-fn dead_places_that_nobody_takes_are_compacted_when_their_time_is_over() {
+fn unreused_dead_records_are_compacted_after_the_delay() {
     let (mut store, due_ms) = thinned_out();
     assert_eq!(due_ms, Some(START_MS + COMPACT_WAIT_MS_MAX));
     assert!(!is_compact(&mut store, START_MS + COMPACT_WAIT_MS_MAX - 1));
@@ -141,7 +142,7 @@ fn dead_places_that_nobody_takes_are_compacted_when_their_time_is_over() {
 }
 
 #[test]
-fn compaction_does_not_wait_if_that_would_take_memory_or_somebody_asks() {
+fn compaction_is_not_delayed_under_memory_pressure_or_on_request() {
     let (mut store, _) = thinned_out();
     let before = store.engine.accounted_bytes();
     (THINNED_OUT..THINNED_OUT + 2000).for_each(|number| store.set(number, 500));
@@ -152,7 +153,7 @@ fn compaction_does_not_wait_if_that_would_take_memory_or_somebody_asks() {
     store.engine.set_limits(Limits { memory_bytes_max, ..*store.engine.limits() }).expect("fits");
     store.engine.maintain(START_MS, usize::MAX);
     let headroom = memory_bytes_max - store.engine.accounted_bytes();
-    // These dead bytes include the unused ends of segments.
+    // These dead bytes include the unused tails of segments.
     let dead = store.engine.stats().dead_bytes;
     assert!(dead < headroom + (64 << 10), "{dead} bytes are dead and {headroom} free");
 
@@ -162,7 +163,7 @@ fn compaction_does_not_wait_if_that_would_take_memory_or_somebody_asks() {
 }
 
 #[test]
-fn a_full_engine_leaves_little_idle() {
+fn a_full_engine_wastes_little_memory() {
     let hasher = support::hasher();
     let mut rng = SmallRng::seed_from_u64(seed(42));
     let cases = [(Policy::Lru, 2 << 20), (Policy::S3Fifo, 2 << 20), (Policy::Lru, 32 << 20)];
@@ -176,7 +177,7 @@ fn a_full_engine_leaves_little_idle() {
             let key = support::key(&hasher, 0, &name);
             if engine.get(&key, START_MS).is_none() {
                 let len = 50 << rng.random_range(0..7);
-                engine.set(&key, Write::plain(&vec![7; len]), START_MS).expect("there is room");
+                engine.set(&key, Write::plain(&vec![7; len]), START_MS).expect("fits");
             }
             if i > memory / 400 && i % 16 == 0 {
                 let stats = engine.stats();
@@ -215,7 +216,7 @@ fn changing_sizes_leave_little_dead_memory() {
         }
     }
     let copied = store.engine.stats().copied_bytes as f64 / written as f64;
-    println!("at worst {worst:.3} of the live bytes, {copied:.2} bytes copied a byte written");
+    println!("at worst {worst:.3} of the live bytes, {copied:.2} bytes copied per byte written");
     assert!(worst <= 1.15 && copied < 2.0);
 }
 
@@ -233,7 +234,7 @@ fn overwrites_of_other_lengths_leave_little_dead_memory_under_every_policy() {
             let key = support::key(&hasher, 0, &name);
             if engine.get(&key, START_MS).is_none() || rng.random_ratio(1, 4) {
                 let len = rng.random_range(0..600);
-                engine.set(&key, Write::plain(&VALUE[..len]), START_MS).expect("there is room");
+                engine.set(&key, Write::plain(&VALUE[..len]), START_MS).expect("fits");
             }
             if i % 16 == 0 {
                 engine.maintain(START_MS, 1);
@@ -248,7 +249,7 @@ fn overwrites_of_other_lengths_leave_little_dead_memory_under_every_policy() {
         let dead = (dead / looks) as f64 / MEMORY as f64;
         let copied = stats.copied_bytes as f64 / stats.written_bytes as f64;
         let name = policy.name();
-        println!("{name}: {:.1} % dead, {copied:.2} bytes copied a byte written", dead * 100.0);
+        println!("{name}: {:.1} % dead, {copied:.2} bytes copied per byte written", dead * 100.0);
         assert!(stats.evicted > 0 && dead < 0.05 && copied < 0.5);
     }
 }

@@ -69,7 +69,7 @@ fn a_lower_limit_evicts_only_what_does_not_fit() {
         }
         set_strings(&mut engine, 0..strings);
         let memory_bytes_max = 3 << 20;
-        engine.set_limits(Limits { memory_bytes_max, ..*engine.limits() }).expect("is possible");
+        engine.set_limits(Limits { memory_bytes_max, ..*engine.limits() }).expect("valid limits");
         settle(&mut engine);
         check_bounds(&engine);
         let used = engine.accounted_bytes();
@@ -78,7 +78,7 @@ fn a_lower_limit_evicts_only_what_does_not_fit() {
 }
 
 #[test]
-fn a_collection_grows_until_all_others_are_evicted_and_is_then_refused_intact() {
+fn a_collection_grows_until_all_others_are_evicted_and_is_then_rejected_intact() {
     for (policy, kind) in evicting_policies().zip(Kind::ALL.into_iter().cycle().skip(1)) {
         let mut engine = engine(policy);
         set_strings(&mut engine, 0..4500);
@@ -95,7 +95,7 @@ fn a_collection_grows_until_all_others_are_evicted_and_is_then_refused_intact() 
 }
 
 #[test]
-fn a_collection_beyond_the_limit_is_refused_as_out_of_memory() {
+fn a_collection_above_the_limit_is_rejected_as_out_of_memory() {
     let mut engine = engine(Policy::NoEviction);
     let (key, element) = (key(engine.hasher(), 0, b"list"), vec![b'x'; MEMORY as usize]);
     let flat = velodrome_collections::flat(Kind::List, [Row::named(&element)].into_iter());
@@ -121,7 +121,7 @@ fn a_collection_in_use_outlives_unused_keys() {
 }
 
 #[test]
-fn where_all_are_worth_the_same_collections_do_not_go_first() {
+fn collections_are_not_evicted_first_when_scores_are_equal() {
     for policy in [Policy::Random, Policy::Ttl, Policy::Lfu] {
         let mut engine = engine(policy);
         let names = || (0..200).map(|number| format!("list:{number}"));
@@ -145,15 +145,15 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
     for (number, kind) in Kind::ALL.into_iter().cycle().take(400).enumerate() {
         add(&mut engine, &name(number), kind, 0..if number < 395 { 4 } else { 500 }).expect("fits");
     }
-    // The remaining ones get lower numbers, too.
+    // This also renumbers the remaining collections.
     (0..380).for_each(|number| {
         assert!(engine.delete(&key(engine.hasher(), 0, &name(number)), START_MS))
     });
     let places = |engine: &Engine<()>| -> (Vec<usize>, u64) {
         let (mut addresses, mut memory) = (Vec::new(), 0);
         for name in (380..400).map(name) {
-            let item = engine.peek(&key(engine.hasher(), 0, &name), START_MS).expect("it is there");
-            let ValueRef::Collection(collection) = item.value else { panic!("it is long") };
+            let item = engine.peek(&key(engine.hasher(), 0, &name), START_MS).expect("exists");
+            let ValueRef::Collection(collection) = item.value else { panic!("is large") };
             addresses.extend(collection.view().rows().map(|row| row.name.as_ptr().addr()));
             memory += collection.memory_counted();
         }
@@ -169,7 +169,7 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
 }
 
 #[test]
-fn a_busy_collection_that_is_renamed_and_deleted_leaves_nothing_in_the_accounts() {
+fn a_renamed_and_deleted_busy_collection_is_fully_unaccounted() {
     let mut engine = engine(Policy::Lru);
     (0..20).for_each(|at| add(&mut engine, b"old", Kind::List, 100 * at..100 * (at + 1)).unwrap());
     assert!(engine.limit_for_busy(START_MS).is_some());

@@ -1,4 +1,4 @@
-//! Fields of hashes that expire by themselves.
+//! Expiry of hash fields.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::support::{Log, START_MS, check_bounds, engine, key, seed, take};
 const MEMORY: u64 = 64 << 20;
 const HASHES: u8 = 20;
 
-/// The deadline of each field, by its hash and name; 0 for never.
+/// The expiry time of each field, by key and field name; 0 means never.
 type Fields = BTreeMap<(Vec<u8>, Vec<u8>), u64>;
 
 fn edit(engine: &mut Engine<impl Effects>, name: &[u8], edits: &Edits, now_ms: u64) {
@@ -38,7 +38,7 @@ fn fields(engine: &Engine<impl Effects>, now_ms: u64) -> Fields {
 }
 
 #[test]
-fn expired_fields_are_removed_soon_and_copies_follow() {
+fn expired_fields_are_removed_promptly_and_replicated() {
     let mut rng = SmallRng::seed_from_u64(seed(5));
     let (mut primary, mut copy) = (engine(MEMORY, None, Log::default()), engine(MEMORY, None, ()));
     copy.set_copy(0..SLOT_COUNT as u16, true, START_MS);
@@ -73,7 +73,7 @@ fn expired_fields_are_removed_soon_and_copies_follow() {
             assert_eq!(fields(&copy, now_ms), model);
         }
     }
-    // The copy removes nothing by itself before it is the primary.
+    // The replica removes nothing itself until it is promoted.
     now_ms += 30_000;
     while copy.maintain(now_ms, 1).more {}
     assert_eq!(fields(&copy, now_ms), model);
@@ -128,12 +128,12 @@ fn fields_follow_the_wall_clock() {
 }
 
 #[test]
-fn hints_do_not_pile_up() {
+fn stale_hints_do_not_accumulate() {
     let mut engine = engine(MEMORY, None, ());
     engine.maintain(START_MS, 1);
     let before = engine.stats().index_bytes;
     for round in 0..100_000_u64 {
-        // Each time earlier, and each time another hash that is deleted at once.
+        // Each round moves one field's expiry earlier, and creates and deletes another hash.
         put(&mut engine, b"h", b"field", START_MS + 1_000_000 - round, START_MS);
         let name = round.to_be_bytes();
         put(&mut engine, &name, b"field", START_MS + 1_000_000, START_MS);

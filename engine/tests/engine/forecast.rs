@@ -1,4 +1,4 @@
-//! The forecast of hits, held against caches that really have the other size.
+//! Compares the hit-ratio curves with caches that really have the other size.
 
 use std::num::NonZeroU64;
 
@@ -15,7 +15,7 @@ fn cache(items_max: u64) -> Engine<()> {
     engine
 }
 
-/// Reads a key, and writes it for a minute if it is missing.
+/// Reads a key, and on a miss writes it with a TTL of one minute.
 fn fetch(engine: &mut Engine<()>, name: &str, len: usize, now_ms: u64) {
     let key = key(&hasher(), 0, name.as_bytes());
     if engine.get(&key, now_ms).is_none() {
@@ -30,7 +30,7 @@ fn ratio_with(engine: &mut Engine<()>, items: u64) -> f32 {
 }
 
 #[test]
-fn it_is_close_to_smaller_and_larger_caches() {
+fn curves_are_close_to_smaller_and_larger_caches() {
     let mut rng = SmallRng::seed_from_u64(seed(61));
     let trace: Vec<u64> =
         (0..400_000).map(|_| (rng.random::<f64>().powi(3) * 6e4) as u64).collect();
@@ -45,7 +45,7 @@ fn it_is_close_to_smaller_and_larger_caches() {
 }
 
 #[test]
-fn more_memory_brings_back_only_what_was_evicted() {
+fn more_memory_only_recovers_misses_caused_by_eviction() {
     let names = || (0..1000).map(|number| number.to_string());
     let ratio_after = |later_ms: u64, meanwhile: &dyn Fn(&mut Engine<()>)| {
         let mut engine = cache(200);
@@ -67,7 +67,7 @@ fn more_memory_brings_back_only_what_was_evicted() {
 }
 
 #[test]
-fn a_hot_key_that_is_not_there_misses_at_any_size() {
+fn a_nonexistent_hot_key_misses_at_any_size() {
     let mut engine = cache(100_000);
     for number in 0..200_000 {
         fetch(&mut engine, &(number % 50_000).to_string(), 20, START_MS);
@@ -77,7 +77,7 @@ fn a_hot_key_that_is_not_there_misses_at_any_size() {
 }
 
 #[test]
-fn it_rests_when_it_has_seen_enough_for_a_minute() {
+fn tracking_pauses_after_its_budget_for_the_minute() {
     let mut engine = cache(100);
     (0..400_000).for_each(|_| fetch(&mut engine, "only", 20, START_MS));
     let seen = engine.forecast().reads;
@@ -88,7 +88,7 @@ fn it_rests_when_it_has_seen_enough_for_a_minute() {
 }
 
 #[test]
-fn prefixes_tell_their_memory_and_hits_after_many_that_say_nothing() {
+fn prefixes_report_memory_and_hits_after_many_insignificant_ones() {
     let (mut engine, now_ms) = (cache(100_000), START_MS + 60_000);
     (0..500).for_each(|number| fetch(&mut engine, &format!("{number}:x"), 1, now_ms));
     engine.maintain(now_ms, 1);

@@ -58,11 +58,11 @@ fn grow(one_slot: bool) {
     assert!(longest.entries <= 1024 && longest.tables <= 17, "{longest:?}");
     assert!(longest.items <= 256 && longest.bytes <= 64 << 10, "{longest:?}");
     let each = grown.index_bytes as f64 / ITEMS as f64;
-    assert!(each < 11.0, "{each} bytes of index an item");
+    assert!(each < 11.0, "{each} index bytes per item");
     for number in (0..ITEMS).step_by(9973) {
         let bytes = number.to_le_bytes();
         let key = numbered(&engine, &bytes, one_slot);
-        assert_eq!(engine.get(&key, START_MS).expect("is there").value.as_bytes(), &bytes[..]);
+        assert_eq!(engine.get(&key, START_MS).expect("exists").value.as_bytes(), &bytes[..]);
     }
     engine.reset_stats();
     engine.flush(None);
@@ -78,7 +78,7 @@ fn grow(one_slot: bool) {
     assert_eq!((flushed.index_bytes, flushed.live_bytes), (0, 0));
     assert!(flushed.segments <= 2);
     println!(
-        "one slot {one_slot}: {each:.1} bytes of index an item, {:?} growing, {longest:?} \
+        "one slot {one_slot}: {each:.1} index bytes per item, {:?} growing, {longest:?} \
          flushing in {steps} steps, longest sampled write {} us of CPU",
         grown.longest_step,
         longest_ns / 1000
@@ -124,16 +124,16 @@ fn churn_at_constant_count_does_not_grow_the_index() {
             }
         }
         let stats = engine.stats();
-        println!("bytes an item, {count} in one slot {one_slot}");
+        println!("bytes per item, {count} in one slot {one_slot}");
         // Removed items leave nothing behind; only the sizes of the tables vary a little.
         assert!(stats.index_bytes < filled * 106 / 100, "{filled} {stats:?}");
         assert!(stats.index_bytes < settled * 102 / 100, "{settled} {stats:?}");
-        assert!(stats.segments < 64, "dead records are taken back: {stats:?}");
+        assert!(stats.segments < 64, "dead records are reclaimed: {stats:?}");
     }
 }
 
 #[test]
-fn a_million_deadlines_pass_in_bounded_steps() {
+fn a_million_keys_expire_in_bounded_steps() {
     let mut engine = engine(512 << 20, false);
     let count = 1_000_000_u64;
     for number in 0..count {
@@ -150,7 +150,7 @@ fn a_million_deadlines_pass_in_bounded_steps() {
     }
     assert_eq!(engine.len_with_deadline(0), count);
     // After half of the time, half of the items have expired without being accessed, and the
-    // 489,750 items with later deadlines are all still there.
+    // 489,750 items with later expiry times are all still there.
     while engine.maintain(START_MS + 51_000 + 1024, 1).more {}
     assert!((489_750..=500_000).contains(&engine.len(0)), "{}", engine.len(0));
     assert!(engine.maintain(START_MS + 51_000, 1).next_due_ms.is_some());

@@ -18,7 +18,7 @@ fn set(engine: &mut Engine<()>, name: &[u8], byte: u8, len: usize) {
 
 fn pin(engine: &mut Engine<()>, name: &[u8]) -> Arc<LargeValue> {
     let key = key(&support::hasher(), 0, name);
-    match engine.get(&key, START_MS).expect("is there").value {
+    match engine.get(&key, START_MS).expect("exists").value {
         ValueRef::Large(large) => Arc::clone(large),
         _ => panic!("it is large"),
     }
@@ -38,15 +38,15 @@ fn a_pinned_value_stays_while_its_key_changes() {
     while engine.maintain(START_MS, 10).more {}
     assert!(pins.iter().all(|pin| pin.len() == LEN && pin.iter().all(|byte| *byte == 1)));
     let others = engine.stats().large_bytes;
-    assert_eq!(others, LEN as u64, "what is pinned is its holder's");
+    assert_eq!(others, LEN as u64, "pinned values are not accounted");
     drop(pins);
     while engine.maintain(START_MS, 10).more {}
     assert!(engine.stats().longest_step.bytes <= 64 << 10);
 }
 
 #[test]
-fn a_large_value_takes_another_key_where_it_lies() {
-    // There is room for one such value, but not for two.
+fn renaming_a_large_value_does_not_copy_it() {
+    // One such value fits, but not two.
     let mut engine = engine(LEN as u64 + (3 << 20), None, ());
     set(&mut engine, b"one", 1, LEN);
     let place = pin(&mut engine, b"one").as_ptr();
@@ -77,7 +77,7 @@ fn collected(head: &[u8], value: &[u8], tail: &[u8]) -> Collected {
 }
 
 #[test]
-fn a_collected_value_is_stored_where_it_lies() {
+fn a_received_large_value_is_stored_zero_copy() {
     let mut engine = engine(64 << 20, None, ());
     let name = key(&support::hasher(), 0, b"big");
     let value: Vec<u8> = (0..LEN).map(|i| (i % 251) as u8).collect();
@@ -86,7 +86,7 @@ fn a_collected_value_is_stored_where_it_lies() {
         let bytes = &collected.as_bytes()[8..8 + LEN];
         engine.offer(&collected);
         let unmet = Write { condition: Condition::Version(Version(0)), ..Write::plain(bytes) };
-        let unmet = engine.set(&name, unmet, START_MS).expect("is refused by its condition");
+        let unmet = engine.set(&name, unmet, START_MS).expect("an unmet condition is not an error");
         assert!(matches!(unmet, Stored::Unmet { .. }));
         engine.set(&name, Write::plain(bytes), START_MS).expect("stores");
         engine.end_offer();
@@ -111,7 +111,7 @@ fn a_collected_value_is_stored_where_it_lies() {
 }
 
 #[test]
-fn a_value_nobody_pins_grows_in_place() {
+fn an_unpinned_value_grows_in_place() {
     let mut engine = engine(64 << 20, None, ());
     let name = key(&support::hasher(), 0, b"big");
     set(&mut engine, b"big", 1, LEN);
@@ -124,25 +124,25 @@ fn a_value_nobody_pins_grows_in_place() {
     }
     assert_eq!(engine.set_range(&name, want.len() + 5, b"end", 0, START_MS), Ok(want.len() + 8));
     want.extend_from_slice(b"\0\0\0\0\0end");
-    let item = engine.get(&name, START_MS).expect("is there");
+    let item = engine.get(&name, START_MS).expect("exists");
     assert!(item.value.as_bytes() == want);
     assert!(engine.stats().large_bytes < LEN as u64 * 3);
 }
 
 #[test]
-fn every_boundary_of_length_is_read_back() {
+fn boundary_lengths_round_trip() {
     let mut engine = engine(256 << 20, None, ());
     let name = key(&support::hasher(), 0, b"key");
     let boundary = (1 << 20) / 8 - 1;
     for len in [0, 1, 7, 8, boundary - 1, boundary, boundary + 1, 1 << 20, (1 << 20) + 1] {
         let value: Vec<u8> = (0..len).map(|i| (i % 249) as u8).collect();
         engine.set(&name, Write::plain(&value), START_MS).expect("stores");
-        let item = engine.get(&name, START_MS).expect("is there");
+        let item = engine.get(&name, START_MS).expect("exists");
         assert!(item.value.as_bytes() == value && item.value.len() == len);
         assert_eq!(matches!(item.value, ValueRef::Large(_)), len > boundary);
         assert_eq!(engine.append(&name, b"x", 0, START_MS), Ok(len + 1));
         set(&mut engine, b"key", 6, len);
-        let item = engine.get(&name, START_MS).expect("is there");
+        let item = engine.get(&name, START_MS).expect("exists");
         assert!(item.value.as_bytes().iter().all(|byte| *byte == 6) && item.value.len() == len);
         assert_eq!(matches!(item.value, ValueRef::Large(_)), len > engine.inline_len_max());
     }
@@ -170,7 +170,7 @@ fn no_more_values_have_mappings_than_the_system_allows() {
     const VALUES_MAX: usize = 4;
     let mut engine = engine(64 << 20, None, ());
     let limits = Limits { large_values_max: VALUES_MAX, ..*engine.limits() };
-    engine.set_limits(limits).expect("possible");
+    engine.set_limits(limits).expect("valid limits");
     set(&mut engine, b"small", 1, 10);
     for number in 0..10 {
         set(&mut engine, format!("large {number}").as_bytes(), 2, 1 << 20);
@@ -178,13 +178,13 @@ fn no_more_values_have_mappings_than_the_system_allows() {
         assert!(engine.stats().items as usize <= 1 + VALUES_MAX);
     }
     let key = |name| key(&support::hasher(), 0, name);
-    assert!(engine.peek(&key(b"small"), START_MS).is_some(), "only large values go");
+    assert!(engine.peek(&key(b"small"), START_MS).is_some(), "only large values are evicted");
     assert!(engine.peek(&key(b"large 9"), START_MS).is_some(), "the last one is there");
-    assert!(engine.stats().items as usize >= VALUES_MAX, "no more went than had to");
+    assert!(engine.stats().items as usize >= VALUES_MAX, "no more were evicted than necessary");
 }
 
 #[test]
-fn room_for_a_large_value_is_made_ahead_in_bounded_steps() {
+fn memory_for_a_large_value_is_freed_in_advance_in_bounded_steps() {
     let mut engine = engine(32 << 20, None, ());
     for number in 0..200_000_u32 {
         let name = number.to_string();
@@ -199,6 +199,6 @@ fn room_for_a_large_value_is_made_ahead_in_bounded_steps() {
     assert!(calls > 10, "{calls} calls of four steps");
     assert!(engine.stats().evicted > before.evicted);
     set(&mut engine, b"big", 1, LEN);
-    assert_eq!(engine.stats().stalls, before.stalls, "the write made no room itself");
+    assert_eq!(engine.stats().stalls, before.stalls, "the write did not stall");
     assert!(engine.make_room(100, START_MS, 0) && engine.make_room(usize::MAX, START_MS, 0));
 }

@@ -7,8 +7,8 @@ use velodrome_engine::{Effects, Engine, Write};
 
 use crate::support::{self, Log, OwnedChange, OwnedEffect, START_MS, engine, key, seed, take};
 
-/// Draws numbers below `count` from a skewed distribution: the `n`th most likely one is about `1/n`
-/// as likely as the first.
+/// A Zipf distribution over the numbers below `count`: the `n`th most likely one is about `1/n` as
+/// likely as the first.
 struct Skewed {
     sums: Vec<f64>,
 }
@@ -31,7 +31,7 @@ impl Skewed {
     }
 }
 
-/// Reads a key, and writes it if it is missing, as an application does with a cache.
+/// Cache-aside access: reads a key, and writes it on a miss.
 fn access<E: Effects>(engine: &mut Engine<E>, number: u64, value: &[u8]) {
     let bytes = number.to_le_bytes();
     let key = key(engine.hasher(), 0, &bytes);
@@ -67,7 +67,7 @@ fn the_order_is_exact_in_a_small_cache() {
 }
 
 #[test]
-fn the_order_is_exact_in_a_small_cache_of_bytes() {
+fn the_order_is_exact_in_a_small_cache_under_a_memory_limit() {
     let mut rng = SmallRng::seed_from_u64(seed(24));
     for value_len in [8_000, 20_000, 30_000] {
         let mut engine = engine(2 << 20, None, Log::default());
@@ -91,7 +91,7 @@ fn the_order_is_exact_in_a_small_cache_of_bytes() {
 }
 
 #[test]
-fn an_item_left_alone_for_millions_of_accesses_stays_the_oldest() {
+fn an_item_idle_for_millions_of_accesses_stays_the_oldest() {
     let mut engine = engine(16 << 20, Some(100), Log::default());
     (0..100).for_each(|number| access(&mut engine, number, b"value"));
     take(&mut engine);
@@ -162,17 +162,17 @@ fn misses_by_bytes_are_close_to_exact() {
         let copied = stats.copied_bytes as f64 / stats.written_bytes as f64;
         println!(
             "by bytes, exponent {exponent}: {ours:.2} % against {exact:.2} %, {copied:.2} bytes \
-             copied a byte written, {} stalls",
+             copied per byte written, {} stalls",
             stats.stalls
         );
         assert!(ours < exact + 1.0);
     }
 }
 
-/// Early keys take the places of dead records and survive with their segments. They are so few that
-/// survivors never fill a segment.
+/// Early keys reuse dead records and survive with their segments. They are so few that survivors
+/// never fill a segment.
 #[test]
-fn survivors_go_in_their_turn_though_their_segment_is_half_full() {
+fn survivors_are_evicted_in_order_from_a_half_full_segment() {
     let mut engine = engine(16 << 20, None, Log::default());
     let hasher = engine.hasher().clone();
     let name = |number: u64| format!("key:{number:020}");
@@ -188,7 +188,7 @@ fn survivors_go_in_their_turn_though_their_segment_is_half_full() {
     for number in 10_000..60_000 {
         let name = name(number);
         let key = key(&hasher, 0, name.as_bytes());
-        engine.set(&key, Write::plain(&value), START_MS).expect("room is made");
+        engine.set(&key, Write::plain(&value), START_MS).expect("others are evicted");
         take(&mut engine);
     }
     let mut there = |number: u64| {

@@ -1,4 +1,5 @@
-//! The engine as its users see it. One program has all tests, as each program compiles the engine anew.
+//! Integration tests of the engine's public API. They share one binary, because each test binary
+//! monomorphises the engine again.
 
 mod adversarial;
 mod collections;

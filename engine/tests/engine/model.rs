@@ -1,9 +1,8 @@
-//! Random operations, compared with a simple model, while time passes and limits, expiry and
-//! eviction apply.
+//! Model-based tests: random operations while time passes and limits, expiry and eviction apply.
 //!
-//! The model predicts each reply from its own state. It learns of evictions and expiries from the
-//! engine's effects, and checks that each of them is possible. Every effect is also applied to a
-//! second engine, which must end up identical.
+//! The model predicts each result from its own state. It takes evictions and expiries from the
+//! engine's effects, and checks that each of them is valid. Every effect is also applied to a
+//! replica, which must end up identical.
 
 use std::num::NonZeroU64;
 
@@ -32,7 +31,7 @@ struct Run {
     dbs: u8,
     refused: u64,
     changes_policy: bool,
-    /// Whether values are packed, with changing codecs and thresholds, and some of them by a
+    /// Whether values are compressed, with changing codecs and thresholds, and some of them by a
     /// worker.
     packs: bool,
     packer: Packer,
@@ -137,7 +136,7 @@ impl Run {
         }
     }
 
-    /// Checks, after a write, that the model holds the expected value.
+    /// Checks, after a write, that the model contains the expected value.
     fn expect(&mut self, db: u8, key: &[u8], want: Option<(Vec<u8>, Option<NonZeroU64>)>) {
         self.follow();
         let held = self.model.live(db, key, self.now_ms);
@@ -198,14 +197,14 @@ impl Run {
         }
         let live = resulting.is_none_or(|deadline_ms| deadline_ms.get() > self.now_ms);
         self.expect(db, &bytes, live.then_some((value, resulting)));
-        let Stored::Written { version, replaced } = stored else { panic!("the condition held") };
+        let Stored::Written { version, replaced } = stored else { panic!("the condition was met") };
         assert_eq!(replaced, before.is_some());
         if let Some(held) = self.held(db, &bytes) {
             assert_eq!((held.version, held.client_flags, held.tag), (version, client_flags, TAG));
         }
     }
 
-    /// A write may be refused only for lack of memory. Items may still have been evicted for it.
+    /// A write may be rejected only for lack of memory. Items may still have been evicted for it.
     fn refused(&mut self, refused: Refused) {
         let short = matches!(refused, Refused::OutOfMemory { .. } | Refused::TooManyItems { .. });
         assert!(short, "{refused}");
@@ -241,13 +240,13 @@ impl Run {
             (Some(before), Some(after)) => {
                 assert_eq!((after.value, after.deadline_ms), (before.value, deadline_ms));
             }
-            // Making room for the deadline may have evicted the item itself.
+            // Reserving memory for the TTL may have evicted the item itself.
             (Some(_), None) => assert!(!live || self.model.evicted > 0),
             (before, after) => assert_eq!(before, after),
         }
     }
 
-    /// Changes a tag and changes it back, since no effect tells the copy.
+    /// Changes a tag and changes it back, since tag changes are not replicated.
     fn retag(&mut self) {
         let (db, bytes) = self.key();
         let Some(before) = self.held(db, &bytes) else { return };
@@ -257,7 +256,7 @@ impl Run {
                 return self.refused(refused);
             }
             self.follow();
-            // Making room for the tag may have evicted the item itself.
+            // Reserving memory for the tag may have evicted the item itself.
             let Some(item) = self.engine.peek(&key, self.now_ms) else { return };
             assert_eq!((item.tag, item.version), (tag, before.version));
             assert!(item.value.equals(&before.value) && item.deadline_ms == before.deadline_ms);
@@ -341,7 +340,7 @@ impl Run {
             (Some(before), Some(came)) if renamed => {
                 assert_eq!(came, Held { version: came.version, ..before });
             }
-            // Making room for the other key may have evicted the item itself.
+            // Reserving memory for the new key may have evicted the item itself.
             (before, came) => {
                 assert!(!renamed && (before.is_none() || self.model.evicted > evicted));
                 assert!(came == replaced || self.model.evicted > evicted);
@@ -408,12 +407,12 @@ impl Run {
         self.follow();
     }
 
-    /// Checks that the engine and its copy hold exactly what the model holds.
+    /// Checks that the engine and its replica contain exactly what the model does.
     fn compare(&mut self) {
         for db in 0..self.dbs {
             let want = expected(&self.model, db, self.now_ms);
             assert!(content(&mut self.engine, db, self.now_ms) == want, "engine, database {db}");
-            assert!(content(&mut self.copy, db, self.now_ms) == want, "copy, database {db}");
+            assert!(content(&mut self.copy, db, self.now_ms) == want, "replica, database {db}");
             let held = self.model.held.iter().filter(|((of, _), _)| *of == db);
             let dated = held.clone().filter(|(_, held)| held.deadline_ms.is_some()).count();
             assert_eq!(self.engine.len(db), held.count() as u64);
@@ -439,7 +438,7 @@ impl Run {
         self
     }
 
-    /// Checks that nothing is left after a flush and enough upkeep.
+    /// Checks that nothing is left after a flush and enough maintenance.
     fn drain(&mut self) {
         // Drop the jobs that the worker still has.
         self.jobs.clear();
@@ -448,44 +447,44 @@ impl Run {
         let stats = self.engine.stats();
         assert_eq!((stats.items, stats.live_bytes, stats.large_bytes), (0, 0, 0));
         let packed = [stats.packed_items, stats.packed_raw_bytes, stats.packed_stored_bytes];
-        assert_eq!(packed, [0; 3], "what is packed is counted in and out");
+        assert_eq!(packed, [0; 3], "compression totals return to zero");
         assert_eq!((stats.index_bytes, stats.wheel_entries), (0, 0), "nothing leaks");
         assert!(stats.segments <= 2, "{stats:?}");
     }
 }
 
 #[test]
-fn small_by_items() {
+fn small_item_limit() {
     let run = Run::new(seed(11), 64 << 20, Some(50), 300, 3000).run(500_000);
     assert!(run.model.evicted > 10_000 && run.model.expired > 1000);
 }
 
 #[test]
-fn larger_by_items() {
+fn larger_item_limit() {
     let run = Run::new(seed(12), 64 << 20, Some(1000), 5000, 500).run(500_000);
     assert!(run.model.evicted > 10_000);
 }
 
 #[test]
-fn by_bytes_with_small_values() {
+fn memory_limit_with_small_values() {
     let run = Run::new(seed(13), 2 << 20, None, 20_000, 500).run(500_000);
     assert!(run.model.evicted > 1000);
 }
 
 #[test]
-fn by_bytes_with_mixed_and_large_values() {
+fn memory_limit_with_mixed_and_large_values() {
     let run = Run::new(seed(14), 4 << 20, None, 1000, 150_000).run(150_000);
     assert!(run.model.evicted > 1000);
 }
 
 #[test]
-fn without_limits_in_reach() {
+fn limits_never_reached() {
     let run = Run::new(seed(15), 256 << 20, None, 10_000, 3000).run(400_000);
     assert_eq!(run.model.evicted, 0);
 }
 
 #[test]
-fn every_policy_by_items() {
+fn every_policy_under_an_item_limit() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(16), 64 << 20, Some(300), 2000, 500).run(60_000);
@@ -495,13 +494,13 @@ fn every_policy_by_items() {
 }
 
 #[test]
-fn every_policy_by_bytes() {
+fn every_policy_under_a_memory_limit() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(17), 2 << 20, None, 20_000, 1500).run(100_000);
         let spares_all = policy == Policy::NoEviction;
         assert_eq!((run.model.evicted > 100, run.model.evicted == 0), (!spares_all, spares_all));
-        assert!(run.refused > 0 || !spares_all, "writes are refused without room");
+        assert!(run.refused > 0 || !spares_all, "writes are rejected when memory is full");
     }
 }
 
@@ -530,26 +529,26 @@ fn packing(mut run: Run, steps: u32) {
     let stats = run.engine.stats();
     let least = u64::from(steps) / 200;
     assert!(stats.packs > least && stats.unpacks > least && stats.poor_packs > 10, "{stats:?}");
-    assert!(run.placed > least / 20, "the worker's results are put in place: {}", run.placed);
+    assert!(run.placed > least / 20, "the worker's results are stored: {}", run.placed);
 }
 
 #[test]
-fn packed_by_bytes() {
+fn compression_under_a_memory_limit() {
     packing(Run::new(seed(21), 2 << 20, None, 20_000, 3000), 200_000);
 }
 
 #[test]
-fn packed_by_items_with_room() {
+fn compression_under_an_item_limit() {
     packing(Run::new(seed(22), 64 << 20, Some(500), 2000, 20_000), 150_000);
 }
 
 #[test]
-fn packed_with_large_values() {
+fn compression_with_large_values() {
     packing(Run::new(seed(23), 4 << 20, None, 1000, 150_000), 60_000);
 }
 
 #[test]
-fn packed_under_every_policy() {
+fn compression_under_every_policy() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         packing(Run::under(policy, seed(24), 4 << 20, None, 1000, 100_000), 20_000);

@@ -1,8 +1,8 @@
-//! Two engines, each the primary of some groups of slots and the copy of the others.
+//! Two engines, each the primary of some groups and the replica of the others.
 //!
-//! Random operations run on the primary of their key. Its effects reach the other engine as bytes.
-//! Meanwhile memory runs short, items expire, groups change their primary, and groups whose copy went
-//! astray are copied anew. In the end both engines hold the same.
+//! Random operations run on the primary of their key, and its encoded effects are replicated to the
+//! other engine. Meanwhile memory runs short, items expire, groups fail over, and diverged replicas
+//! are resynchronised. In the end both engines must have the same contents.
 
 use std::num::NonZeroU64;
 
@@ -80,7 +80,7 @@ impl Nodes {
                         self.expired += u64::from(cause == Cause::Expired);
                     }
                     let copy = &mut self.engines[1 - at];
-                    copy.apply(&effect, self.now_ms).expect("own items make room");
+                    copy.apply(&effect, self.now_ms).expect("primary items are evicted");
                 }
             }
         }
@@ -111,10 +111,10 @@ impl Nodes {
         }
     }
 
-    /// Lets the copy of a group go astray, and copies the group anew while operations go on.
+    /// Makes the replica of a group diverge, and resynchronises it while operations continue.
     fn renew(&mut self, group: usize) {
         let (primary, first) = (self.primaries[group], group as u16 * GROUP);
-        // It takes itself for the primary.
+        // The replica briefly acts as a primary.
         self.engines[1 - primary].set_copy(first..first + GROUP, false, self.now_ms);
         for _ in 0..50 {
             let name = self.rng.random_range(0..self.keys).to_string().into_bytes();
@@ -136,7 +136,8 @@ impl Nodes {
             let items =
                 ends.windows(2).map(|at| Effect::decode(&bytes[at[0]..at[1]]).expect("valid"));
             let copy = &mut self.engines[1 - primary];
-            copy.replace_range(slots, from, next, items, now_ms).expect("own items make room");
+            copy.replace_range(slots, from, next, items, now_ms)
+                .expect("primary items are evicted");
             self.replicate();
             self.operate();
             self.replicate();
@@ -152,7 +153,7 @@ impl Nodes {
             1..4 => {
                 let (group, primary) =
                     (self.rng.random_range(0..GROUPS), self.rng.random_range(0..2));
-                // Each keeps some own items, which make room.
+                // Each engine keeps some primary slots, so that it has items to evict.
                 let others = self.primaries.iter().filter(|it| **it != primary).count();
                 if others > GROUPS / 3 {
                     self.appoint(group, primary);
@@ -171,7 +172,7 @@ impl Nodes {
             _ => self.operate(),
         }
         self.replicate();
-        // A node without items of its own has no room for further copies.
+        // A node with nothing left to evict needs the primary to evict for it.
         for at in [0, 1] {
             while self.engines[at].replica_headroom() < 1 << 20 {
                 assert!(self.engines[1 - at].evict_bytes(100_000, self.now_ms) > 0);
@@ -187,7 +188,7 @@ impl Nodes {
 }
 
 #[test]
-fn both_hold_the_same_in_the_end() {
+fn primary_and_replica_converge() {
     let first = seed(81);
     let policies = [Policy::Lru, Policy::S3Fifo, Policy::Lfu, Policy::Random];
     for (at, policy) in policies.into_iter().enumerate() {
@@ -210,7 +211,7 @@ fn both_hold_the_same_in_the_end() {
                 nodes.evicted,
                 nodes.expired
             );
-            // What expired as a copy is found, too.
+            // Items that expired in a replica slot are removed after promotion.
             for engine in &mut nodes.engines {
                 let later_ms = now_ms + 100_000;
                 while engine.maintain(later_ms, 10).more {}

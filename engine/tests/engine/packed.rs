@@ -1,6 +1,6 @@
-//! Changes of packed values, and the memory that codecs take.
+//! Updates of compressed values, and the memory that codecs take.
 //!
-//! A value is packed again once it stops changing, whatever happened to it before. The memory of
+//! A value is recompressed once it stops changing, whatever happened to it before. The memory of
 //! codec contexts is accounted before it is allocated.
 
 use velodrome_engine::limits::{
@@ -10,7 +10,7 @@ use velodrome_engine::{Codec, Compression, Engine, Limits, Packer, Policy, Write
 
 use crate::support::{self, START_MS, check_bounds, engine, key};
 
-/// Lets the worker pack all values that wait.
+/// Runs the worker on all queued values.
 fn work(engine: &mut Engine<()>) {
     let mut packer = Packer::default();
     while let Some(job) = engine.next_pack_job(START_MS) {
@@ -20,25 +20,25 @@ fn work(engine: &mut Engine<()>) {
 }
 
 #[test]
-fn a_long_value_that_is_changed_in_part_is_packed_again() {
+fn a_partially_updated_long_value_is_recompressed() {
     for len in [100_000, 400_000] {
         let mut engine = engine(64 << 20, None, ());
         engine.set_compression(Compression { codec: Codec::Lz4, threshold_bytes: 1024 });
         let name = key(&support::hasher(), 0, b"long");
         let mut value = b"again and again ".repeat(len / 16);
         engine.set(&name, Write::plain(&value), START_MS).expect("stores");
-        assert_eq!(engine.stats().packed_items, 0, "the worker has not come by");
+        assert_eq!(engine.stats().packed_items, 0, "the worker has not run yet");
         work(&mut engine);
         for round in 0..3 {
             assert_eq!(engine.stats().packed_items, 1, "round {round}");
             engine.append(&name, b"tail", 0, START_MS).expect("appends");
             value.extend_from_slice(b"tail");
             assert_eq!(engine.stats().packed_items, 0);
-            // A value that became raw is changed in place, and must still be packed later.
+            // A value that became raw is changed in place, and must still be compressed later.
             engine.set_range(&name, round, b"X", 0, START_MS).expect("overwrites");
             value[round] = b'X';
             work(&mut engine);
-            let item = engine.get(&name, START_MS).expect("is there");
+            let item = engine.get(&name, START_MS).expect("exists");
             assert!(item.value.as_bytes()[..] == value);
         }
         assert_eq!(engine.stats().packed_items, 1);
@@ -46,7 +46,7 @@ fn a_long_value_that_is_changed_in_part_is_packed_again() {
     }
 }
 
-/// Packs values longer than a hundred bytes.
+/// Compresses values longer than a hundred bytes.
 fn by(codec: Codec) -> Compression {
     Compression { codec, threshold_bytes: 100 }
 }
@@ -58,7 +58,7 @@ fn set(engine: &mut Engine<()>, name: &[u8], value: &[u8]) {
 }
 
 #[test]
-fn what_codecs_work_with_counts_before_it_is_there() {
+fn codec_memory_is_accounted_before_it_is_allocated() {
     let mut engine = engine(64 << 20, None, ());
     let mut unpacking = 0;
     for (codec, unpacks) in [
@@ -68,7 +68,7 @@ fn what_codecs_work_with_counts_before_it_is_there() {
         (Codec::Zstd(9), 0),
     ] {
         engine.set_compression(by(codec));
-        assert_eq!(engine.stats().codec_bytes, unpacking, "nothing was packed with {codec:?}");
+        assert_eq!(engine.stats().codec_bytes, unpacking, "nothing was compressed with {codec:?}");
         let before = engine.accounted_bytes();
         set(&mut engine, format!("{codec:?}").as_bytes(), &[b'v'; 4000]);
         unpacking += unpacks as u64;
@@ -78,7 +78,7 @@ fn what_codecs_work_with_counts_before_it_is_there() {
         assert_eq!(engine.stats().large_bytes, 0);
     }
     engine.set_compression(Compression::default());
-    assert_eq!(engine.stats().codec_bytes, unpacking, "what is packed can be read");
+    assert_eq!(engine.stats().codec_bytes, unpacking, "compressed values stay readable");
     engine.flush(None);
     while engine.maintain(START_MS, 100).more {}
     engine.set_compression(by(Codec::Lz4));
@@ -86,15 +86,15 @@ fn what_codecs_work_with_counts_before_it_is_there() {
 }
 
 #[test]
-fn where_codecs_would_take_too_much_the_worker_packs() {
+fn the_worker_compresses_when_codecs_exceed_their_budget() {
     let codec = Codec::Zstd(3);
     let enough = (codec.shard_bytes_max() + ZSTD_UNPACK_BYTES_MAX) as u64 * CODEC_MEMORY_SHARE;
     let mut engine = engine(enough, None, ());
     engine.set_compression(by(codec));
     set(&mut engine, b"one", &[b'v'; 4000]);
-    assert_eq!(engine.stats().packed_items, 1, "the shard packs where there is just enough");
+    assert_eq!(engine.stats().packed_items, 1, "the budget just suffices for the shard");
     let limits = Limits { memory_bytes_max: MEMORY_BYTES_MIN, ..*engine.limits() };
-    engine.set_limits(limits).expect("is possible");
+    engine.set_limits(limits).expect("valid limits");
     assert_eq!(engine.stats().codec_bytes, ZSTD_UNPACK_BYTES_MAX as u64);
     set(&mut engine, b"two", &[b'v'; 4000]);
     assert_eq!(engine.stats().packed_items, 1);
@@ -104,7 +104,7 @@ fn where_codecs_would_take_too_much_the_worker_packs() {
 }
 
 #[test]
-fn without_room_for_codecs_values_stay_raw() {
+fn values_stay_uncompressed_without_memory_for_codecs() {
     let mut engine = engine(8 << 20, None, ());
     engine.set_policy(Policy::NoEviction);
     let hasher = support::hasher();
@@ -121,5 +121,5 @@ fn without_room_for_codecs_values_stay_raw() {
     assert_eq!((engine.stats().packed_items, engine.stats().codec_bytes), (0, 0));
     engine.set_policy(Policy::Lru);
     set(&mut engine, &0_u32.to_le_bytes(), &[9; 1000]);
-    assert_eq!(engine.stats().packed_items, 1, "other items make room");
+    assert_eq!(engine.stats().packed_items, 1, "other items are evicted");
 }

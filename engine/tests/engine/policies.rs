@@ -1,4 +1,5 @@
-//! Compares each policy with an exact simulation, by items and by bytes, on one shard and on eight.
+//! Compares each policy with an exact simulation, under item and memory limits, on one shard and on
+//! eight.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -33,7 +34,7 @@ fn value_len(number: u64) -> usize {
     (50.0 * 100_f64.powf(mixed as f64 / (1_u64 << 53) as f64)) as usize
 }
 
-/// Returns whether the key was there, and writes it if it was not.
+/// Returns whether the key was a hit, and writes it on a miss.
 fn access(engine: &mut Engine<()>, number: u64, value: &[u8]) -> bool {
     let bytes = number.to_le_bytes();
     let key = key(engine.hasher(), 0, &bytes);
@@ -45,7 +46,7 @@ fn access(engine: &mut Engine<()>, number: u64, value: &[u8]) -> bool {
 }
 
 #[test]
-fn by_items_they_are_as_good_as_exact() {
+fn policies_are_close_to_exact_under_an_item_limit() {
     let load = load(seed(31), 40_000, 400_000);
     for (policy, allowed) in [(Policy::Fifo, 0.0), (Policy::Lru, 0.010), (Policy::S3Fifo, 0.005)] {
         for items_max in [20, 150, 1500, 10_000] {
@@ -65,7 +66,7 @@ fn by_items_they_are_as_good_as_exact() {
 }
 
 #[test]
-fn by_bytes_they_are_as_good_as_exact() {
+fn policies_are_close_to_exact_under_a_memory_limit() {
     let load = load(seed(32), 200_000, 500_000);
     for (memory, shards) in [(16 << 20, 1), (32 << 20, 1), (64 << 20, 8)] {
         for policy in [Policy::Fifo, Policy::Lru, Policy::S3Fifo] {
@@ -99,7 +100,7 @@ fn by_bytes_they_are_as_good_as_exact() {
 }
 
 #[test]
-fn the_nearest_deadline_goes_first_and_items_without_one_last() {
+fn the_shortest_ttl_is_evicted_first_and_items_without_one_last() {
     for policy in [Policy::Ttl, Policy::VolatileTtl] {
         let config = Config { policy, ..config(64 << 20, Some(100)) };
         let mut engine = Engine::new(config, ()).expect("starts");
@@ -125,7 +126,7 @@ fn the_nearest_deadline_goes_first_and_items_without_one_last() {
 }
 
 #[test]
-fn what_is_used_often_stays_under_lfu() {
+fn lfu_keeps_frequently_used_items() {
     let config = Config { policy: Policy::Lfu, ..config(64 << 20, Some(1000)) };
     let mut engine = Engine::new(config, ()).expect("starts");
     for number in 0..100_000_u64 {
@@ -140,7 +141,7 @@ fn what_is_used_often_stays_under_lfu() {
 }
 
 #[test]
-fn chance_spares_nobody_and_prefers_nobody_in_a_small_store() {
+fn random_eviction_is_uniform_in_a_small_dataset() {
     const ITEMS: u64 = 16;
     let config = Config { policy: Policy::Random, ..config(64 << 20, Some(ITEMS)) };
     let mut engine = Engine::new(config, ()).expect("starts");
@@ -157,7 +158,7 @@ fn chance_spares_nobody_and_prefers_nobody_in_a_small_store() {
 }
 
 #[test]
-fn few_items_with_a_deadline_are_found_among_many_without() {
+fn few_items_with_a_ttl_are_found_among_many_without() {
     let policies =
         [Policy::VolatileLru, Policy::VolatileLfu, Policy::VolatileRandom, Policy::VolatileTtl];
     for policy in policies {
@@ -180,7 +181,7 @@ fn few_items_with_a_deadline_are_found_among_many_without() {
 }
 
 #[test]
-fn idle_times_are_told() {
+fn idle_times_are_reported() {
     let mut engine = Engine::new(config(64 << 20, None), ()).expect("starts");
     let hasher = engine.hasher().clone();
     let key = key(&hasher, 0, b"k");

@@ -1,4 +1,4 @@
-//! Ranges of slots that one engine copies from another.
+//! Resynchronisation of slot ranges from one engine to another.
 
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -20,7 +20,7 @@ fn names(rng: &mut SmallRng, count: usize) -> Vec<Vec<u8>> {
     (0..count).map(|number| format!("{{{}}}{number}", tag(rng)).into_bytes()).collect()
 }
 
-/// Writes and removes random ones of these keys.
+/// Randomly writes and deletes these keys.
 fn fill(engine: &mut Engine<()>, rng: &mut SmallRng, names: &[Vec<u8>], count: usize) {
     for _ in 0..count {
         let name = &names[rng.random_range(0..names.len())];
@@ -38,7 +38,7 @@ fn fill(engine: &mut Engine<()>, rng: &mut SmallRng, names: &[Vec<u8>], count: u
     }
 }
 
-/// Copies a group range by range. Returns the number of ranges.
+/// Resynchronises a group range by range. Returns the number of ranges.
 fn copy<E: Effects>(from: &Engine<()>, to: &mut Engine<E>, bytes_max: usize, now_ms: u64) -> u32 {
     let (mut ranges, mut next) = (0, Some(0));
     while let Some(at) = next {
@@ -49,19 +49,19 @@ fn copy<E: Effects>(from: &Engine<()>, to: &mut Engine<E>, bytes_max: usize, now
         });
         assert!(ends.len() <= 300 && bytes.len() < bytes_max + 100_000);
         let items = ends.windows(2).map(|it| Effect::decode(&bytes[it[0]..it[1]]).expect("valid"));
-        to.replace_range(GROUP, at, next, items, now_ms).expect("there is room");
+        to.replace_range(GROUP, at, next, items, now_ms).expect("fits");
         ranges += 1;
     }
     ranges
 }
 
 #[test]
-fn a_copied_group_is_equal_whatever_was_there() {
+fn a_resynchronised_group_is_identical_whatever_it_contained() {
     let mut rng = SmallRng::seed_from_u64(seed(61));
     for bytes_max in [1, 20_000, 10 << 20] {
         let names = names(&mut rng, 4000);
         let mut engines = [engine(64 << 20, None, ()), engine(64 << 20, None, ())];
-        // The order of a range does not depend on the places that databases exchanged.
+        // The order within a range does not depend on swapped databases.
         engines[0].swap(1, 2);
         engines[1].swap(0, 1);
         let [from, to] = &mut engines;

@@ -29,7 +29,7 @@ fn check_big(engine: &Engine<()>, now_ms: u64) -> usize {
 }
 
 #[test]
-fn the_largest_items_of_a_growing_store_are_exactly_known() {
+fn the_largest_items_of_a_growing_dataset_are_listed_exactly() {
     let mut rng = SmallRng::seed_from_u64(seed(11));
     let mut engine = engine(256 << 20, None, ());
     let mut lens = Vec::new();
@@ -57,7 +57,7 @@ fn the_largest_items_of_a_growing_store_are_exactly_known() {
 }
 
 #[test]
-fn listed_items_exist_whatever_is_done_to_them() {
+fn listed_items_exist_after_any_operation() {
     let mut rng = SmallRng::seed_from_u64(seed(12));
     let mut engine = engine(32 << 20, None, ());
     let mut now_ms = START_MS;
@@ -96,11 +96,15 @@ fn listed_items_exist_whatever_is_done_to_them() {
     for number in 0..7_u32 {
         set(&mut engine, 0, &number.to_le_bytes(), 10, now_ms);
     }
-    assert_eq!(engine.big_keys(100, now_ms).len(), 7, "flushed items make room at once");
+    assert_eq!(
+        engine.big_keys(100, now_ms).len(),
+        7,
+        "flushed items free their entries immediately"
+    );
 }
 
 #[test]
-fn large_items_that_went_make_room_within_ten_seconds() {
+fn removed_big_keys_free_their_entries_within_ten_seconds() {
     let mut engine = engine(64 << 20, None, ());
     let hasher = support::hasher();
     for number in 0..4000_u32 {

@@ -1,6 +1,6 @@
-//! The memory of expired items can be used again within seconds.
+//! The memory of expired items is reusable within seconds.
 //!
-//! The test passes in the time and does a fixed number of upkeep steps per millisecond.
+//! The test simulates time and runs a fixed number of maintenance steps per millisecond.
 
 use std::num::NonZeroU64;
 
@@ -13,7 +13,7 @@ const VALUE: [u8; 100] = [7; 100];
 /// Enough items to fill nine tenths of the memory.
 const ITEMS: u64 = 400_000;
 const END_MS: u64 = START_MS + 60_000;
-/// Upkeep steps per millisecond. A shard does at least this many between requests: it spends a
+/// Maintenance steps per millisecond. A shard does at least this many between requests: it spends a
 /// third of its time on steps of a few microseconds while there is something to do.
 const STEPS_A_MS: usize = 8;
 /// Longest time, in milliseconds, from an item's expiry until its memory can be used again.
@@ -58,11 +58,11 @@ fn check(each: u64) {
     check_bounds(&engine);
     assert_eq!((engine.stats().evicted, engine.len(0)), (0, ITEMS));
     let kept = (0..ITEMS).filter(|number| holds(&engine, *number, now_ms)).count() as u64;
-    assert_eq!(kept, left, "those that stay were not touched");
+    assert_eq!(kept, left, "unexpired items remain");
 }
 
 #[test]
-fn memory_of_expired_items_is_anothers_within_five_seconds() {
+fn memory_of_expired_items_is_reusable_within_five_seconds() {
     // All items expire, then every other one (so that live items are left in every segment), then
     // one in ten.
     for each in [1, 2, 10] {

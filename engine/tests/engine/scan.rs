@@ -65,7 +65,7 @@ fn no_steady_key_is_missed_or_repeated_under_churn() {
 }
 
 #[test]
-fn any_cursor_is_a_place() {
+fn any_cursor_is_accepted() {
     let mut engine = engine(16 << 20, None, ());
     (0..500).for_each(|number| set(&mut engine, &format!("key:{number}"), 5));
     for at in [u64::MAX, 1 << 63, (SLOT_COUNT as u64) << 30, 12345, (77 << 30) | 5] {
@@ -97,13 +97,13 @@ fn random_keys_are_about_equally_likely() {
 }
 
 #[test]
-fn the_lowest_lot_is_an_engines_as_often_as_its_part_is_large() {
+fn sampling_keys_select_engines_in_proportion_to_their_items() {
     let mut engines = [10, 30].map(|items| {
         let mut engine = engine(4 << 20, None, ());
         (0..items).for_each(|number| set(&mut engine, &format!("key:{number}"), 5));
         engine
     });
-    // Engines with the same seed draw the same lots. On a node, each engine has its own seed.
+    // Engines with the same seed draw the same keys. On a node, each engine has its own seed.
     (0..1000).for_each(|_| _ = engines[0].lot(1));
     let [few, many] = &mut engines;
     let drawn = (0..20_000).filter(|_| few.lot(1) < many.lot(1)).count();

@@ -1,7 +1,7 @@
-//! Full stores whose policy spares some or all items.
+//! Full engines whose policy protects some or all items from eviction.
 //!
-//! Deleted items make room for new ones. Items that the policy spares are never evicted, and others
-//! only if that makes room. The tests take a few seconds.
+//! Deleting items frees memory for new ones. Protected items are never evicted, and others only if
+//! that frees usable memory. The tests take a few seconds.
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -30,7 +30,7 @@ fn delete(engine: &mut Engine<()>, number: u64) {
     check_bounds(engine);
 }
 
-/// A full engine, and its number of items. None of them has a deadline.
+/// A full engine, and its number of items. None of them has a TTL.
 fn full(policy: Policy, memory: u64) -> (Engine<()>, u64) {
     let config = Config { policy, ..config(memory, None) };
     let mut engine = Engine::new(config, ()).expect("starts");
@@ -48,7 +48,7 @@ fn drawn(rng: &mut SmallRng, count: u64, drawn: usize) -> Vec<u64> {
 }
 
 #[test]
-fn what_was_deleted_makes_room_for_as_much() {
+fn deleting_an_item_frees_memory_for_one_of_the_same_size() {
     let mut rng = SmallRng::seed_from_u64(seed(51));
     for policy in [Policy::NoEviction, Policy::VolatileLru] {
         for memory in [8 << 20, 160 << 20] {
@@ -64,7 +64,7 @@ fn what_was_deleted_makes_room_for_as_much() {
 }
 
 #[test]
-fn deleted_items_make_room_for_others_of_any_length() {
+fn deleting_items_frees_memory_for_items_of_any_size() {
     let mut rng = SmallRng::seed_from_u64(seed(52));
     for policy in [Policy::NoEviction, Policy::VolatileTtl] {
         for len in [60, 480, 900, 7000, 200_000] {
@@ -83,12 +83,12 @@ fn deleted_items_make_room_for_others_of_any_length() {
 }
 
 #[test]
-fn a_full_store_takes_deadlines() {
+fn a_full_engine_accepts_ttls() {
     let mut rng = SmallRng::seed_from_u64(seed(53));
     for memory in [4 << 20, 160 << 20] {
         let (mut engine, count) = full(Policy::NoEviction, memory);
         let hasher = engine.hasher().clone();
-        let Deadline::At(deadline_ms) = dated() else { unreachable!("it is one") };
+        let Deadline::At(deadline_ms) = dated() else { unreachable!("has an expiry time") };
         for number in drawn(&mut rng, count, 2000) {
             let name = number.to_le_bytes();
             let redated = engine.redate(&key(&hasher, 0, &name), Some(deadline_ms), START_MS);
@@ -99,18 +99,18 @@ fn a_full_store_takes_deadlines() {
         // Now some items may be evicted.
         engine.set_policy(Policy::VolatileRandom);
         (0..300).for_each(|at| write(&mut engine, count + at, VALUE_LEN).expect("fits"));
-        println!("{} went for 300", engine.stats().evicted);
+        println!("{} evicted for 300", engine.stats().evicted);
     }
 }
 
 #[test]
-fn a_full_store_takes_deadlines_for_all_items() {
+fn a_full_engine_accepts_ttls_for_all_items() {
     for (policy, memory) in [(Policy::NoEviction, 4 << 20), (Policy::NoEviction, 32 << 20)] {
         let (mut engine, count) = full(policy, memory);
         let hasher = engine.hasher().clone();
-        let Deadline::At(deadline_ms) = dated() else { unreachable!("it is one") };
+        let Deadline::At(deadline_ms) = dated() else { unreachable!("has an expiry time") };
         let full_bytes = engine.accounted_bytes();
-        // What all deadlines and their entries in the wheel take, and what is dead for a while.
+        // Allows for all expiry times, their wheel entries, and temporarily dead records.
         let most_bytes = full_bytes + count * 24 + memory / 8;
         for number in 0..count {
             let name = number.to_le_bytes();
@@ -129,16 +129,16 @@ fn a_full_store_takes_deadlines_for_all_items() {
 }
 
 #[test]
-fn a_full_store_takes_deadlines_while_a_large_value_is_freed() {
+fn a_full_engine_accepts_ttls_while_a_large_value_is_freed() {
     const SMALL: u64 = 250_000;
     const LARGE: (u64, usize) = (u64::MAX, 40 << 20);
     let config = Config { policy: Policy::NoEviction, ..config(256 << 20, None) };
     let mut engine = Engine::new(config, ()).expect("starts");
-    write(&mut engine, LARGE.0, LARGE.1).expect("there is room");
-    (0..SMALL).for_each(|number| write(&mut engine, number, 60).expect("there is room"));
+    write(&mut engine, LARGE.0, LARGE.1).expect("fits");
+    (0..SMALL).for_each(|number| write(&mut engine, number, 60).expect("fits"));
     let long = (SMALL..).take_while(|number| write(&mut engine, *number, 66_000).is_ok()).count();
     let hasher = engine.hasher().clone();
-    let Deadline::At(deadline_ms) = dated() else { unreachable!("it is one") };
+    let Deadline::At(deadline_ms) = dated() else { unreachable!("has an expiry time") };
     for number in 0..SMALL {
         if number == SMALL / 2 {
             assert!(engine.delete(&key(&hasher, 0, &LARGE.0.to_le_bytes()), START_MS));
@@ -154,35 +154,35 @@ fn a_full_store_takes_deadlines_while_a_large_value_is_freed() {
 }
 
 #[test]
-fn few_items_that_may_go_do_not_go_in_vain() {
+fn scarce_evictable_items_are_not_evicted_needlessly() {
     let mut rng = SmallRng::seed_from_u64(seed(54));
     let (mut engine, count) = full(Policy::NoEviction, 32 << 20);
     let hasher = engine.hasher().clone();
-    let Deadline::At(deadline_ms) = dated() else { unreachable!("it is one") };
+    let Deadline::At(deadline_ms) = dated() else { unreachable!("has an expiry time") };
     for number in drawn(&mut rng, count, 3000) {
         let name = number.to_le_bytes();
         let key = key(&hasher, 0, &name);
-        engine.redate(&key, Some(deadline_ms), START_MS).expect("there is room");
+        engine.redate(&key, Some(deadline_ms), START_MS).expect("fits");
     }
     engine.set_policy(Policy::VolatileLru);
     for at in 0..1000 {
         let len = rng.random_range(VALUE_LEN - 100..VALUE_LEN);
-        write(&mut engine, count + at, len).expect("some go");
+        write(&mut engine, count + at, len).expect("others are evicted");
     }
-    // At least the items that made room, and at most as many again for places that could not be
-    // used.
+    // At least as many as the writes needed, and at most as many again for dead records that could
+    // not be reused.
     let evicted = engine.stats().evicted;
-    println!("{evicted} went for 1000");
+    println!("{evicted} evicted for 1000");
     assert!((800..1000 + 1000).contains(&evicted), "{evicted}");
 }
 
 #[test]
-fn under_a_lowered_limit_writes_wait_until_enough_was_deleted() {
+fn under_a_lowered_limit_writes_are_rejected_until_enough_is_deleted() {
     let mut rng = SmallRng::seed_from_u64(seed(55));
     for policy in [Policy::NoEviction, Policy::VolatileLru] {
         let (mut engine, count) = full(policy, 32 << 20);
         let limits = Limits { memory_bytes_max: 20 << 20, ..*engine.limits() };
-        engine.set_limits(limits).expect("is possible");
+        engine.set_limits(limits).expect("valid limits");
         let hasher = engine.hasher().clone();
         let numbers = drawn(&mut rng, count, count as usize);
         for (at, number) in numbers.iter().enumerate() {
@@ -201,10 +201,9 @@ fn under_a_lowered_limit_writes_wait_until_enough_was_deleted() {
     }
 }
 
-/// Keys get longer and then shorter again. Only for a short time is more room needed than there
-/// was.
+/// Keys get longer and then shorter again, so extra memory is needed only temporarily.
 #[test]
-fn items_of_a_full_store_take_other_keys() {
+fn a_full_engine_accepts_renames() {
     let mut rng = SmallRng::seed_from_u64(seed(57));
     for policy in [Policy::NoEviction, Policy::VolatileLru] {
         let (mut engine, count) = full(policy, 8 << 20);

@@ -1,4 +1,4 @@
-//! Versions, moving slots between engines, and changing limits.
+//! Versions, slot migration between engines, and changing limits.
 
 use std::num::NonZeroU64;
 
@@ -29,8 +29,8 @@ fn an_old_token_is_never_accepted_again() {
         token = set(&mut first, 0, b"key", b"1");
     }
     drop(first);
-    // A second later, the store starts empty, but its versions are far above those of the run
-    // before.
+    // A second later, the engine restarts empty, but its versions are far above those of the
+    // previous run.
     let mut config = config(16 << 20, None);
     config.start = Version::at_start(START_MS + 1000);
     let mut second = Engine::new(config, ()).expect("starts");
@@ -41,7 +41,7 @@ fn an_old_token_is_never_accepted_again() {
         assert!(compare_and_swap(&mut second, b"key", fresh));
         assert!(!compare_and_swap(&mut second, b"key", fresh));
         let key = key(&support::hasher(), 0, b"key");
-        token = second.peek(&key, START_MS).expect("is there").version;
+        token = second.peek(&key, START_MS).expect("exists").version;
         second.flush(None);
         set(&mut second, 0, b"key", b"3");
         assert!(!compare_and_swap(&mut second, b"key", token), "a flush resets nothing");
@@ -53,7 +53,7 @@ fn an_old_token_is_never_accepted_again() {
 }
 
 #[test]
-fn a_slot_moves_with_versions_and_deadlines() {
+fn a_slot_migrates_with_versions_and_ttls() {
     let mut from = engine(64 << 20, None, ());
     let big = vec![5; 300_000];
     for number in 0..3000 {
@@ -99,7 +99,7 @@ fn lowered_limits_are_reached_step_by_step() {
     }
     let mut limits = *engine.limits();
     (limits.memory_bytes_max, limits.items_max) = (16 << 20, Some(20_000));
-    engine.set_limits(limits).expect("possible");
+    engine.set_limits(limits).expect("valid limits");
     let held = engine.accounted_bytes();
     for number in 0..1000_u32 {
         set(&mut engine, 0, &number.to_le_bytes(), &[2; 500]);
@@ -113,12 +113,12 @@ fn lowered_limits_are_reached_step_by_step() {
         check_bounds(&engine);
     }
     limits.memory_bytes_max = 1 << 40;
-    let refused = engine.set_limits(limits).expect_err("there are no addresses for it").to_string();
-    assert!(refused.contains("start with it"), "{refused}");
+    let refused = engine.set_limits(limits).expect_err("exceeds the address space").to_string();
+    assert!(refused.contains("restart with it"), "{refused}");
 }
 
 #[test]
-fn what_can_never_be_held_is_refused_with_the_numbers() {
+fn oversized_keys_and_values_are_rejected_with_their_sizes() {
     let mut engine = engine(4 << 20, None, ());
     let long = vec![b'k'; 100_000];
     let key_of = |bytes| key(&support::hasher(), 0, bytes);
@@ -137,7 +137,7 @@ fn what_can_never_be_held_is_refused_with_the_numbers() {
 }
 
 #[test]
-fn nothing_is_read_at_its_deadline_or_after() {
+fn a_key_is_not_readable_at_or_after_its_expiry_time() {
     let mut engine = engine(4 << 20, None, ());
     let deadline_ms = START_MS + 1234;
     let write = |at| Write { deadline: Deadline::At(at), ..Write::plain(b"v") };
@@ -149,7 +149,7 @@ fn nothing_is_read_at_its_deadline_or_after() {
     );
     assert_eq!(engine.len(0), 1);
     assert!(engine.get(&key, deadline_ms).is_none() && engine.is_empty(0));
-    // A deadline that has already passed removes the existing item.
+    // An expiry time in the past deletes the existing item.
     engine.set(&key, Write::plain(b"v"), START_MS).expect("stores");
     let past = write(NonZeroU64::new(START_MS).expect("set"));
     let stored = engine.set(&key, past, START_MS).expect("stores");

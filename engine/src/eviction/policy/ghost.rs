@@ -1,13 +1,13 @@
-//! The ghost: fingerprints of items that were recently evicted from the small queue.
+//! The S3-FIFO ghost queue: fingerprints of items recently evicted from the small queue.
 //!
 //! ```text
-//!  entry   stamp:14 | name:18      bucket   sixteen entries, one cache line
+//!  entry   stamp:14 | fingerprint:18      bucket   sixteen entries, one cache line
 //! ```
 //!
 //! The table grows and shrinks by one bucket at a time (linear hashing), so every step is short.
 //! The ghost's clock counts insertions. A stamp is that clock in units of 1/2048 of the window, or
-//! finer. Entries older than the window are ignored, and a full bucket replaces its oldest entry. A
-//! key is mistaken for another one in ten thousand times. Each remembered item takes 6.4 bytes.
+//! finer. Entries older than the window are ignored, and a full bucket replaces its oldest entry.
+//! The false positive rate is 1 in 10,000. Each entry takes 6.4 bytes.
 
 use crate::key::KeyHash;
 
@@ -36,7 +36,7 @@ pub(crate) struct Ghost {
     chunks: Vec<Box<[Bucket; CHUNK_BUCKETS]>>,
     buckets: u64,
     clock: u64,
-    /// How far the clock may advance before an entry is forgotten.
+    /// How far the clock may advance before an entry expires.
     window: u64,
 }
 
@@ -47,7 +47,7 @@ impl Ghost {
         self.chunks.len() * CHUNK_LEN
     }
 
-    /// Remembers a key. The clock advances by `weight`, and the table is sized for about `names`
+    /// Inserts a key. The clock advances by `weight`, and the table is sized for about `key_count`
     /// keys in a window of length `window`.
     pub(crate) fn insert(
         &mut self,
@@ -74,7 +74,7 @@ impl Ghost {
         self.bucket_mut(index).0[oldest.expect("a bucket has ways")] = entry;
     }
 
-    /// Forgets a key. Returns whether it was remembered.
+    /// Removes a key. Returns whether it was present.
     pub(crate) fn take(&mut self, key: KeyHash) -> bool {
         let found = self.way(spread(key));
         if let Some((index, way)) = found {
@@ -110,7 +110,7 @@ impl Ghost {
         self.stamp().wrapping_sub(entry >> NAME_BITS) & STAMP_MASK
     }
 
-    /// The bucket of a name. Buckets below the split point have already been split.
+    /// The bucket of a hash. Buckets below the split point have already been split.
     fn index(&self, hash: u64) -> u64 {
         let wide = self.buckets.next_power_of_two();
         let index = (hash >> NAME_BITS) & (wide - 1);
@@ -125,9 +125,9 @@ impl Ghost {
         &mut self.chunks[index as usize / CHUNK_BUCKETS][index as usize % CHUNK_BUCKETS]
     }
 
-    /// Adds or removes one bucket on the way to `wanted`. An entry does not hold the bits that
-    /// chose its bucket, so a split copies each entry to both halves. The copy in the wrong half is
-    /// never looked up and grows old.
+    /// Adds or removes one bucket, towards `wanted`. An entry does not store the bits that selected
+    /// its bucket, so a split copies each entry to both halves. The duplicate in the wrong half is
+    /// never looked up and ages out.
     fn resize(&mut self, wanted: u64) {
         if self.buckets < wanted {
             let index = self.buckets;
@@ -158,14 +158,14 @@ impl Ghost {
     }
 }
 
-/// Mixes a key's hash. The bits above the name choose the bucket.
+/// Mixes a key's hash. The bits above the fingerprint select the bucket.
 fn spread(key: KeyHash) -> u64 {
     let word = (u64::from(key.fragment) << 18) ^ (u64::from(key.slot) << 4) ^ u64::from(key.store);
     let mixed = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 8
 }
 
-/// The fingerprint of a key. It is never zero, because an all-zero entry means an empty place.
+/// The fingerprint of a key. It is never zero, because zero marks an empty entry.
 fn name(hash: u64) -> u32 {
     (hash as u32 & ((1 << NAME_BITS) - 1)).max(1)
 }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_entered_within_the_window_is_remembered() {
+    fn keys_within_the_window_are_found() {
         for window in [1, 10, 100, 5000, 300_000] {
             let mut ghost = Ghost::default();
             let last = 4 * window + 20_000;
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn names_can_be_forgotten_and_memory_comes_back() {
+    fn keys_can_be_removed_and_memory_is_freed() {
         let mut ghost = Ghost::default();
         (0..10_000).for_each(|i| ghost.insert(key(i), 1, 10_000, 10_000, true));
         assert!(ghost.take(key(9_000)) && !ghost.take(key(9_000)));

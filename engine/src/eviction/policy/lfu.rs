@@ -4,8 +4,8 @@
 //! access field   minutes:rest | counter:8
 //! ```
 //!
-//! The counter works like the one in Redis. It starts at 5, rises with a probability that falls as
-//! it grows (a million uses fill it), and drops by one for each minute without use.
+//! The counter is a Morris counter, as in Redis. It starts at 5, is incremented with a probability
+//! that falls as it grows (a million accesses saturate it), and decays by one per idle minute.
 
 use crate::memory::ACCESS_BITS;
 
@@ -14,7 +14,7 @@ const COUNTER_MAX: u32 = (1 << COUNTER_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (ACCESS_BITS - COUNTER_BITS)) - 1;
 /// Start value of a new item, so that it is not evicted before it can be used.
 const COUNTER_START: u32 = 5;
-/// A higher factor lets the counter tell larger numbers of uses apart.
+/// Like Redis's `lfu-log-factor`: a higher value lets the counter distinguish larger access counts.
 const LOG_FACTOR: u32 = 10;
 const MINUTE_MS: u64 = 60_000;
 
@@ -30,7 +30,7 @@ impl Lfu {
         (self.minutes << COUNTER_BITS) | COUNTER_START
     }
 
-    /// The access field after another use.
+    /// The access field after another access.
     pub(crate) fn used(&mut self, access: u32) -> u32 {
         let counter = self.counter(access);
         let beyond = counter.saturating_sub(COUNTER_START);
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counter_rises_ever_more_slowly_and_fades() {
+    fn the_counter_grows_logarithmically_and_decays() {
         let mut lfu = Lfu::default();
         lfu.advance(1_800_000_000_000);
         let mut access = lfu.fresh();

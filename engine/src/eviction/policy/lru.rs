@@ -1,12 +1,12 @@
 //! LRU: the least recently used item is evicted first.
 //!
-//! In a small store the access clock ticks with every access, so that no two accesses share a tick.
-//! In a large one it ticks about 4096 times while as many accesses happen as there are items. At
-//! that rate, the 20 bits of the record's access field last for hundreds of such turnovers.
+//! In a small dataset the access clock ticks on every access, so that no two accesses share a tick.
+//! In a large one it ticks about 4096 times per turnover (as many accesses as there are items). At
+//! that rate, the 20 bits of the record's access field last for hundreds of turnovers.
 //!
-//! When memory is what is limited, the segment of new items that was written first is emptied
-//! first. Items used since then are copied to queues by age, so that those segments, too, hold
-//! items that become due together.
+//! Under a memory limit, the oldest segment of new items is evacuated first. Items accessed since
+//! it was written are copied to queues by age class, so that those segments also contain items that
+//! become evictable together.
 
 use crate::limits::IDLE_MOMENTS_MAX;
 use crate::memory::ACCESS_BITS;
@@ -16,9 +16,9 @@ const CLOCK_MASK: u64 = (1 << ACCESS_BITS) - 1;
 const TURNOVER_TICKS_BITS: u32 = 12;
 /// Ticks between two walks over all ages.
 const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
-/// A moment this close to the previous one replaces it.
+/// A checkpoint this close to the previous one replaces it.
 const APART_MS: u64 = 1000;
-/// Two moments closer to each other than this share of their age are merged.
+/// Two checkpoints closer to each other than 1/N of their age are merged.
 const NEAR_SHARE: u64 = 6;
 
 /// The access clock.
@@ -35,7 +35,7 @@ pub(crate) struct Lru {
 }
 
 impl Lru {
-    /// Whether a walk over all ages is due. If so, it counts as begun.
+    /// Whether a walk over all ages is due. If so, records it as started.
     pub(crate) fn walk_is_due(&mut self) -> bool {
         let due = self.ticks - self.walked >= WALK_TICKS;
         if due {
@@ -49,7 +49,7 @@ impl Lru {
         (self.ticks.wrapping_sub(u64::from(age)) & CLOCK_MASK) as u32
     }
 
-    /// The access field for an access now, in a store of `items` items.
+    /// The access field for an access now, in a dataset of `items` items.
     #[inline]
     pub(crate) fn tick(&mut self, items: u64) -> u32 {
         if self.accesses_left == 0 {
@@ -79,7 +79,7 @@ impl Lru {
         self.ticks + (1 << ACCESS_BITS)
     }
 
-    /// Notes that items last used at `tick` are being evicted now.
+    /// Records that items last accessed at `tick` are being evicted now.
     pub(crate) fn fell_due(&mut self, tick: u64) {
         self.horizon = self.now().saturating_sub(tick);
     }
@@ -90,7 +90,7 @@ impl Lru {
         (age * classes / self.horizon.max(1)).min(classes - 1)
     }
 
-    /// Notes the wall time of the current tick.
+    /// Records the wall time of the current tick.
     pub(super) fn advance(&mut self, now_ms: u64) {
         let (tick, len) = (self.ticks, self.moments.len());
         if len > 0 && self.moments[len - 1].0 == tick {
@@ -106,7 +106,7 @@ impl Lru {
         self.moments.push((tick, now_ms));
     }
 
-    /// Drops moments whose neighbours are close enough for their age.
+    /// Drops checkpoints whose neighbours are close enough for their age.
     fn thin(&mut self, now_ms: u64) {
         let mut kept: Vec<(u64, u64)> = Vec::with_capacity(IDLE_MOMENTS_MAX);
         for (index, moment) in self.moments.iter().enumerate() {
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_store_ticks_with_every_access_and_ages_wrap() {
+    fn a_small_dataset_ticks_on_every_access_and_ages_wrap() {
         let mut lru = Lru::default();
         let first = lru.tick(100);
         for _ in 0..1 << 18 {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_store_ticks_rarely() {
+    fn a_large_dataset_ticks_rarely() {
         let mut lru = Lru::default();
         for _ in 0..1 << 20 {
             lru.tick(1 << 20);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn survivors_are_told_apart_by_age() {
+    fn survivors_are_classified_by_age() {
         let mut lru = Lru { ticks: 1000, ..Lru::default() };
         lru.fell_due(lru.now() - 300);
         let class = |age| lru.class(lru.now() - age, 3);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_times_are_near_enough() {
+    fn idle_times_are_within_tolerance() {
         let mut lru = Lru::default();
         for second in 0..10_000 {
             lru.ticks = second * 3;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tick_keeps_the_moment_it_came_in() {
+    fn a_tick_keeps_its_first_timestamp() {
         let mut lru = Lru::default();
         for (tick, now_ms) in [(1, 0), (1, 400), (2, 500), (2, 9000)] {
             lru.ticks = tick;

@@ -1,17 +1,16 @@
-//! Eviction policies: which items are evicted when room is needed.
+//! Eviction policies: which items are evicted when memory is needed.
 //!
-//! The mechanism that makes room is the same for all policies. Some policies give every item a
-//! worth and evict the least worthy of a sample (`lfu`, `ttl`, `random`, and all that spare items
-//! without a deadline). Others walk through queues of segments in order (`fifo`, `s3fifo`). `lru`
-//! does both.
+//! All policies share one reclaim mechanism. Some give every item a *score* and evict the
+//! lowest-scored of a sample (`lfu`, `ttl`, `random` and all `volatile-*` policies). Others scan
+//! queues of segments in order (`fifo`, `s3fifo`). `lru` does both.
 //!
 //! A record's access field belongs to the policy. Every policy accepts any bits in it, so the
 //! policy can change at any time; a walk then resets the field of all items.
 //!
-//! A new policy is a variant of `Policy`, also in `Policy::ALL`. The compiler shows most other places, but
-//! not `spares_nothing` and `walks_queues`. `PolicyState` says what the access field means: `fresh` sets it,
-//! `used` changes it on a hit, and `worth` reads it to decide what goes first. The help text of `eviction`
-//! in `server/config/src/settings.rs` names it.
+//! To add a policy, add a variant to `Policy` and to `Policy::ALL`. The compiler flags most other
+//! matches, but not `can_evict_all` and `walks_queues`. `PolicyState` defines what the access field
+//! means: `initial_access` sets it, `on_access` updates it on a hit, and `score` reads it to rank
+//! items. Also list the policy in the help text of `eviction` in `server/config/src/settings.rs`.
 
 mod ghost;
 mod lfu;
@@ -30,42 +29,42 @@ pub enum Policy {
     /// The least recently used item.
     #[default]
     Lru,
-    /// The least frequently used item, by a logarithmic counter that fades.
+    /// The least frequently used item, by a logarithmic counter that decays.
     Lfu,
     /// The item written first.
     Fifo,
     /// A random item.
     Random,
-    /// The item with the nearest deadline. Items without one are evicted last.
+    /// The item that expires soonest. Items without a TTL are evicted last.
     Ttl,
     /// New items enter a small queue, and those that are used again move to the main one.
     S3Fifo,
-    /// No item is evicted. A write without room is refused.
+    /// No item is evicted. A write that does not fit is rejected.
     NoEviction,
-    /// The least recently used item with a deadline.
+    /// The least recently used item with a TTL.
     VolatileLru,
-    /// The least frequently used item with a deadline.
+    /// The least frequently used item with a TTL.
     VolatileLfu,
-    /// A random item with a deadline.
+    /// A random item with a TTL.
     VolatileRandom,
-    /// The item with the nearest deadline. Items without one are never evicted.
+    /// The item that expires soonest. Items without a TTL are never evicted.
     VolatileTtl,
 }
 
-/// The criterion by which a policy chooses.
+/// The criterion by which a policy ranks items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Last use.
+    /// Last access.
     Recency,
-    /// Number of uses.
+    /// Access frequency.
     Frequency,
-    /// Time of writing.
+    /// Insertion order.
     Writing,
     /// Random choice.
     Chance,
-    /// Deadline.
+    /// Expiry time.
     Deadline,
-    /// Time of writing and number of uses, kept as queues.
+    /// Insertion order and access count, as S3-FIFO queues.
     Queues,
     /// No item is evicted.
     Nothing,
@@ -100,13 +99,13 @@ impl Policy {
         }
     }
 
-    /// Whether every item may be evicted, with or without a deadline.
+    /// Whether every item may be evicted, with or without a TTL.
     pub(crate) fn spares_nothing(self) -> bool {
         use Policy::{Fifo, Lfu, Lru, Random, S3Fifo, Ttl};
         matches!(self, Lru | Lfu | Fifo | Random | Ttl | S3Fifo)
     }
 
-    /// Whether writes may be refused because no evictable item is left.
+    /// Whether writes may be rejected because no evictable item is left.
     pub fn refuses(self) -> bool {
         !self.spares_nothing()
     }
@@ -116,7 +115,7 @@ impl Policy {
         matches!(self, Self::Fifo | Self::S3Fifo)
     }
 
-    /// Whether the policy counts uses, which OBJECT FREQ shows.
+    /// Whether the policy tracks access frequency, which `OBJECT FREQ` reports.
     pub fn counts_uses(self) -> bool {
         self.order() == Order::Frequency
     }
@@ -148,7 +147,7 @@ impl Policy {
         }
     }
 
-    /// The policy with this name, in Velodrome or in Redis. Upper and lower case are equal.
+    /// Parses a policy by its Velodrome or Redis name, case-insensitively.
     pub fn from_name(name: &str) -> Option<Self> {
         let is = |policy: &Self| {
             name.eq_ignore_ascii_case(policy.name())
@@ -163,23 +162,24 @@ impl Policy {
 #[derive(Debug, Default)]
 pub(crate) struct PolicyState {
     pub(crate) kind: Policy,
-    /// Whether some items are copies of another node's, which only that node evicts.
+    /// Whether there are replica slots, whose items only their primary evicts.
     pub(crate) has_copies: bool,
     /// Whether every item may be evicted.
     spares_nothing: bool,
-    /// Whether the access field holds times, which must not grow too old.
+    /// Whether the access field stores clock ticks, which must be kept from wrapping.
     by_clock: bool,
     pub(crate) lru: Lru,
     pub(crate) lfu: Lfu,
     pub(crate) ghost: Ghost,
     /// Whether memory has ever run short under this policy.
     pub(super) is_full: bool,
-    /// The number of the collection for which memory is being freed. It is not evicted for its own growth.
+    /// The number of the collection for which memory is being freed. It is not evicted for its own
+    /// growth.
     pub(super) growing: Option<u32>,
 }
 
 impl PolicyState {
-    /// The state of an empty store.
+    /// The state for an empty dataset.
     pub(crate) fn new(kind: Policy) -> Self {
         let mut state = Self::default();
         state.set(kind);
@@ -194,26 +194,26 @@ impl PolicyState {
         self.is_full = false;
     }
 
-    /// Sets whether some items are copies.
+    /// Sets whether there are replica slots.
     pub(crate) fn set_copies(&mut self, has_copies: bool) {
         self.has_copies = has_copies;
         self.spares_nothing = self.kind.spares_nothing() && !has_copies;
     }
 
-    /// Whether every item may be evicted. It decides how room is made.
+    /// Whether every item may be evicted. This selects the reclaim strategy.
     #[inline]
     pub(crate) fn spares_nothing(&self) -> bool {
         self.spares_nothing
     }
 
-    /// Whether records are evicted one by one, in the order of their queues. With copies among them,
-    /// all policies sample.
+    /// Whether records are evicted one by one, in queue order. With replica slots, all policies
+    /// sample instead.
     #[inline]
     pub(crate) fn walks_queues(&self) -> bool {
         self.kind.walks_queues() && !self.has_copies
     }
 
-    /// The access field of a new item, in a store of `items` items.
+    /// The access field of a new item, in a dataset of `items` items.
     #[inline]
     pub(crate) fn fresh(&mut self, items: u64) -> u32 {
         if self.by_clock {
@@ -225,13 +225,13 @@ impl PolicyState {
         }
     }
 
-    /// Whether the access field holds times, which must not grow too old.
+    /// Whether the access field stores clock ticks, which must be kept from wrapping.
     #[inline]
     pub(crate) fn has_ages(&self) -> bool {
         self.by_clock
     }
 
-    /// The access field after another use; `None` if it does not change. `access` reads the old
+    /// The access field after another access; `None` if it does not change. `access` reads the old
     /// field, which policies with a clock do not need.
     #[inline]
     pub(crate) fn used(&mut self, access: impl FnOnce() -> u32, items: u64) -> Option<u32> {
@@ -241,8 +241,8 @@ impl PolicyState {
         self.counted(access())
     }
 
-    /// `used` for policies that count. A separate function keeps the path for policies with a clock
-    /// short.
+    /// `on_access` for counting policies. A separate function keeps the path for clock-based
+    /// policies short.
     #[inline(never)]
     fn counted(&mut self, access: u32) -> Option<u32> {
         match self.kind.order() {
@@ -251,8 +251,8 @@ impl PolicyState {
         }
     }
 
-    /// The new access field of an item that stays when its queue reaches it; `None` if it is
-    /// evicted.
+    /// The new access field of an item that is reinserted when it reaches the head of its queue;
+    /// `None` if it is evicted.
     pub(super) fn again(&self, access: u32, is_new: bool) -> Option<u32> {
         match self.kind.order() {
             Order::Queues if is_new => s3fifo::promoted(access),
@@ -270,7 +270,7 @@ impl PolicyState {
         }
     }
 
-    /// An item's worth. Of two items, the one with the lower worth is evicted first.
+    /// An item's score. Lower scores are evicted first.
     #[inline]
     pub(crate) fn worth(&self, record: Record<'_>) -> u64 {
         let access = record.shape().access();
@@ -283,7 +283,7 @@ impl PolicyState {
         }
     }
 
-    /// Whether an item that is no copy may be evicted now.
+    /// Whether an item of a primary slot may be evicted now.
     #[inline]
     pub(crate) fn may_go(&self, record: Record<'_>) -> bool {
         self.is_evictable(record) && !self.is_growing(record)
@@ -295,7 +295,7 @@ impl PolicyState {
         self.growing.is_some() && record.large_number() == self.growing
     }
 
-    /// Whether the policy allows evicting an item that is no copy.
+    /// Whether the policy allows evicting an item of a primary slot.
     #[inline]
     pub(super) fn is_evictable(&self, record: Record<'_>) -> bool {
         let some_may = self.kind != Policy::NoEviction;
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_read_back() {
+    fn names_round_trip() {
         for policy in Policy::ALL {
             assert_eq!(Policy::from_name(policy.name()), Some(policy));
             assert_eq!(Policy::from_name(policy.redis_name()), Some(policy));

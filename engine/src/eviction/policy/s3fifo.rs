@@ -5,7 +5,7 @@
 //!  new ─────────────►│ small  10% ├────────────►│ main      90% ├──┐
 //!                    └─────┬──────┘             └───▲───┬───▲───┘  │
 //!                          ▼ else                   │   │   └──────┘
-//!                    ghost: names only ─────────────┘   ▼ else
+//!                    ghost: keys only ──────────────┘   ▼ else
 //!                           written again              gone
 //! ```
 //!
@@ -16,9 +16,9 @@
 /// Uses after which a new item moves to the main queue.
 const USES_TO_STAY: u32 = 2;
 const USES_MAX: u32 = 3;
-/// The small queue gets one part in this many.
+/// The small queue gets 1/N of the capacity.
 const SMALL_SHARE: u64 = 10;
-/// The ghost remembers this many tenths as much as the queues hold.
+/// Capacity of the ghost queue, in tenths of the cache's capacity.
 const GHOST_TENTHS: u64 = 9;
 
 /// The number of uses in an access field.
@@ -27,7 +27,7 @@ pub(crate) fn uses(access: u32) -> u32 {
     access & USES_MAX
 }
 
-/// The access field after another use; `None` if it does not change.
+/// The access field after another access; `None` if it does not change.
 #[inline]
 pub(crate) fn used(access: u32) -> Option<u32> {
     (uses(access) < USES_MAX).then(|| uses(access) + 1)
@@ -39,8 +39,7 @@ pub(crate) fn promoted(access: u32) -> Option<u32> {
     (uses(access) >= USES_TO_STAY).then_some(0)
 }
 
-/// The access field of an item that stays in the main queue for another round; `None` if it does
-/// not stay.
+/// The access field of an item that is reinserted into the main queue; `None` if it is evicted.
 pub(crate) fn again(access: u32) -> Option<u32> {
     uses(access).checked_sub(1)
 }
@@ -55,7 +54,7 @@ pub(crate) fn main_pays(small: u64, main: u64, all: u64) -> bool {
     small == 0 || main > all - small_of(all)
 }
 
-/// How much the ghost should remember.
+/// The ghost queue's share of `all`.
 pub(crate) fn ghost_of(all: u64) -> u64 {
     all * GHOST_TENTHS / 10
 }
@@ -65,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uses_decide() {
+    fn access_counts_decide_promotion_and_reinsertion() {
         assert_eq!([used(0), used(2), used(3), used(7)], [Some(1), Some(3), None, None]);
         assert_eq!([promoted(1), promoted(2), promoted(3)], [None, Some(0), Some(0)]);
         assert_eq!([again(0), again(1), again(3)], [None, Some(0), Some(2)]);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// A cache of weighted keys with a maximum total weight.
 pub trait Exact {
-    /// Returns whether `key` was in the cache. Afterwards it is, unless it is too heavy.
+    /// Returns whether `key` was a hit. Afterwards it is cached, unless it is too heavy.
     fn access(&mut self, key: u64, weight: u64) -> bool;
 }
 
@@ -56,7 +56,7 @@ impl Ranked {
     }
 
     pub fn remove(&mut self, key: u64) {
-        let (rank, weight) = self.by_key.remove(&key).expect("is there");
+        let (rank, weight) = self.by_key.remove(&key).expect("exists");
         self.by_rank.remove(&rank);
         self.weight -= weight;
     }
@@ -75,7 +75,7 @@ impl Exact for Ranked {
             None => {}
         }
         while self.weight + weight > self.weight_max {
-            let lowest = *self.by_rank.first_key_value().expect("something weighs").1;
+            let lowest = *self.by_rank.first_key_value().expect("is not empty").1;
             self.remove(lowest);
         }
         let uses = if self.order == Order::Lfu { before.map_or(1, |rank| rank.0 + 1) } else { 0 };
@@ -91,7 +91,7 @@ impl Exact for Ranked {
 ///
 /// ```text
 ///              used < 2 times            remembered: 9/10 of the weight
-///   new ──► small, 1/10 ──────────► ghosts ─┐ asked for again
+///   new ──► small, 1/10 ──────────► ghosts ─┐ requested again
 ///             │ used ≥ 2 times               ▼
 ///             └───────────────────────────► main, 9/10 ──► out, when not used since its last round
 /// ```
@@ -140,7 +140,7 @@ impl S3Fifo {
 
     fn evict_main(&mut self) {
         while let Some(key) = self.main.pop_front() {
-            let (weight, uses) = self.held.get_mut(&key).expect("is held");
+            let (weight, uses) = self.held.get_mut(&key).expect("exists");
             if *uses == 0 {
                 self.main_weight -= *weight;
                 self.held.remove(&key);
@@ -153,7 +153,7 @@ impl S3Fifo {
 
     fn evict_small(&mut self) {
         while let Some(key) = self.small.pop_front() {
-            let (weight, uses) = self.held.get_mut(&key).expect("is held");
+            let (weight, uses) = self.held.get_mut(&key).expect("exists");
             let weight = *weight;
             self.small_weight -= weight;
             if *uses < 2 {
@@ -172,9 +172,9 @@ impl S3Fifo {
             return;
         }
         while self.ghost_weight + weight > ghost_max {
-            let (oldest, entry) = self.ghost_entries.pop_front().expect("something weighs");
+            let (oldest, entry) = self.ghost_entries.pop_front().expect("is not empty");
             if self.ghosts.get(&oldest).is_some_and(|(_, latest)| *latest == entry) {
-                self.ghost_weight -= self.ghosts.remove(&oldest).expect("is there").0;
+                self.ghost_weight -= self.ghosts.remove(&oldest).expect("exists").0;
             }
         }
         self.ghost_weight += weight;

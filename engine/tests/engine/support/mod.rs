@@ -1,4 +1,4 @@
-//! Shared by the tests: engines, keys, and a simple model that knows only the engine's effects.
+//! Test support: engines, keys, and a simple model that is driven only by the engine's effects.
 
 #![allow(dead_code, unreachable_pub)] // `rss.rs` uses only a part of this private module.
 
@@ -15,7 +15,7 @@ use velodrome_engine::{
 /// Wall time at which tests start.
 pub const START_MS: u64 = 1_800_000_000_000;
 
-/// The seed of a test: `VELODROME_SEED` if that is set, otherwise `own`. It is printed.
+/// The seed of a test: `VELODROME_SEED` if that is set, otherwise `default_seed`. It is printed.
 pub fn seed(own: u64) -> u64 {
     let given = std::env::var("VELODROME_SEED").ok().and_then(|text| text.parse().ok());
     let seed = given.unwrap_or(own);
@@ -54,7 +54,7 @@ pub fn key<'a>(hasher: &KeyHasher, db: u8, bytes: &'a [u8]) -> Key<'a> {
     hasher.key(db, slot_of(bytes), bytes)
 }
 
-/// What the model knows of a key.
+/// The model's state for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     pub value: Vec<u8>,
@@ -84,7 +84,7 @@ impl Model {
         self.held.get(&(db, key.to_vec())).filter(|held| held.is_live(now_ms))
     }
 
-    /// Applies an effect and checks that it is possible.
+    /// Applies an effect and checks that it is valid.
     pub fn follow(&mut self, effect: &Effect<'_>, now_ms: u64) {
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
         let last = self.versions.insert(slot, version);
@@ -97,7 +97,7 @@ impl Model {
                 self.held.insert((db, key.to_vec()), held);
             }
             Change::Edited { key, before, tag, edits } => {
-                let held = self.held.get_mut(&(db, key.to_vec())).expect("edited key is held");
+                let held = self.held.get_mut(&(db, key.to_vec())).expect("edited key exists");
                 assert_eq!((held.version, held.tag), (before, tag));
                 let kind = Kind::of(tag).expect("a collection");
                 let mut collection = Collection::read(kind, 1, &held.value);
@@ -107,11 +107,12 @@ impl Model {
                 held.version = version;
             }
             Change::Redated { key, deadline_ms } => {
-                let held = self.held.get_mut(&(db, key.to_vec())).expect("redated key is held");
+                let held =
+                    self.held.get_mut(&(db, key.to_vec())).expect("key with a new TTL exists");
                 (held.deadline_ms, held.version) = (deadline_ms, version);
             }
             Change::Removed { key, cause } => {
-                let held = self.held.remove(&(db, key.to_vec())).expect("removed key is held");
+                let held = self.held.remove(&(db, key.to_vec())).expect("removed key exists");
                 assert_eq!(cause == Cause::Expired, !held.is_live(now_ms), "{cause:?} at {now_ms}");
                 self.evicted += u64::from(cause == Cause::Evicted);
                 self.expired += u64::from(cause == Cause::Expired);
@@ -257,7 +258,7 @@ impl OwnedEffect {
     }
 }
 
-/// Checks that the limits are kept and that no step was too long.
+/// Checks that the limits are respected and that no step exceeded its bounds.
 pub fn check_bounds<E: Effects>(engine: &Engine<E>) {
     let limits = *engine.limits();
     assert!(engine.accounted_bytes() <= limits.memory_bytes_max, "{:?}", engine.stats());
