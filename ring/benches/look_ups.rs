@@ -12,7 +12,8 @@ const NODES: u64 = 16;
 
 fn look_ups(criterion: &mut Criterion) {
     let mut circle = Circle::new();
-    (1..=NODES).for_each(|node| circle.add(NodeId(node), None).expect("a few nodes fit a circle"));
+    (1..=NODES)
+        .for_each(|node| circle.add(NodeId(node), None).expect("a few nodes fit on the ring"));
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number:020}")).collect();
     let mut all = keys.iter().cycle();
     let mut next = || slot(all.next().expect("a cycle").as_bytes());

@@ -1,8 +1,8 @@
 //! Runs one kind of look-up a given number of times, so that its instructions can be counted.
 //!
-//! `micro OPERATION COUNT` runs it, and `micro` alone lists the operations. `bench/instructions`
-//! does the counting. The same arguments must always execute the same instructions. The preparation
-//! takes about fifty million instructions, whatever the count.
+//! `micro OPERATION COUNT` runs it, and `micro` without arguments lists the operations.
+//! `bench/instructions` does the counting. The same arguments must always execute the same
+//! instructions. Setup takes about fifty million instructions, whatever the count.
 
 use std::hint::black_box;
 use std::process::ExitCode;
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         eprintln!("usage: micro OPERATION COUNT, with one of {}", OPERATIONS.join(", "));
         return ExitCode::from(2);
     };
-    let ring = Ring::new().expect("a few nodes fit a circle");
+    let ring = Ring::new().expect("a few nodes fit on the ring");
     ring.run(name, count);
     ExitCode::SUCCESS
 }
@@ -48,7 +48,7 @@ impl Ring {
         Ok(Ring { keys, circle })
     }
 
-    /// Looks up `count` keys: their slot, then perhaps its owner on the circle.
+    /// Looks up the slots of `count` keys and, for `ring-owner`, their owners on the ring.
     fn run(&self, name: &str, count: u64) {
         for number in 0..count {
             let slot = slot(black_box(self.keys[(number % KEYS) as usize].as_bytes()));

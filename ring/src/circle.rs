@@ -1,12 +1,12 @@
-//! Consistent hashing: a circle of virtual nodes.
+//! Consistent hashing: a hash ring with virtual nodes.
 //!
-//! The circle has 2⁶⁴ positions. Each node has `virtual_nodes` points on it, and a position belongs
+//! The ring has 2⁶⁴ positions. Each node has `virtual_nodes` points on it, and a position belongs
 //! to the node of the first point at or after it, clockwise. Point `i` of a node is
-//! `mix(mix(id) ^ mix(i))` (see `mix.rs`). So the circle depends only on its members, not on the
+//! `mix(mix(id) ^ mix(i))` (see `mix.rs`), so the ring depends only on its members, not on the
 //! order in which they joined.
 //!
-//! The slots lie on the circle in order, at equal distances. So neighbouring slots mostly share a
-//! node, and CLUSTER SLOTS has few rows.
+//! Slots are spaced evenly around the ring, in order. Adjacent slots therefore mostly share a node,
+//! which keeps the reply to CLUSTER SLOTS short.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ use crate::mix::mix;
 use crate::node::NodeId;
 use crate::slot::SLOT_COUNT;
 
-/// The position of `slot` on the circle.
+/// The position of `slot` on the hash ring.
 #[must_use]
 pub fn slot_point(slot: u16) -> u64 {
     debug_assert!(usize::from(slot) < SLOT_COUNT);
     u64::from(slot) << 50
 }
 
-/// The nodes on a circle, with their points.
+/// A consistent-hash ring.
 #[derive(Clone, Debug)]
 pub struct Circle {
     virtual_nodes: u32,
@@ -39,14 +39,14 @@ impl Default for Circle {
 }
 
 impl Circle {
-    /// An empty circle with `VIRTUAL_NODES` points for each node.
+    /// An empty ring with `VIRTUAL_NODES` points per node.
     #[must_use]
     pub fn new() -> Circle {
         Circle::default()
     }
 
-    /// An empty circle with `count` points for each node. Returns `VirtualNodes` if `count` is 0 or
-    /// above `VIRTUAL_NODES_MAX`.
+    /// An empty ring with `count` points per node. Returns `VirtualNodes` if `count` is 0 or above
+    /// `VIRTUAL_NODES_MAX`.
     pub fn with_virtual_nodes(count: u32) -> Result<Circle, RingError> {
         if !(1..=VIRTUAL_NODES_MAX).contains(&count) {
             return Err(RingError::VirtualNodes(count));
@@ -54,7 +54,7 @@ impl Circle {
         Ok(Circle { virtual_nodes: count, ..Circle::default() })
     }
 
-    /// A circle of these nodes with their zones. Returns an error like `add`.
+    /// A ring of these nodes and their zones. Fails like `add`.
     pub fn of(
         virtual_nodes: u32,
         members: impl Iterator<Item = (NodeId, Option<u16>)>,
@@ -66,8 +66,8 @@ impl Circle {
         Ok(circle)
     }
 
-    /// Adds `node` to the circle. Nodes in the same `zone` are expected to fail together; a node
-    /// without a zone fails alone. An error (`Duplicate` or `TooManyNodes`) leaves the circle
+    /// Adds `node` to the ring. Nodes in the same `zone` share a failure domain; a node without a
+    /// zone is its own failure domain. An error (`Duplicate` or `TooManyNodes`) leaves the ring
     /// unchanged.
     pub fn add(&mut self, node: NodeId, zone: Option<u16>) -> Result<(), RingError> {
         if self.members.contains_key(&node) {
@@ -89,8 +89,8 @@ impl Circle {
         self.walk(point).next().ok_or(RingError::Empty)
     }
 
-    /// The first `count` different nodes clockwise from `point`, starting with its owner. If there
-    /// are fewer nodes, all of them. Returns `Empty` if there are none.
+    /// The first `count` distinct nodes clockwise from `point`, starting with its owner, or all
+    /// nodes if there are fewer. Returns `Empty` if there are none.
     pub fn owners(&self, point: u64, count: usize) -> Result<Vec<NodeId>, RingError> {
         if self.is_empty() {
             return Err(RingError::Empty);
@@ -108,7 +108,7 @@ impl Circle {
         Ok(owners)
     }
 
-    /// The nodes of all points clockwise from `point`, once around the circle. Nodes repeat.
+    /// The nodes of all points clockwise from `point`, once around the ring. Nodes repeat.
     pub fn walk(&self, point: u64) -> impl Iterator<Item = NodeId> + '_ {
         let start = self.points.partition_point(|&(position, _)| position < point);
         let (before, after) = self.points.split_at(start);
@@ -121,18 +121,18 @@ impl Circle {
         &self.points
     }
 
-    /// The nodes with their zones, sorted by identity.
+    /// The nodes and their zones, sorted by id.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, Option<u16>)> + '_ {
         self.members.iter().map(|(&node, &zone)| (node, zone))
     }
 
-    /// Number of nodes on the circle.
+    /// Number of nodes on the ring.
     #[must_use]
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether the circle has no node.
+    /// Whether the ring has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()

@@ -1,7 +1,8 @@
-//! What all nodes of a cluster agree on: its members, and who has copies of which keys.
+//! The replicated cluster state: membership, and which nodes replicate which keys.
 //!
-//! Slots are placed and copied in *groups* of `SLOTS_PER_GROUP` neighbours. Raft commits `Change`s in
-//! one order; every node applies them to its own `Cluster`, so all of them see the same states.
+//! Slots are placed and replicated in *groups* of `SLOTS_PER_GROUP` adjacent slots. Raft commits
+//! `Change`s in a total order and every node applies them to its own `Cluster`, so all nodes see
+//! the same sequence of states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -18,33 +19,33 @@ use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 
-/// A node as it introduces itself.
+/// What a node advertises when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// `--node-id`, or a random name.
     pub name: String,
-    /// Its identity and its current life.
+    /// Its id and current incarnation.
     pub member: Member,
-    /// Where other nodes reach it: `HOST:PORT`.
+    /// Its address for other nodes: `HOST:PORT`.
     pub peer_address: String,
-    /// The host that clients are told.
+    /// The host advertised to clients.
     pub client_host: String,
     /// The port for Redis clients.
     pub resp_port: u16,
-    /// The port that cluster clients are told, if cores have no ports of their own.
+    /// The port advertised to cluster clients, unless each core has its own.
     pub cluster_port: u16,
-    /// The port that cluster clients over TLS are told; 0 if there is none.
+    /// The TLS port advertised to cluster clients; 0 if there is none.
     pub cluster_tls_port: u16,
     /// The port for memcached clients; 0 if it has none.
     pub memcached_port: u16,
-    /// The port for HTTP, or for HTTPS if that is all it has; 0 if it has none.
+    /// The HTTP port, or the HTTPS port if it serves only HTTPS; 0 if it has neither.
     pub http_port: u16,
     /// The port of each core, if clients may choose one (`--port-per-core`); otherwise empty.
     pub core_ports: Vec<u16>,
     /// Number of shards.
     pub cores: u16,
-    /// Its data survives a restart. Its groups lie on its cores in order, whatever it is primary of, so that it
-    /// can load them before it knows the cluster.
+    /// The node persists its data. Its groups then map to cores in a fixed order, regardless of
+    /// which it is the primary of, so that it can load them before it has the cluster state.
     pub is_durable: bool,
     /// Nodes in the same zone are expected to fail together.
     pub zone: Option<String>,
@@ -53,40 +54,41 @@ pub struct NodeInfo {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
-    /// What the node said of itself.
+    /// What the node advertised.
     pub info: NodeInfo,
-    /// The node does not answer.
+    /// The node is unreachable.
     pub is_down: bool,
-    /// The node has been down for so long that others take its copies.
+    /// The node has been down for so long that its replicas are rebuilt on other nodes.
     pub is_replaced: bool,
-    /// The node gives its groups away, as it was told to leave.
+    /// The node is being decommissioned, and its groups are migrating away.
     pub is_leaving: bool,
-    /// The node keeps its copies but is primary of none, as it is about to stop.
+    /// The node keeps its replicas but hands over its primaries, typically before shutting down.
     pub is_yielding: bool,
 }
 
-/// Who has copies of one group, and on which of their cores.
+/// The replicas of one group, and the core that hosts each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// The members with a copy.
+    /// The replica set and its primary.
     pub configuration: Configuration,
-    /// The core that has the group, for each node that holds or learns it. It never changes meanwhile.
+    /// The hosting core on each node that is a replica or learner. It is fixed for as long as the
+    /// node has the group.
     pub cores: Vec<(NodeId, u16)>,
 }
 
-/// How many copies there are, and how nodes are placed on the circle. Fixed when the cluster begins.
+/// The replication factor and the ring's parameters. Fixed when the cluster is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// `--replicas`: copies of each key, the primary's included.
+    /// `--replicas`: the replication factor, including the primary.
     pub copies: usize,
     /// `--virtual-nodes`.
     pub virtual_nodes: u32,
 }
 
-/// The users whom all nodes let in. What their rules mean is up to the nodes.
+/// The cluster-wide ACL users. Their rules are opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserList {
-    /// Number of changes so far. At 0 every node has its own users.
+    /// Number of changes so far. At 0, every node uses its own users.
     pub revision: u64,
     /// Each user's rules, by name.
     pub rules: BTreeMap<String, String>,
@@ -95,71 +97,74 @@ pub struct UserList {
 /// The state of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Distinguishes this cluster from all others. 0 until it begins.
+    /// The unique cluster id; 0 until the cluster is created.
     pub id: u128,
     /// Number of changes applied so far.
     pub revision: u64,
-    /// Fixed when the cluster begins.
+    /// Fixed when the cluster is created.
     pub layout: Layout,
-    /// The members, by identity.
+    /// The members, by id.
     pub nodes: BTreeMap<NodeId, NodeState>,
-    /// Where the groups shall be. The configurations follow step by step.
+    /// The target placement. The groups' configurations converge to it step by step.
     pub placement: Placement,
     /// All groups in order; `GROUP_COUNT` of them.
     pub groups: Vec<Group>,
     /// All users.
     pub users: UserList,
-    /// Functions and scripts. They travel by themselves, because the release before knows nothing of them.
+    /// Function libraries and scripts. Serialised separately, because the previous release does not
+    /// support them.
     #[serde(skip)]
     pub programs: Programs,
 }
 
-/// What Raft commits.
+/// A change to the cluster state, committed through Raft.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Begins the cluster.
+    /// Creates the cluster.
     Begin {
-        /// Its identity.
+        /// Its id.
         id: u128,
         /// Its layout.
         layout: Layout,
     },
-    /// A node joins, or comes back with a higher incarnation.
+    /// A node joins, or rejoins with a higher incarnation.
     Join(NodeInfo),
-    /// The node stops or starts answering.
+    /// Marks a node as down or up.
     Down {
-        /// Which life of the node.
+        /// The node and its incarnation.
         member: Member,
         /// Whether it is down.
         is_down: bool,
     },
-    /// The node has been down for too long: others take its copies.
+    /// The node has been down for too long: rebuild its replicas elsewhere.
     Replace(Member),
-    /// The node hands all its primaries over at once, and gets none. Or it may have them again.
+    /// Starts or ends a handover: the node gives up all its primaries at once and is assigned no
+    /// new ones.
     Yield {
-        /// Which life of the node.
+        /// The node and its incarnation.
         member: Member,
-        /// Whether it hands over.
+        /// Whether the handover starts or ends.
         is_yielding: bool,
     },
-    /// The node shall give its groups away.
+    /// Decommissions the node: its groups migrate away.
     Leave(NodeId),
-    /// The node is gone for good.
+    /// Removes the node permanently.
     Forget(NodeId),
-    /// Changes of groups, in this order.
+    /// Configuration changes for groups, applied in order.
     Groups(Vec<(u16, Proposal)>),
-    /// Replaces the users if they are still those of the revision before. Otherwise somebody else was faster.
+    /// Replaces the users, as a compare-and-set on their revision. Has no effect if a concurrent
+    /// change was committed first.
     Users(UserList),
-    /// The node shall keep its groups after all, and get back those that it has given away.
+    /// Cancels `Leave`: the node keeps its groups and regains those that have migrated.
     Stay(NodeId),
-    /// Changes functions or scripts.
+    /// Changes function libraries or scripts.
     Teach(Lesson),
-    /// These nodes shall be the primaries of these groups, which they own.
+    /// Sets the target primary of each of these groups to one of its owners.
     Lead(Vec<(u16, NodeId)>),
 }
 
 impl Cluster {
-    /// A cluster that has not begun.
+    /// The state before the cluster is created.
     #[must_use]
     pub fn new(layout: Layout) -> Cluster {
         Cluster {
@@ -174,7 +179,7 @@ impl Cluster {
         }
     }
 
-    /// The state of a node that is alone and has all groups.
+    /// The state of a standalone node, which is the primary of all groups.
     #[must_use]
     pub fn alone(info: NodeInfo) -> Cluster {
         let appoint = Proposal::Appoint { revision: 0, copies: vec![info.member] };
@@ -185,7 +190,7 @@ impl Cluster {
         cluster
     }
 
-    /// Applies a committed change. Returns whether the shards have to hear of the result.
+    /// Applies a committed change. Returns whether the shards must be notified.
     pub fn apply(&mut self, change: Change) -> bool {
         self.revision += 1;
         match change {
@@ -256,19 +261,20 @@ impl Cluster {
         &self.groups[usize::from(group_of(slot))]
     }
 
-    /// The member that orders the writes of a slot. None while another one is being chosen.
+    /// The primary of a slot; `None` during a failover.
     #[must_use]
     pub fn primary(&self, slot: u16) -> Option<Member> {
         self.group(slot).configuration.primary
     }
 
-    /// The members with a copy of a group, without those that have lost their memory since.
+    /// The replicas of a group, excluding those whose node has restarted since.
     pub fn holders(&self, group: u16) -> impl Iterator<Item = Member> + '_ {
         let copies = self.groups[usize::from(group)].configuration.copies.iter();
         copies.copied().filter(|&copy| self.is_member(copy))
     }
 
-    /// Who has the data of this copy now: the copy itself, or the next life of its node if it has a log.
+    /// The member that has this replica's data now: the replica itself, or the next incarnation of
+    /// its node if the node persists its data.
     #[must_use]
     pub fn heir(&self, copy: Member) -> Option<Member> {
         let info = &self.nodes.get(&copy.node)?.info;
@@ -281,7 +287,7 @@ impl Cluster {
         self.nodes.values().filter(move |state| state.info.member.node != me)
     }
 
-    /// Whether this is the current life of a node of the cluster.
+    /// Whether this is the current incarnation of a node in the cluster.
     #[must_use]
     pub fn is_member(&self, member: Member) -> bool {
         self.nodes.get(&member.node).is_some_and(|state| state.info.member == member)
@@ -293,8 +299,8 @@ impl Cluster {
         self.groups.iter().all(|group| group.configuration.primary.is_some())
     }
 
-    /// The slots in order, as the longest ranges of which `place` says the same. Those of which it says
-    /// nothing are left out.
+    /// Partitions the slots into maximal ranges for which `key_of` returns the same value, in
+    /// order. Slots for which it returns `None` are omitted.
     pub fn ranges_by<P: PartialEq>(
         &self,
         place: impl Fn(&Group) -> Option<P>,
@@ -314,8 +320,8 @@ impl Cluster {
         ranges
     }
 
-    /// A node that served alone has seen revision 1 and epoch 1 of every group. The cluster goes on from
-    /// there, so the node obeys it and keeps what it holds.
+    /// A node that ran standalone has seen revision 1 and epoch 1 of every group. The cluster
+    /// starts from there, so that the node accepts later configurations and keeps its data.
     fn begin(&mut self, id: u128, layout: Layout) -> bool {
         let Layout { copies, virtual_nodes } = layout;
         let valid =
@@ -330,8 +336,8 @@ impl Cluster {
         self.place()
     }
 
-    /// A new incarnation may have lost its memory. Its old copies stay in the configurations until they are
-    /// replaced, and count as lost.
+    /// A new incarnation may have lost its data. The replicas of the old one count as lost, and
+    /// stay in the configurations until they are replaced.
     fn join(&mut self, info: NodeInfo) -> bool {
         let Member { node, incarnation } = info.member;
         let known = self.nodes.get(&node);
@@ -345,7 +351,7 @@ impl Cluster {
         let (is_down, is_replaced, is_yielding) = (false, false, false);
         let state = NodeState { info, is_down, is_replaced, is_leaving, is_yielding };
         self.nodes.insert(node, state);
-        // If it has a log, it still has what it had.
+        // A durable node still has its groups.
         self.assign_cores(&(0..GROUP_COUNT as u16).collect::<Vec<_>>());
         self.place()
     }
@@ -354,7 +360,7 @@ impl Cluster {
         self.nodes.get_mut(&member.node).filter(|state| state.info.member == member)
     }
 
-    /// Places the groups on the nodes that stay. If there are none, nothing moves.
+    /// Recomputes the placement over the nodes that are staying. If there are none, nothing moves.
     fn place(&mut self) -> bool {
         let staying = self.nodes.values().filter(|state| !state.is_leaving && !state.is_replaced);
         let staying: Vec<&NodeInfo> = staying.map(|state| &state.info).collect();
@@ -379,8 +385,8 @@ impl Cluster {
         self.groups.iter_mut().for_each(|group| group.cores.retain(|(holder, _)| *holder != node));
     }
 
-    /// Gives the nodes that hold or learn these groups now a core for each. The groups that a node shall
-    /// be primary of are divided over its cores in order and evenly, and so are its other groups.
+    /// Assigns a core to each replica and learner of these groups that has none. A node's primary
+    /// groups are divided evenly and in order over its cores, and so are its other groups.
     fn assign_cores(&mut self, changed: &[u16]) {
         let mut shares = None;
         for &group in changed {
@@ -407,14 +413,14 @@ impl Cluster {
     }
 }
 
-/// The core that has a group on a node whose data survives restarts.
+/// The core that hosts a group on a durable node.
 #[must_use]
 pub fn core_in_order(group: u16, cores: u16) -> u16 {
     (usize::from(group) * usize::from(cores) / GROUP_COUNT) as u16
 }
 
-/// What each node shall have, and what its cores have already. Groups that a node shall be primary of
-/// count apart from the others, as they make most of the work.
+/// Each node's target groups and the current load of its cores. Primary groups are balanced
+/// separately from the others, because they cause most of the work.
 struct Shares {
     wanted: BTreeMap<(NodeId, bool), Vec<u16>>,
     taken: BTreeMap<(NodeId, bool), Vec<usize>>,
@@ -436,8 +442,8 @@ impl Shares {
         shares
     }
 
-    /// The core that an even division in order gives to `group`. If that core has its part already, the
-    /// one with the fewest groups.
+    /// Assigns `group` to the core that an even, ordered division gives it, or to the least loaded
+    /// core if that one already has its share.
     fn take(&mut self, group: u16, node: NodeId, cores: u16) -> u16 {
         let is_primary = |groups: &Vec<u16>| groups.binary_search(&group).is_ok();
         let share = (node, self.wanted.get(&(node, true)).is_some_and(is_primary));
@@ -464,7 +470,7 @@ impl Shares {
 }
 
 impl Group {
-    /// The core of `node` that has the group, if it holds or learns it.
+    /// The core that hosts the group on `node`, if it is a replica or learner.
     #[must_use]
     pub fn core(&self, node: NodeId) -> Option<u16> {
         self.cores.iter().find(|(holder, _)| *holder == node).map(|&(_, core)| core)

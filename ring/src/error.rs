@@ -1,11 +1,11 @@
-//! Errors of this crate. All of them are the caller's to fix, and each text says how.
+//! Errors of this crate. All are caused by the caller, and each message states the fix.
 
 use std::{error, fmt};
 
 use crate::limits::{COPIES_MAX, NODES_MAX, VIRTUAL_NODES_MAX};
 use crate::node::NodeId;
 
-/// Why the ring refused a request. The text says what it would accept.
+/// Why the ring rejected a request. The message states what is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingError {
     /// The ring has no nodes, so nothing has an owner.
@@ -16,7 +16,7 @@ pub enum RingError {
     VirtualNodes(u32),
     /// The ring already has `NODES_MAX` nodes.
     TooManyNodes,
-    /// The number of copies is 0 or above `COPIES_MAX`.
+    /// The replication factor is 0 or above `COPIES_MAX`.
     Copies(usize),
 }
 
@@ -30,13 +30,13 @@ impl fmt::Display for RingError {
                 write!(f, "node {node} is on the ring already: add another")
             }
             RingError::VirtualNodes(count) => {
-                write!(f, "virtual nodes must be 1 to {VIRTUAL_NODES_MAX} a node, not {count}")
+                write!(f, "virtual nodes per node must be 1 to {VIRTUAL_NODES_MAX}, not {count}")
             }
             RingError::TooManyNodes => {
-                write!(f, "the ring holds at most {NODES_MAX} nodes")
+                write!(f, "the ring supports at most {NODES_MAX} nodes")
             }
             RingError::Copies(count) => {
-                write!(f, "copies of a slot must be 1 to {COPIES_MAX}, not {count}")
+                write!(f, "the replication factor must be 1 to {COPIES_MAX}, not {count}")
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Decides where keys live: it maps a key to its slot, the slot to a node, and the node's slots to
-//! its cores.
+//! Sharding and replication: maps a key to its slot, the slot to nodes by consistent hashing, and a
+//! node's slots to its cores.
 //!
 //! Every function is pure: the same arguments give the same result in every run and on every
 //! platform. So nodes that agree on the members also agree on the placement.
@@ -8,29 +8,29 @@
 
 #![forbid(unsafe_code)]
 
-// What the leader of a cluster proposes next.
+// Plans the Raft leader's next cluster changes.
 pub mod planner;
-// What all nodes of a cluster agree on.
+// The replicated cluster state.
 pub mod cluster;
-// Functions and scripts, which all nodes know.
+// Cluster-wide function libraries and scripts.
 pub mod programs;
-// Spreads the primaries by what their groups cost.
+// Balances primaries by measured load.
 mod spread;
-// Keeps the copies of a slot equal, and replaces its primary.
+// Primary-replica replication and failover.
 pub mod replication;
-// Which nodes own each slot, with a bound on each node's load.
+// Assigns slots to nodes with bounded loads.
 mod placement;
-// Consistent hashing: a circle of virtual nodes.
+// The consistent-hash ring.
 mod circle;
-// Errors, with texts that say what to do.
+// Error types.
 mod error;
-// A node's identity.
+// Node ids.
 mod node;
-// The hash function that places points on the circle.
+// The hash function for points on the ring.
 mod mix;
 // Maps keys to slots, as Redis Cluster does.
 mod slot;
-// All bounds of this crate.
+// All limits of this crate.
 pub mod limits;
 
 pub use circle::{Circle, slot_point};

@@ -1,41 +1,41 @@
-//! All bounds of this crate, with the unit in each name. Requests beyond them get a `RingError`.
+//! All limits of this crate, with the unit in each name. Exceeding one returns a `RingError`.
 
-/// Default number of virtual nodes for each node.
+/// Default number of virtual nodes per node.
 pub const VIRTUAL_NODES: u32 = 150;
 
-/// Most virtual nodes for each node. A virtual node takes 16 bytes, so a full circle takes 64 MiB.
+/// Maximum virtual nodes per node. Each takes 16 bytes, so a full ring takes 64 MiB.
 pub const VIRTUAL_NODES_MAX: u32 = 4096;
 
-/// Most nodes on one circle.
+/// Maximum nodes on one ring.
 pub const NODES_MAX: usize = 1024;
 
-/// Most owners of one slot, including its primary.
+/// Maximum replication factor, including the primary.
 pub const COPIES_MAX: usize = 7;
 
-/// Most cores (shards) per node.
+/// Maximum cores (shards) per node.
 pub const CORES_MAX: usize = 256;
 
-/// Most bytes of all users' names and rules.
+/// Maximum total size of all users' names and rules.
 pub const USERS_BYTES_MAX: usize = 1 << 20;
 
-/// Most bytes of all functions' and loaded scripts' texts and names.
+/// Maximum total size of the names and sources of all function libraries and loaded scripts.
 pub const PROGRAMS_BYTES_MAX: usize = 4 << 20;
 
 /// The highest epoch; versions have 20 bits for it.
 pub const EPOCH_MAX: u32 = (1 << 20) - 1;
 
-/// Highest load of a node, in percent of the mean.
+/// Maximum number of groups on a node, in percent of the mean.
 pub const LOAD_PERCENT_MAX: usize = 105;
 
-/// A node with more to do than this, in percent of the mean, gives busy groups away.
+/// A node whose CPU load exceeds this percentage of the mean sheds busy groups.
 pub const BUSY_PERCENT_MAX: u64 = 120;
 
-/// A node that works for less than this in a second, in microseconds, has nothing to give away.
+/// A node that is busy for fewer microseconds per second than this sheds nothing.
 pub const BUSY_US_MIN: u64 = 50_000;
 
-/// Most groups that nodes exchange at a time.
+/// Maximum primary swaps in one round of load balancing.
 pub const EXCHANGES_MAX: usize = 32;
 
-/// Exchanges have to relieve the busiest node by this much, in percent of the mean. Otherwise they are not worth the
-/// pauses.
+/// Swaps must reduce the busiest node's load by this percentage of the mean to justify the write
+/// pauses that they cause.
 pub const RELIEF_PERCENT_MIN: u64 = 5;

@@ -1,4 +1,4 @@
-//! The hash functions that place points on the circle.
+//! The hash functions for points on the ring.
 //!
 //! They must never change, because stored placements depend on them. They use only integer
 //! arithmetic that does not depend on the platform's word size or byte order.
@@ -7,8 +7,7 @@
 //! Stafford's variant 13). `hash_bytes` is 64-bit FNV-1a followed by `mix`, which makes up for
 //! FNV's weak high bits.
 
-/// Scatters neighbouring inputs over the whole range. Different inputs always give different
-/// results.
+/// Scatters adjacent inputs over the whole range. It is a bijection.
 pub(crate) const fn mix(input: u64) -> u64 {
     let mut x = input.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,15 +1,16 @@
-//! Decides which nodes own each slot: a primary and its replicas, all different.
+//! Placement: assigns each slot a primary and replicas on distinct nodes, by consistent hashing
+//! with bounded loads.
 //!
-//! Slots are placed in groups of `SLOTS_PER_GROUP` neighbours. A group stays where it is unless its
-//! node left, a bound forbids it, or the circle gives it to a joining node. Placements must be stored,
-//! not recomputed, because each is made from the previous one. These bounds hold:
+//! Slots are placed in groups of `SLOTS_PER_GROUP`. A group stays where it is unless its node left,
+//! a bound is violated, or the ring assigns it to a joining node. Each placement derives from the
+//! previous one, so placements must be stored rather than recomputed. These bounds hold:
 //!
-//! - No node is the primary of more than 1.05 times the mean, or of one group more than the mean. On a
-//!   plain circle the busiest of many nodes has 1.07 to 1.12 times the mean.
-//! - When one of N nodes joins or leaves, at most about 1/N of the groups get another primary.
-//! - The copies of a group are in different zones, or in every zone if there are fewer.
+//! - No node is the primary of more than 1.05 times the mean, or of one group more than the mean.
+//!   On a plain ring the busiest of many nodes has 1.07 to 1.12 times the mean.
+//! - When one of N nodes joins or leaves, at most about 1/N of the groups change primary.
+//! - The replicas of a group are in different zones, or cover every zone if there are fewer zones.
 //!
-//! Copies are spread evenly too, as far as the rule on zones permits.
+//! Replicas are also spread evenly, as far as the zone constraint permits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,13 +25,13 @@ use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP};
 /// Which nodes own which slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Sorted by identity.
+    /// Sorted by id.
     members: Vec<NodeId>,
     /// The owners of each group, with its primary first.
     owners: Vec<Vec<NodeId>>,
 }
 
-/// Nothing is placed yet, and no slot has owners.
+/// An empty placement, in which no slot has owners.
 impl Default for Placement {
     fn default() -> Placement {
         Placement { members: Vec::new(), owners: vec![Vec::new(); GROUP_COUNT] }
@@ -38,8 +39,9 @@ impl Default for Placement {
 }
 
 impl Placement {
-    /// The placement after nodes joined or left. Each group gets `copies` different owners, including the
-    /// primary, or all nodes if there are fewer. Returns `Empty` or `Copies` if that is impossible.
+    /// The placement after nodes joined or left. Each group gets `replicas` distinct owners,
+    /// including the primary, or all nodes if there are fewer. Returns `Empty` for an empty ring
+    /// and `Copies` for an invalid replication factor.
     pub fn rebalance(&self, circle: &Circle, copies: usize) -> Result<Placement, RingError> {
         if !(1..=COPIES_MAX).contains(&copies) {
             return Err(RingError::Copies(copies));
@@ -53,7 +55,7 @@ impl Placement {
         Ok(Placement { members: draft.zones.into_keys().collect(), owners: draft.owners })
     }
 
-    /// The nodes, sorted by identity.
+    /// The nodes, sorted by id.
     #[must_use]
     pub fn members(&self) -> &[NodeId] {
         &self.members
@@ -65,7 +67,8 @@ impl Placement {
         &self.owners[usize::from(group)]
     }
 
-    /// Makes `node` the primary of `group` if it owns it. Returns whether that changes anything.
+    /// Makes `node` the primary of `group` if it is one of the owners. Returns whether anything
+    /// changed.
     pub(crate) fn lead(&mut self, group: u16, node: NodeId) -> bool {
         let Some(owners) = self.owners.get_mut(usize::from(group)) else { return false };
         let Some(at) = owners.iter().position(|owner| *owner == node) else { return false };
@@ -100,22 +103,22 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Adds owners to every group until it has `copies`.
+    /// Adds owners to every group until it has `replicas`.
     fn fill(&mut self, copies: usize) {
         let (circle, previous) = (self.circle, self.previous);
         let (all, nodes) = (GROUP_COUNT * copies, circle.len());
         let load_max = (all * LOAD_PERCENT_MAX / 100 / nodes).max(all.div_ceil(nodes));
 
-        // A joining node takes the slots that the circle gives it, but only from nodes above the
-        // mean. Otherwise more than 1/N of the groups would move. All other groups keep their owners.
+        // A joining node takes the groups that the ring assigns to it, but only from nodes above
+        // the mean. Otherwise more than 1/N of the groups would move. All other groups keep their
+        // owners.
         let mut remaining: BTreeMap<NodeId, usize> = self.zones.keys().map(|&n| (n, 0)).collect();
         for node in previous.owners.iter().flat_map(|owners| owners.iter().take(copies)) {
             remaining.entry(*node).and_modify(|count| *count += 1);
         }
         for group in 0..GROUP_COUNT as u16 {
             let before = previous.group_owners(group).iter().copied().take(copies);
-            let mut joined =
-                circle.owners(group_point(group), copies).expect("the circle has nodes");
+            let mut joined = circle.owners(group_point(group), copies).expect("the ring has nodes");
             joined.retain(|node| !previous.members.contains(node));
             match before.clone().next_back().and_then(|loser| remaining.get_mut(&loser)) {
                 Some(count) if *count <= all / nodes => joined.clear(),
@@ -125,8 +128,9 @@ impl<'a> Draft<'a> {
             self.offer(group, copies, load_max, joined.into_iter().chain(before));
         }
 
-        // The other groups go to a node that holds a copy already, or else clockwise to the first node
-        // with room. The primary of the group before comes first, which keeps runs long.
+        // The remaining groups go to a node that already has a replica, or else clockwise to the
+        // first node with spare capacity. The primary of the preceding group is preferred, which
+        // keeps slot ranges long.
         for group in 0..GROUP_COUNT as u16 {
             let before = previous.group_owners(group);
             let neighbour = group.checked_sub(1).map(|left| self.owners[usize::from(left)][0]);
@@ -141,8 +145,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Gives `group` to the first of these nodes that may own it and have room, until it has
-    /// `copies` owners.
+    /// Assigns `group` to the eligible `nodes` with spare capacity, in order, until it has
+    /// `replicas` owners.
     fn offer(
         &mut self,
         group: u16,
@@ -161,7 +165,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether `node` does not own `group` yet, and neither does its zone unless all zones do.
+    /// Whether `node` is not yet an owner of `group` and adds a new zone, or all zones are already
+    /// covered.
     fn may_own(&self, group: u16, node: NodeId) -> bool {
         let owners = &self.owners[usize::from(group)];
         let zone = self.zones[&node];
@@ -175,7 +180,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// A group lies where its first slot lies.
+/// A group's position on the ring is that of its first slot.
 fn group_point(group: u16) -> u64 {
     slot_point(group * SLOTS_PER_GROUP as u16)
 }

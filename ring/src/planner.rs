@@ -1,15 +1,16 @@
-//! Plans what the leader of the cluster proposes next, so that every group gets a primary that answers,
-//! all its copies, and at last the nodes that the placement gives it.
+//! Plans the Raft leader's next cluster changes, so that every group gets a live primary, then a
+//! full replica set, and finally the nodes that the placement assigns to it.
 //!
-//! One group at a time, the first of these steps that applies:
+//! For each group, the first step that applies is taken:
 //!
-//! 1. A group without copies gets its first ones (`Appoint`).
-//! 2. A primary that does not answer is deposed (`Seal`); the copies then report, and one takes over.
-//! 3. The primary moves to the node that the placement wants, or away from one that yields (`Move`).
-//! 4. A copy that is missing is learned, in exchange for one that is lost or no longer wanted (`Learn`).
-//! 5. A copy that is no longer wanted leaves.
+//! 1. A group without replicas gets its initial ones (`Appoint`).
+//! 2. An unreachable primary is deposed (`Seal`); the replicas report their positions and one is
+//!    promoted.
+//! 3. The primary moves to the placement's target, or off a node that is handing over (`Move`).
+//! 4. A missing replica is added as a learner, replacing a lost or surplus one (`Learn`).
+//! 5. A surplus replica is removed.
 //!
-//! Every proposal names the revision that it was planned for, so planning twice does no harm.
+//! Every proposal names the revision that it was planned for, so duplicates are harmless.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +18,19 @@ use crate::cluster::{Change, Cluster, GROUP_COUNT};
 use crate::node::NodeId;
 use crate::replication::{Configuration, Learner, Member, Proposal, Version};
 
-/// Most groups that one node copies to or from others at a time.
+/// Maximum concurrent group synchronisations to or from one node.
 pub const LEARNERS_MAX: usize = 32;
-/// Most groups whose primary moves away from one node at a time, unless it yields.
+/// Maximum concurrent primary moves away from one node, unless it is handing over.
 pub const MOVES_MAX: usize = 16;
-/// A wanted primary must have reported by then, or another copy takes over.
+/// How long a sealed group waits for the designated primary's report before another replica is
+/// promoted.
 pub const SEALED_MS_MAX: u64 = 500;
-/// The first copies are appointed after this time even if an expected node has not joined.
+/// Initial replicas are appointed after this time even if an expected node has not joined.
 pub const JOIN_MS_MAX: u64 = 10_000;
-/// A node that has handed over its primaries, but has not stopped by then, gets them back.
+/// A node that handed over its primaries but is still running after this time gets them back.
 pub const YIELD_MS_MAX: u64 = 60_000;
 
-/// Plans changes. It remembers only since when things are as they are, so a new leader can begin anew.
+/// Plans cluster changes. Its only state is timers, so a new leader can start with a fresh one.
 #[derive(Debug)]
 pub struct Planner {
     nodes_expected: usize,
@@ -36,26 +38,28 @@ pub struct Planner {
     begun_ms: Option<u64>,
     down_since_ms: BTreeMap<Member, u64>,
     yields_since_ms: BTreeMap<Member, u64>,
-    /// Since when a group waits for its wanted primary's report, and in which revision.
+    /// By group: the revision in which it waits for the designated primary's report, and since
+    /// when.
     sealed_since_ms: BTreeMap<u16, (u64, u64)>,
 }
 
-/// What to propose, in this order.
+/// The changes to propose, in order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The changes.
     pub changes: Vec<Change>,
-    /// Groups of which too many copies have lost their memory, or were gone for so long that they are not
-    /// awaited any more. The changes give them to the copies that are left, and writes may be lost.
+    /// Groups in which too many replicas have lost their data or have been down beyond the
+    /// replacement timeout. The changes assign them to the surviving replicas, and writes may be
+    /// lost.
     pub lost: Vec<u16>,
 }
 
-/// How far the groups are from where they shall be.
+/// How far the groups are from the target placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Groups whose copies or primary differ from what is wanted, including all below.
+    /// Groups whose replicas or primary differ from the target, including all those counted below.
     pub misplaced: usize,
-    /// Groups that a new copy is being made of.
+    /// Groups that have a learner.
     pub learning: usize,
     /// Groups whose primary is about to move.
     pub moving: usize,
@@ -64,8 +68,8 @@ pub struct Progress {
 }
 
 impl Planner {
-    /// The first copies are appointed when `nodes_expected` have joined. The copies of a node that is
-    /// down are replaced after `replace_after_ms`.
+    /// Initial replicas are appointed once `nodes_expected` nodes have joined. The replicas of a
+    /// node that is down are replaced after `replace_after_ms`.
     #[must_use]
     pub fn new(nodes_expected: usize, replace_after_ms: u64) -> Planner {
         Planner {
@@ -78,7 +82,7 @@ impl Planner {
         }
     }
 
-    /// What to propose now. Ask again after each change, and every 100 ms or so.
+    /// The changes to propose now. Call again after each committed change, and about every 100 ms.
     pub fn plan(&mut self, now_ms: u64, cluster: &Cluster) -> Plan {
         let mut plan = Plan::default();
         if cluster.id == 0 {
@@ -133,7 +137,8 @@ impl Planner {
         }
     }
 
-    /// A sealed group gets its primary from the reports of its copies. This steps in if they cannot agree.
+    /// A sealed group normally elects its primary from its replicas' reports. This intervenes when
+    /// that cannot succeed.
     fn elect(&mut self, now_ms: u64, view: &View, lost: &mut Vec<u16>) -> Option<Proposal> {
         let &View { group, configuration, .. } = view;
         let Configuration { revision, ref copies, wanted, .. } = *configuration;
@@ -148,8 +153,8 @@ impl Planner {
             let is_late = !view.answers(wanted) || now_ms >= since.1 + SEALED_MS_MAX;
             return is_late.then_some(Proposal::Seal { revision });
         }
-        // The last resort, and the beginning after all nodes were stopped. Whoever may still come back with its
-        // memory is awaited.
+        // Last resort, also used after a full cluster restart. Wait for every replica that may
+        // still return with its data.
         let mut reports = Vec::new();
         for heir in copies.iter().filter_map(|&copy| view.heir(copy)) {
             let position = configuration.reported(heir).filter(|_| view.answers(heir))?;
@@ -158,7 +163,7 @@ impl Planner {
             }
         }
         reports.sort_unstable();
-        // Two copies may be earlier lives of the same node.
+        // Two replicas may be earlier incarnations of the same node.
         reports.dedup();
         let is_complete = reports.len() >= configuration.reports_needed();
         let copies: Vec<Member> = reports.into_iter().rev().map(|(.., copy)| copy).collect();
@@ -173,7 +178,7 @@ impl Planner {
     }
 }
 
-/// How long each of these has been here without a break.
+/// Updates `known` to exactly `members`, and returns how long each has been in it continuously.
 fn since(
     known: &mut BTreeMap<Member, u64>,
     now_ms: u64,
@@ -185,12 +190,12 @@ fn since(
     known.iter().map(|(&member, &since_ms)| (member, now_ms - since_ms)).collect()
 }
 
-/// One group: what it is and what it shall be.
+/// The current and target state of one group.
 struct View<'a> {
     cluster: &'a Cluster,
     group: u16,
     configuration: &'a Configuration,
-    /// The wanted copies, with the wanted primary first.
+    /// The target replicas, with the target primary first.
     targets: Vec<Member>,
 }
 
@@ -207,12 +212,12 @@ impl<'a> View<'a> {
         self.cluster.is_member(member) && !self.cluster.nodes[&member.node].is_down
     }
 
-    /// Whether this copy will not come back with its memory, or is no longer awaited.
+    /// Whether this replica's node has restarted, left or exceeded the replacement timeout.
     fn is_lost(&self, member: Member) -> bool {
         !self.cluster.is_member(member) || self.cluster.nodes[&member.node].is_replaced
     }
 
-    /// Who may have the data of this copy.
+    /// The member that may have this replica's data.
     fn heir(&self, copy: Member) -> Option<Member> {
         self.cluster.heir(copy).filter(|heir| !self.cluster.nodes[&heir.node].is_replaced)
     }
@@ -233,10 +238,12 @@ impl<'a> View<'a> {
     /// The next step of a group that has a primary.
     fn improve(&self, primary: Member, traffic: &mut Traffic) -> Option<Proposal> {
         let Configuration { revision, wanted, learner, .. } = *self.configuration;
-        // If so many copies are gone for good, the others can decide nothing, and a primary that lives is no help.
+        // With this many replicas permanently lost there is no quorum, even if the primary is
+        // alive.
         let left = self.configuration.copies.iter().filter(|copy| !self.is_lost(**copy)).count();
         if !self.answers(primary) || left < self.configuration.reports_needed() {
-            // With a wish, copies would take this for the end that the primary itself has proposed.
+            // Cancel a pending handover first. Otherwise replicas would mistake the seal for one
+            // that the primary proposed, and would not wait for its lease to expire.
             return Some(match wanted {
                 Some(_) => Proposal::Move { revision, to: primary },
                 None => Proposal::Seal { revision },
@@ -244,7 +251,7 @@ impl<'a> View<'a> {
         }
         let leader = self.leader(primary);
         let yields = !self.may_lead(primary);
-        // A move begins the learner's work anew, so it waits.
+        // A move would restart the learner's synchronisation, so it waits for the learner.
         if leader != primary && wanted != Some(leader) && (yields || learner.is_none()) {
             let admitted = yields || wanted.is_some() || traffic.admit_move(primary.node);
             return admitted.then_some(Proposal::Move { revision, to: leader });
@@ -256,14 +263,14 @@ impl<'a> View<'a> {
         if learner == next || learner.is_some_and(|learner| self.is_useful(learner)) {
             return None;
         }
-        // A learner that is the primary changes nothing, which ends the one before it.
+        // Naming the primary as learner is a no-op that cancels the current learner.
         let learner = next.unwrap_or(Learner { member: primary, replaces: None });
         let copied = !self.configuration.copies.contains(&learner.member);
         let admitted = !copied || traffic.admit_learner(primary.node, learner.member.node);
         admitted.then_some(Proposal::Learn { revision, learner })
     }
 
-    /// The copy that shall be primary now.
+    /// The replica that should be primary now.
     fn leader(&self, primary: Member) -> Member {
         let able =
             |&copy: &Member| self.configuration.copies.contains(&copy) && self.may_lead(copy);
@@ -274,7 +281,7 @@ impl<'a> View<'a> {
         first.or(stays).or_else(target).or_else(any).unwrap_or(primary)
     }
 
-    /// The next change of the copies.
+    /// The next change to the replica set.
     fn learner(&self, primary: Member) -> Option<Learner> {
         let copies = &self.configuration.copies;
         let is_copy = |target: &Member| copies.contains(target);
@@ -294,7 +301,7 @@ impl<'a> View<'a> {
         Some(Learner { member: primary, replaces: Some(leaver) })
     }
 
-    /// Whether the present learner still does what is wanted.
+    /// Whether the current learner still moves the group towards its target.
     fn is_useful(&self, learner: Learner) -> bool {
         let Learner { member, replaces } = learner;
         self.answers(member)
@@ -304,7 +311,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// What is under way, so that clients hardly notice it.
+/// Limits concurrent migrations per node, so that clients barely notice them.
 struct Traffic {
     learners: BTreeMap<NodeId, usize>,
     moves: BTreeMap<NodeId, usize>,
@@ -315,7 +322,8 @@ impl Traffic {
         let mut traffic = Traffic { learners: BTreeMap::new(), moves: BTreeMap::new() };
         for group in &cluster.groups {
             let Some(primary) = group.configuration.primary else { continue };
-            // A learner that has lost its memory copies nothing any more, and must not keep its successor out.
+            // A learner whose node has restarted no longer synchronises, and must not use up the
+            // limit of its next incarnation.
             if let Some(member) =
                 group.configuration.new_member().filter(|it| cluster.is_member(*it))
             {
@@ -347,7 +355,8 @@ impl Traffic {
     }
 }
 
-/// Whether a node belongs to the cluster and has a copy of everything that the placement gives it.
+/// Whether a node is a member, all groups are served, and the node has every replica that the
+/// placement assigns to it.
 #[must_use]
 pub fn is_settled(cluster: &Cluster, member: Member) -> bool {
     let has_its_copy = |group| {
@@ -358,7 +367,7 @@ pub fn is_settled(cluster: &Cluster, member: Member) -> bool {
 }
 
 impl Progress {
-    /// Any node can tell.
+    /// Computes the progress from the cluster state, which any node can do.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Progress {
         let mut progress = Progress::default();

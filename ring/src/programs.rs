@@ -1,4 +1,4 @@
-//! What clients have taught the nodes: libraries of functions, and scripts. What their texts mean is up to the nodes.
+//! The registry of Lua function libraries and scripts. Their source is opaque to this crate.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::PROGRAMS_BYTES_MAX;
 
-/// Texts by name.
+/// Source code by name.
 pub type Texts = BTreeMap<String, Vec<u8>>;
 
-/// All programs of a node alone, or of a cluster.
+/// All function libraries and scripts of a standalone node or a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Programs {
     /// Libraries of functions.
@@ -18,14 +18,14 @@ pub struct Programs {
     pub scripts: Texts,
 }
 
-/// A change of the programs.
+/// A change to the function libraries or scripts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lesson {
     /// Adds libraries.
     Load {
         /// By name.
         libraries: Texts,
-        /// What happens to those that there are.
+        /// How to treat existing libraries.
         before: Before,
     },
     /// Removes a library.
@@ -35,33 +35,33 @@ pub enum Lesson {
     },
     /// Removes all libraries.
     DeleteAll,
-    /// Keeps a script.
+    /// Stores a script.
     Keep {
-        /// Its name.
+        /// Its SHA-1 digest.
         sha1: String,
-        /// What it says.
+        /// Its source.
         text: Vec<u8>,
     },
-    /// Forgets all scripts.
+    /// Removes all scripts.
     Forget,
 }
 
-/// What happens to earlier libraries when others are added.
+/// The policy for existing libraries when others are loaded, as in FUNCTION RESTORE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Before {
-    /// All stay: if there is one of the same name, nothing is added.
+    /// APPEND: keep them, and fail if a name conflicts.
     Stay,
-    /// Those of the same name are replaced.
+    /// REPLACE: replace those with the same name.
     Replaced,
-    /// All go.
+    /// FLUSH: delete them all.
     Go,
 }
 
 impl Programs {
-    /// Makes a change.
+    /// Applies a change atomically.
     ///
     /// # Errors
-    /// Says why not. Then nothing has changed.
+    /// Returns the message for the client. Nothing has changed in that case.
     pub fn learn(&mut self, lesson: Lesson) -> Result<(), String> {
         let mut next = self.clone();
         match lesson {
@@ -87,14 +87,14 @@ impl Programs {
         if next.bytes() > PROGRAMS_BYTES_MAX.max(self.bytes()) {
             let max = PROGRAMS_BYTES_MAX >> 20;
             return Err(format!(
-                "Functions and loaded scripts may have {max} MiB together: delete some"
+                "Functions and loaded scripts are limited to {max} MiB in total: delete some"
             ));
         }
         *self = next;
         Ok(())
     }
 
-    /// Whether a change has been made. Clients of a cluster ask every node for the same one.
+    /// Whether a change is already in effect. Cluster clients send the same change to every node.
     #[must_use]
     pub fn know(&self, lesson: &Lesson) -> bool {
         match lesson {
@@ -109,7 +109,7 @@ impl Programs {
         }
     }
 
-    /// What teaches others the same.
+    /// The changes that recreate this state from an empty one.
     pub fn lessons(&self) -> impl Iterator<Item = Lesson> + '_ {
         let (libraries, before) = (&self.libraries, Before::Go);
         let load =
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lesson_is_learnt_whole_or_not_at_all() {
+    fn changes_apply_atomically() {
         let mut programs = Programs::default();
         for (lesson, outcome) in [
             (load(&["a", "b"], "1", Before::Stay), Ok(())),
@@ -148,7 +148,7 @@ mod tests {
             (Lesson::Keep { sha1: "5".into(), text: "return 1".into() }, Ok(())),
             (
                 load(&["d"], &"-".repeat(PROGRAMS_BYTES_MAX), Before::Stay),
-                Err("Functions and loaded scripts may have 4 MiB together: delete some"),
+                Err("Functions and loaded scripts are limited to 4 MiB in total: delete some"),
             ),
         ] {
             let before = programs.clone();

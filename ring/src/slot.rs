@@ -17,7 +17,8 @@
 
 /// Number of slots in a cluster.
 pub const SLOT_COUNT: usize = 16384;
-/// Neighbouring slots that share their copies, their primary and one sequence of effects.
+/// The size of a replication group: adjacent slots that share a replica set, a primary and one
+/// sequence of effects.
 pub const SLOTS_PER_GROUP: usize = 32;
 /// Number of groups.
 pub const GROUP_COUNT: usize = SLOT_COUNT / SLOTS_PER_GROUP;
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_the_tag_alone() {
+    fn hashes_only_the_hash_tag() {
         for (key, hashed) in [
             ("{user1000}.following", "user1000"),
             ("{user1000}.followers", "user1000"),

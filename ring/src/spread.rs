@@ -1,7 +1,8 @@
-//! Spreads the primaries by what their groups cost, not only by number.
+//! Balances primaries by the CPU load of their groups, not only by count.
 //!
-//! A node with more to do than others exchanges groups with them: it gives away a busy one, and gets a quiet one of
-//! which it has a copy. So each node keeps as many primaries as the placement gave it, and no copy moves.
+//! An overloaded node swaps primaries with others: it gives up a busy group and takes an idle one
+//! that it already replicates. Each node keeps the number of primaries that the placement gave it,
+//! and no data moves.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,8 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::slot::GROUP_COUNT;
 
-/// Which owners shall be the primaries of which groups, so that no node has much more to do than the others.
-/// `costs_us` says how many microseconds a second each group keeps its primary busy.
+/// The primary reassignments that bring every node's load close to the mean. `costs_us` is each
+/// group's CPU time on its primary, in microseconds per second.
 #[must_use]
 pub fn spread(placement: &Placement, costs_us: &[u64; GROUP_COUNT]) -> Vec<(u16, NodeId)> {
     let groups = || 0..GROUP_COUNT as u16;
@@ -38,7 +39,7 @@ pub fn spread(placement: &Placement, costs_us: &[u64; GROUP_COUNT]) -> Vec<(u16,
             let taken: Vec<u16> = groups.iter().copied().filter(|it| owns(busiest, *it)).collect();
             for &given in led[&busiest].iter().filter(|given| owns(other, **given)) {
                 for &taken in &taken {
-                    // What the busier of both has to do afterwards.
+                    // The load of the busier node after the swap.
                     let relief_us = cost_us(&given).saturating_sub(cost_us(&taken));
                     let after_us = (most_us - relief_us).max(other_us + relief_us);
                     best = best.min((after_us, other, given, taken));

@@ -1,5 +1,5 @@
-//! Tests of the circle: its properties for many seeds, a comparison with a simple search through
-//! all points, and its errors.
+//! Tests of the hash ring: its properties over many seeds, a comparison with a linear search, and
+//! its errors.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -20,7 +20,7 @@ fn owners(circle: &Circle) -> Vec<NodeId> {
 }
 
 #[test]
-fn an_empty_ring_says_what_to_do() {
+fn empty_ring_error_states_the_fix() {
     let circle = Circle::new();
     assert_eq!(circle.owner(7), Err(RingError::Empty));
     assert_eq!(circle.owners(7, 2), Err(RingError::Empty));
@@ -29,7 +29,7 @@ fn an_empty_ring_says_what_to_do() {
 }
 
 #[test]
-fn refuses_what_it_cannot_hold_and_stays_as_it_was() {
+fn invalid_changes_are_rejected_and_leave_the_ring_unchanged() {
     let mut circle = circle_of([1, 2]);
     let before = owners(&circle);
     assert_eq!(circle.add(NodeId(1), None), Err(RingError::Duplicate(NodeId(1))));
@@ -46,7 +46,7 @@ fn refuses_what_it_cannot_hold_and_stays_as_it_was() {
 }
 
 #[test]
-fn joining_takes_only_for_the_joiner() {
+fn slots_move_only_to_the_joining_node() {
     let seed = 0xc1;
     println!("seed {seed:#x}");
     let mut rng = SmallRng::seed_from_u64(seed);

@@ -1,4 +1,4 @@
-//! Tests of the state that all nodes share: how changes apply, and which cores get the groups.
+//! Tests of the cluster state: how changes apply, and how groups are assigned to cores.
 
 use std::ops::RangeInclusive;
 
@@ -20,7 +20,7 @@ fn info(node: u64, incarnation: u64, cores: u16) -> NodeInfo {
     }
 }
 
-/// The slots in order, as the longest ranges on one core.
+/// The maximal slot ranges that are served by one core, in order.
 fn core_ranges(cluster: &Cluster) -> Vec<(RangeInclusive<u16>, (NodeId, u16))> {
     cluster.ranges_by(|group| {
         let node = group.configuration.primary?.node;
@@ -32,7 +32,7 @@ fn groups() -> impl Iterator<Item = u16> {
     0..GROUP_COUNT as u16
 }
 
-/// A cluster that has given its groups their first copies.
+/// A cluster whose groups have their initial replicas.
 fn cluster(nodes: u64, copies: usize, cores: u16) -> Cluster {
     let mut cluster = Cluster::new(Layout { copies: 1, virtual_nodes: 1 });
     assert!(cluster.apply(Change::Begin { id: 7, layout: Layout { copies, virtual_nodes: 150 } }));
@@ -49,7 +49,7 @@ fn cluster(nodes: u64, copies: usize, cores: u16) -> Cluster {
     cluster
 }
 
-/// The number of groups on each core of `node`, of those that it is primary of or of the others.
+/// The number of primary groups, or of non-primary groups, on each core of `node`.
 fn loads(cluster: &Cluster, node: NodeId, primary: bool) -> Vec<usize> {
     let mut loads = vec![0; usize::from(cluster.nodes[&node].info.cores)];
     for group in &cluster.groups {
@@ -67,7 +67,7 @@ fn assert_even(loads: &[usize]) {
 }
 
 #[test]
-fn a_node_alone_has_everything_in_equal_runs() {
+fn standalone_node_divides_all_slots_evenly_over_its_cores() {
     for cores in [1, 3, 16] {
         let cluster = Cluster::alone(info(1, 5, cores));
         assert!(cluster.is_served());
@@ -79,7 +79,7 @@ fn a_node_alone_has_everything_in_equal_runs() {
 }
 
 #[test]
-fn each_core_has_an_equal_run_of_what_its_node_leads_and_of_the_rest() {
+fn primaries_and_replicas_are_each_divided_evenly_over_cores() {
     let cluster = cluster(3, 2, 4);
     assert!(cluster.is_served());
     for node in (1..=3).map(NodeId) {
@@ -87,7 +87,7 @@ fn each_core_has_an_equal_run_of_what_its_node_leads_and_of_the_rest() {
             assert_even(&loads(&cluster, node, primary));
         }
         let led = core_ranges(&cluster).into_iter().filter(|(_, (leader, _))| *leader == node);
-        assert!(led.map(|(_, (_, core))| core).is_sorted(), "the runs are in order");
+        assert!(led.map(|(_, (_, core))| core).is_sorted(), "the ranges are in core order");
     }
     let slots: usize = core_ranges(&cluster).into_iter().map(|(range, _)| range.len()).sum();
     assert_eq!(slots, SLOT_COUNT);
@@ -95,15 +95,15 @@ fn each_core_has_an_equal_run_of_what_its_node_leads_and_of_the_rest() {
 }
 
 #[test]
-fn a_group_keeps_its_core_until_the_node_has_lost_it() {
+fn group_keeps_its_core_until_the_replica_is_removed() {
     let mut cluster = cluster(3, 2, 4);
     let member = |node, incarnation| Member { node: NodeId(node), incarnation };
     let group = groups().find(|&group| cluster.holders(group).all(|copy| copy.node != NodeId(3)));
-    let group = group.expect("a group that node 3 has no copy of");
+    let group = group.expect("a group that node 3 does not replicate");
     let at = usize::from(group);
     let before = cluster.groups[at].clone();
     let primary = before.configuration.primary.expect("appointed");
-    let leaver = cluster.holders(group).find(|&copy| copy != primary).expect("two copies");
+    let leaver = cluster.holders(group).find(|&copy| copy != primary).expect("two replicas");
     let learner = Learner { member: member(3, 1), replaces: Some(leaver) };
     assert!(cluster.apply(Change::Groups(vec![(group, Proposal::Learn { revision: 2, learner })])));
     assert!(cluster.groups[at].core(NodeId(3)).is_some());
@@ -114,7 +114,7 @@ fn a_group_keeps_its_core_until_the_node_has_lost_it() {
 }
 
 #[test]
-fn a_node_that_lost_its_memory_holds_nothing() {
+fn restarted_node_without_persistence_has_no_replicas() {
     let mut cluster = cluster(3, 3, 4);
     let placement = cluster.placement.clone();
     assert!(!cluster.apply(Change::Join(info(2, 1, 4))), "nothing new");
@@ -126,7 +126,7 @@ fn a_node_that_lost_its_memory_holds_nothing() {
 }
 
 #[test]
-fn nodes_that_leave_or_are_gone_get_no_groups() {
+fn leaving_and_replaced_nodes_get_no_groups() {
     let mut cluster = cluster(4, 3, 1);
     let wanted = |cluster: &Cluster, node| cluster.placement.members().contains(&NodeId(node));
     let member = Member { node: NodeId(2), incarnation: 1 };
@@ -134,7 +134,7 @@ fn nodes_that_leave_or_are_gone_get_no_groups() {
     assert!(cluster.apply(Change::Down { member, is_down: true }) && wanted(&cluster, 2));
     assert!(cluster.apply(Change::Replace(member)) && !wanted(&cluster, 2));
     assert!(cluster.apply(Change::Down { member, is_down: false }) && wanted(&cluster, 2));
-    assert!(!cluster.apply(Change::Stay(NodeId(3))), "it does not leave");
+    assert!(!cluster.apply(Change::Stay(NodeId(3))), "it is not leaving");
     assert!(cluster.apply(Change::Leave(NodeId(3))) && !wanted(&cluster, 3));
     assert!(cluster.apply(Change::Stay(NodeId(3))) && wanted(&cluster, 3));
     assert!(cluster.apply(Change::Leave(NodeId(3))) && !wanted(&cluster, 3));
@@ -142,12 +142,12 @@ fn nodes_that_leave_or_are_gone_get_no_groups() {
     for node in [1, 2, 4] {
         cluster.apply(Change::Leave(NodeId(node)));
     }
-    assert!(wanted(&cluster, 4), "the last ones keep what they have");
+    assert!(wanted(&cluster, 4), "the last node keeps its groups");
 }
 
-/// Outside bytes may say anything.
+/// Changes come from the network and may contain anything.
 #[test]
-fn nonsense_changes_nothing() {
+fn invalid_changes_have_no_effect() {
     let mut cluster = cluster(2, 2, 1);
     let before = cluster.clone();
     let seal = Proposal::Seal { revision: 2 };
@@ -165,14 +165,14 @@ fn nonsense_changes_nothing() {
 }
 
 #[test]
-fn users_change_one_after_the_other() {
+fn user_changes_are_compare_and_set() {
     let mut cluster = cluster(3, 3, 2);
     let list = |revision, rules: &str| UserList {
         revision,
         rules: [("ann".to_owned(), rules.to_owned())].into(),
     };
     assert!(cluster.apply(Change::Users(list(1, "on"))));
-    assert!(!cluster.apply(Change::Users(list(1, "off"))), "somebody else was faster");
+    assert!(!cluster.apply(Change::Users(list(1, "off"))), "the revision is stale");
     assert!(!cluster.apply(Change::Users(list(2, &"x".repeat(USERS_BYTES_MAX)))));
     assert_eq!(cluster.users, list(1, "on"));
     assert!(cluster.apply(Change::Users(list(2, "off"))));

@@ -30,7 +30,7 @@ fn place(circle: &Circle, copies: usize) -> Result<Placement, RingError> {
     Placement::default().rebalance(circle, copies)
 }
 
-/// The same circle after a node has left.
+/// The same ring after a node has left.
 fn without(circle: &Circle, leaver: NodeId) -> Circle {
     let others = circle.members().filter(|(node, _)| *node != leaver);
     Circle::of(VIRTUAL_NODES, others).expect("fewer nodes than before")
@@ -125,7 +125,7 @@ fn three_nodes_have_few_rows() {
 }
 
 #[test]
-fn copies_are_in_different_zones_as_far_as_there_are_enough() {
+fn replicas_are_spread_over_as_many_zones_as_possible() {
     for seed in 0..6 {
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -160,14 +160,14 @@ fn copies_are_in_different_zones_as_far_as_there_are_enough() {
 }
 
 #[test]
-fn an_unchanged_circle_moves_nothing() {
+fn unchanged_ring_moves_nothing() {
     let circle = circle_of(&mut SmallRng::seed_from_u64(1), 12);
     let placement = place(&circle, 3).expect("nodes");
     assert_eq!(placement.rebalance(&circle, 3), Ok(placement));
 }
 
 #[test]
-fn a_leavers_slots_go_to_their_replicas_as_far_as_these_have_room() {
+fn replicas_with_capacity_are_promoted_when_a_primary_leaves() {
     let mut circle = circle_of(&mut SmallRng::seed_from_u64(2), 10);
     let old = place(&circle, 3).expect("nodes");
     let leaver = old.members()[4];
@@ -181,13 +181,13 @@ fn a_leavers_slots_go_to_their_replicas_as_far_as_these_have_room() {
 }
 
 #[test]
-fn refuses_no_nodes_and_no_copies() {
+fn rejects_an_empty_ring_and_invalid_replication_factors() {
     let mut circle = Circle::new();
     assert_eq!(place(&circle, 1), Err(RingError::Empty));
     circle.add(NodeId(1), None).expect("a new node");
     assert_eq!(place(&circle, 0), Err(RingError::Copies(0)));
     assert_eq!(place(&circle, 8), Err(RingError::Copies(8)));
-    let alone = place(&circle, 3).expect("fewer nodes than copies is no error");
+    let alone = place(&circle, 3).expect("fewer nodes than replicas is not an error");
     assert_eq!(owners(&alone, 0), [NodeId(1)]);
 }
 

@@ -1,6 +1,6 @@
-//! Simulates whole clusters that the planner leads: nodes start, die, come back with or without their
-//! memory, join, yield and leave. After each of these every group must soon have all its copies, on the
-//! nodes that the placement gives it, and every write that a majority acknowledged.
+//! Simulates whole clusters under the planner: nodes start, crash, return with or without their
+//! data, join, hand over and leave. After each event, every group must soon have a full replica set
+//! on its target nodes, with every write that a majority acknowledged.
 //!
 //! `VELODROME_SEED=n` replays one seed and prints what happens. `VELODROME_SEEDS=n` runs that many.
 
@@ -45,7 +45,7 @@ struct Node {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Life {
     Up,
-    /// Nobody reaches the node since then, but it keeps its memory.
+    /// The node has been unreachable since this time, but keeps its state.
     CutOff(u64),
     Dead(u64),
 }
@@ -63,7 +63,7 @@ struct World {
     changes: BTreeMap<(u64, u64), Change>,
     mail: BTreeMap<(u64, u64), Letter>,
     order: u64,
-    /// The last number that was confirmed in each group, and those that wait.
+    /// The last confirmed value in each group.
     confirmed: Vec<u64>,
     waiting: BTreeMap<u64, (u16, u64)>,
     commits: usize,
@@ -124,7 +124,7 @@ impl World {
         self.start(node);
     }
 
-    /// Begins another life of the node.
+    /// Starts a new incarnation of the node.
     fn start(&mut self, node: usize) {
         let mut info = self.nodes[node].info.clone();
         info.member.incarnation += 1;
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// The leader notices who is down, and follows the planner.
+    /// Plays the leader: marks nodes down or up and proposes the planner's changes.
     fn lead(&mut self) {
         let (now_ms, cluster) = (self.now_ms, self.cluster.clone());
         for state in cluster.nodes.values() {
@@ -203,7 +203,7 @@ impl World {
         plan.changes.into_iter().for_each(|change| self.propose(change));
     }
 
-    /// The node hears of the latest configuration, and who is alive.
+    /// Delivers the latest cluster state and peer liveness to the node.
     fn inform(&mut self, node: usize) {
         let (now_ms, cluster) = (self.now_ms, self.cluster.clone());
         let up: Vec<Member> = self
@@ -293,7 +293,7 @@ impl World {
         });
     }
 
-    /// Runs until nothing is left to do, and checks the result.
+    /// Runs until the cluster has converged, and checks the result.
     fn settle(&mut self) {
         let begun_ms = self.now_ms;
         loop {
@@ -312,7 +312,7 @@ impl World {
             }
         }
         self.note(format!("settled after {} ms", self.now_ms - begun_ms));
-        // Nothing moves any more, though a report may still be on its way.
+        // No further change may take effect, though a late report may still be committed.
         let effects = self.commits - self.useless;
         (0..100).for_each(|_| self.tick());
         assert_eq!(self.commits - self.useless, effects, "changes without a reason");
@@ -349,12 +349,12 @@ impl World {
             let in_step = replica.lags().filter(|(_, lag)| lag.is_some_and(|lag| lag < 5)).count();
             if !replica.is_primary() || in_step + 1 != wanted {
                 return Err(format!(
-                    "group {at} has {in_step} copies in step: {:?}",
+                    "group {at} has {in_step} replicas in sync: {:?}",
                     group.configuration
                 ));
             }
             if group.configuration.copies.iter().any(|copy| group.core(copy.node).is_none()) {
-                return Err(format!("a copy of group {at} has no core"));
+                return Err(format!("a replica of group {at} has no core"));
             }
         }
         Ok(())
@@ -368,7 +368,7 @@ impl World {
         }
     }
 
-    /// How many groups each living node is primary of.
+    /// How many groups each live node is the primary of.
     fn loads(&self) -> Vec<usize> {
         let leads = |node: NodeId| {
             let primaries =
@@ -396,16 +396,16 @@ impl World {
         let node = up[self.rng.random_range(0..up.len())];
         let member = self.nodes[node].info.member;
         let kind = self.rng.random_range(0..9);
-        self.note(format!("trouble {kind} for {member:?}"));
+        self.note(format!("fault {kind} on {member:?}"));
         match kind {
-            // Dies, and comes back after a while, maybe before anybody has noticed.
+            // Crash and restart, possibly before the failure is detected.
             0 | 1 => {
                 self.nodes[node].state = Life::Dead(self.now_ms);
                 let ticks = [2, 150, 600][self.rng.random_range(0..3)];
                 (0..ticks).for_each(|_| self.tick());
                 self.start(node);
             }
-            // Is cut off, and comes back with its memory.
+            // A partition that heals, with the node's state intact.
             2 | 3 => {
                 self.nodes[node].state = Life::CutOff(self.now_ms);
                 let ticks = [2, 150, 600][self.rng.random_range(0..3)];
@@ -432,7 +432,7 @@ impl World {
                     self.propose(Change::Stay(member.node));
                 }
             }
-            // Stops in order: its primaries go first.
+            // Graceful shutdown: hand over the primaries first.
             7 if up.len() > 1 && self.cluster.layout.copies > 1 => {
                 self.propose(Change::Yield { member, is_yielding: true });
                 let yielded_ms = self.now_ms;
@@ -452,7 +452,8 @@ impl World {
                     self.propose(Change::Yield { member, is_yielding: false });
                 }
             }
-            // Two die together. Groups may lose a majority of their copies, but are served again.
+            // Two nodes crash together. Groups may lose a majority of their replicas, but must be
+            // served again.
             8 if up.len() > 2 => {
                 let other = up[(up.iter().position(|&at| at == node).unwrap_or(0) + 1) % up.len()];
                 for node in [node, other] {
@@ -492,7 +493,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
-fn every_group_gets_its_copies_again_whatever_happens() {
+fn every_group_regains_its_replicas_after_any_fault() {
     let first = number("VELODROME_SEED");
     let count = number("VELODROME_SEEDS").unwrap_or(if first.is_some() { 1 } else { 12 });
     for seed in first.unwrap_or(0)..first.unwrap_or(0) + count {
@@ -514,7 +515,7 @@ fn every_group_gets_its_copies_again_whatever_happens() {
     }
 }
 
-/// A life of a node with a log begins.
+/// Joins an incarnation of a durable node.
 fn join(cluster: &mut Cluster, node: u64, incarnation: u64) {
     cluster.apply(Change::Join(NodeInfo {
         name: format!("node-{node}"),
@@ -525,16 +526,17 @@ fn join(cluster: &mut Cluster, node: u64, incarnation: u64) {
     }));
 }
 
-/// A node that starts anew while it copies many groups must not be kept out by its own former life.
+/// A node that restarts while synchronising many groups must not be blocked by the learners of its
+/// previous incarnation.
 #[test]
-fn a_node_that_fails_while_it_copies_begins_again() {
+fn node_that_restarts_while_synchronising_starts_over() {
     let layout = Layout { copies: 3, virtual_nodes: 150 };
     let mut cluster = Cluster::new(layout);
     cluster.apply(Change::Begin { id: 1, layout });
     (1..=3).for_each(|node| join(&mut cluster, node, 1));
     let mut planner = Planner::new(3, REPLACE_MS);
     let mut now_ms = 0;
-    // Whatever is proposed is committed, but no copy is ever completed.
+    // Every proposal is committed, but no learner ever catches up.
     let mut settle = |cluster: &mut Cluster| {
         for _ in 0..10 {
             now_ms += 100;
@@ -553,18 +555,19 @@ fn a_node_that_fails_while_it_copies_begins_again() {
     };
     for incarnation in 2..=4 {
         join(&mut cluster, 3, incarnation);
-        // Its former primaries are sealed, and report nothing here.
+        // The groups that it was the primary of are sealed, and get no reports in this test.
         settle(&mut cluster);
         let learners = lives_that_learn(&cluster);
-        assert!(learners.contains(&incarnation), "life {incarnation}: {learners:?}");
+        assert!(learners.contains(&incarnation), "incarnation {incarnation}: {learners:?}");
         assert!(!has_its_copies(&cluster, incarnation) && !has_its_copies(&cluster, 1));
     }
 }
 
-/// For a moment a group may have copies on two lives of a node: one is gone, and one has taken another's place. If all
-/// nodes stop then, the next life of this node is still only one copy.
+/// A replica set may briefly contain two incarnations of one node: a dead one, and one that
+/// replaced another replica. If all nodes stop then, the node's next incarnation must count as only
+/// one replica.
 #[test]
-fn two_lives_of_a_node_have_one_heir() {
+fn two_incarnations_of_a_node_have_one_successor() {
     let layout = Layout { copies: 3, virtual_nodes: 150 };
     let mut cluster = Cluster::new(layout);
     cluster.apply(Change::Begin { id: 1, layout });

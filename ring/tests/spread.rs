@@ -1,4 +1,4 @@
-//! Busy groups are spread over the nodes that have copies of them.
+//! Tests that busy groups are balanced over the nodes that replicate them.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn cluster_of(nodes: u64) -> Cluster {
     cluster
 }
 
-/// What each node has to do, and how many groups it is to lead.
+/// Each node's load and its number of primary groups.
 fn shares(cluster: &Cluster, costs_us: &[u64; GROUP_COUNT]) -> BTreeMap<NodeId, (u64, usize)> {
     let mut shares = BTreeMap::new();
     for (group, cost_us) in (0..).zip(costs_us) {
@@ -35,7 +35,7 @@ fn shares(cluster: &Cluster, costs_us: &[u64; GROUP_COUNT]) -> BTreeMap<NodeId, 
 }
 
 #[test]
-fn nodes_exchange_groups_until_none_has_much_more_to_do() {
+fn nodes_swap_primaries_until_the_load_is_balanced() {
     let mut rng = SmallRng::seed_from_u64(1);
     for round in 0..30 {
         let mut cluster = cluster_of(rng.random_range(3..9));
@@ -49,9 +49,9 @@ fn nodes_exchange_groups_until_none_has_much_more_to_do() {
             let wishes = spread(&cluster.placement, &costs_us);
             assert_eq!(cluster.apply(Change::Lead(wishes.clone())), !wishes.is_empty());
         }
-        assert!(spread(&cluster.placement, &costs_us).is_empty(), "it comes to an end");
+        assert!(spread(&cluster.placement, &costs_us).is_empty(), "balancing converges");
         let after = shares(&cluster, &costs_us);
-        // A busy group can only go to a node that has a copy of it, which may be busy, too.
+        // A busy group can only move to one of its replicas, which may also be busy.
         let mean = costs_us.iter().sum::<u64>() / after.len() as u64;
         assert!(
             most(&after) <= most(&before) && most(&after) < Some(mean * 3 / 2),
@@ -59,16 +59,16 @@ fn nodes_exchange_groups_until_none_has_much_more_to_do() {
         );
         let groups = |shares: &BTreeMap<_, (u64, usize)>| shares.values().map(|it| it.1).collect();
         let (before, after): (Vec<_>, Vec<_>) = (groups(&before), groups(&after));
-        assert_eq!(before, after, "each node leads as many groups as before");
+        assert_eq!(before, after, "each node keeps its number of primaries");
     }
 }
 
 #[test]
-fn a_group_that_is_busier_than_all_others_gets_a_node_almost_for_itself() {
+fn hottest_group_gets_a_node_almost_to_itself() {
     let mut cluster = cluster_of(3);
     let mut costs_us = [100; GROUP_COUNT];
     costs_us[7] = 900_000;
-    // The others of its node are not quiet either.
+    // The other groups on its node also have some load.
     let node = cluster.placement.group_owners(7)[0];
     for (group, cost_us) in (0..).zip(&mut costs_us).filter(|(group, _)| *group != 7) {
         if cluster.placement.group_owners(group)[0] == node {
@@ -83,7 +83,7 @@ fn a_group_that_is_busier_than_all_others_gets_a_node_almost_for_itself() {
 }
 
 #[test]
-fn idle_nodes_exchange_nothing() {
+fn idle_nodes_swap_nothing() {
     let cluster = cluster_of(3);
     let mut costs_us = [0; GROUP_COUNT];
     assert!(spread(&cluster.placement, &costs_us).is_empty());
@@ -94,7 +94,7 @@ fn idle_nodes_exchange_nothing() {
 }
 
 #[test]
-fn groups_that_are_all_a_little_busy_are_exchanged_too() {
+fn many_slightly_busy_groups_are_also_swapped() {
     let cluster = cluster_of(3);
     let busy = cluster.placement.group_owners(0)[0];
     let is_busy = |group| cluster.placement.group_owners(group)[0] == busy;

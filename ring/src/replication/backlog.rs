@@ -1,4 +1,4 @@
-//! A replica's position, and its latest effects for copies that lag.
+//! The replication backlog: a replica's position, and its latest effects for replicas that lag.
 
 use std::collections::VecDeque;
 
@@ -25,12 +25,13 @@ impl<E: Clone + Weight> Backlog<E> {
         self.position
     }
 
-    /// The last effect's number.
+    /// The sequence number of the last effect.
     pub(super) fn last(&self) -> u64 {
         self.position.seq()
     }
 
-    /// The number of the first effect that is still here. If there is none, that of the next one.
+    /// The sequence number of the oldest retained effect, or of the next effect if the backlog is
+    /// empty.
     pub(super) fn oldest(&self) -> u64 {
         self.last() + 1 - self.effects.len() as u64
     }
@@ -46,19 +47,19 @@ impl<E: Clone + Weight> Backlog<E> {
         self.position = Version::new(self.position.epoch(), version.seq());
     }
 
-    /// Forgets the earliest effects, until `count_max` are left.
+    /// Drops the oldest effects until at most `count_max` remain.
     pub(super) fn shorten(&mut self, count_max: usize) {
         while self.effects.len() > count_max {
             self.bytes -= self.effects.pop_front().map_or(0, |(_, effect)| effect.bytes());
         }
     }
 
-    /// Records that everything before `epoch` is here.
+    /// Records that the replica has every effect from before `epoch`.
     pub(super) fn join(&mut self, epoch: u32) {
         self.position = Version::new(epoch, self.last());
     }
 
-    /// The position as the configuration compares it.
+    /// The position to report in an election.
     pub(super) fn reported(&self) -> Version {
         match self.effects.back() {
             Some(&(version, _)) if planted(Fault::StalePosition) => version,
@@ -66,13 +67,13 @@ impl<E: Clone + Weight> Backlog<E> {
         }
     }
 
-    /// Whether `is_it` recognises an effect after number `seq`.
+    /// Whether any effect after sequence number `seq` matches `predicate`.
     pub(super) fn has_after(&self, seq: u64, is_it: impl Fn(&E) -> bool) -> bool {
         let count = self.last().saturating_sub(seq) as usize;
         self.effects.iter().rev().take(count).any(|(_, effect)| is_it(effect))
     }
 
-    /// The effects after number `seq`, as many as one message takes.
+    /// The effects after sequence number `seq`, as many as fit into one message.
     pub(super) fn after(&self, seq: u64) -> Vec<(Version, E)> {
         let skipped = (seq + 1).saturating_sub(self.oldest()) as usize;
         let mut bytes = 0;

@@ -1,5 +1,5 @@
-//! Who has copies of a slot, and who is its primary. Every node applies the same proposals in the same
-//! order, so all of them see the same configurations.
+//! A group's replica set and primary. Every node applies the same proposals in the same order, so
+//! all see the same sequence of configurations.
 //!
 //! Failover and planned moves are the same two steps:
 //!
@@ -12,83 +12,86 @@ use serde::{Deserialize, Serialize};
 use super::fault::{Fault, planted};
 use super::{Member, Version, majority};
 
-/// What Raft commits for a slot. A proposal that names a revision has no effect on later ones.
+/// A configuration change, committed through Raft. A proposal that names a revision has no effect
+/// on any other revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proposal {
-    /// Gives the slot to these members, and the first becomes primary with what it holds. This creates
-    /// a slot. It is also the last resort when a majority lost its memory: writes may be lost.
+    /// Assigns the group to these members; the first becomes primary with whatever data it has.
+    /// This creates a group. It is also the last resort when a majority has lost its data, and may
+    /// then lose writes.
     Appoint {
         /// The revision it was decided on.
         revision: u64,
-        /// The new copies.
+        /// The new replica set.
         copies: Vec<Member>,
     },
-    /// Ends the primary's epoch. Sealing again drops the wish for a certain primary.
+    /// Ends the primary's epoch. Sealing an already sealed group cancels any pending handover.
     Seal {
         /// The revision it was decided on.
         revision: u64,
     },
-    /// A copy has promised `epoch`, and this is what it holds. A later life of a copy reports as well, but
-    /// only `Appoint` can choose it.
+    /// A replica has promised `epoch` and reports its position. A later incarnation of a replica
+    /// also reports, but only `Appoint` can make it primary.
     Report {
         /// The epoch that begins.
         epoch: u32,
-        /// The copy.
+        /// The reporting replica.
         copy: Member,
         /// Its position.
         position: Version,
     },
-    /// Starts a learner. One that would change nothing ends the one before it.
+    /// Starts a learner. A learner that would change nothing cancels the current one.
     Learn {
         /// The revision it was decided on.
         revision: u64,
-        /// The learner. It replaces the one before it.
+        /// The learner. It replaces the current one.
         learner: Learner,
     },
-    /// Makes the learner a copy. Only the primary knows when this is safe.
+    /// Promotes the learner to a replica. Only the primary can determine when this is safe.
     Admit {
         /// The revision it was decided on.
         revision: u64,
     },
-    /// Asks the primary to hand over to another copy. The primary itself ends that wish.
+    /// Requests a handover to another replica. Naming the current primary cancels a pending
+    /// handover.
     Move {
         /// The revision it was decided on.
         revision: u64,
-        /// The wanted primary.
+        /// The designated primary.
         to: Member,
     },
 }
 
-/// A member that will become a copy once it has caught up. If it is one already, the change is only that
-/// another copy leaves.
+/// A member that becomes a replica once it has caught up. If it already is one, the only change is
+/// that `replaces` is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Learner {
     /// The learner.
     pub member: Member,
-    /// The copy that leaves in exchange. The primary cannot.
+    /// The replica that is removed in exchange. It cannot be the primary.
     pub replaces: Option<Member>,
 }
 
-/// One slot's configuration.
+/// One group's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// Rises with every change.
+    /// Incremented by every change.
     pub revision: u64,
-    /// Rises with every change of the primary.
+    /// Incremented by every change of primary.
     pub epoch: u32,
-    /// Orders the writes. None while the slot is sealed.
+    /// Orders the writes. `None` while the group is sealed.
     pub primary: Option<Member>,
-    /// All copies, including the primary's.
+    /// The replica set, including the primary.
     pub copies: Vec<Member>,
-    /// The next copy.
+    /// The member that is catching up to become a replica.
     pub learner: Option<Learner>,
-    /// The next primary, if a move is planned.
+    /// The designated next primary, if a handover is pending.
     pub wanted: Option<Member>,
     reports: Vec<(Member, Version)>,
 }
 
 impl Configuration {
-    /// Applies a committed proposal. Returns whether the shards have to hear of the result.
+    /// Applies a committed proposal. Returns whether the shards must be notified.
     pub fn apply(&mut self, proposal: Proposal) -> bool {
         let served = self.primary.is_some();
         match proposal {
@@ -146,13 +149,13 @@ impl Configuration {
         true
     }
 
-    /// The learner, unless it is a copy already.
+    /// The learner, unless it is already a replica.
     #[must_use]
     pub fn new_member(&self) -> Option<Member> {
         self.learner.map(|learner| learner.member).filter(|member| !self.copies.contains(member))
     }
 
-    /// The copies once the learner is one of them, if that is a change and the primary stays.
+    /// The replica set after admitting the learner, if it differs and still includes the primary.
     #[must_use]
     pub fn next_copies(&self) -> Option<Vec<Member>> {
         let replaces = self.learner?.replaces;
@@ -162,20 +165,20 @@ impl Configuration {
         (stays && next != self.copies).then_some(next)
     }
 
-    /// How many copies must have reported before one of them becomes primary: N − W + 1.
+    /// How many replicas must report before one is promoted: N − W + 1.
     #[must_use]
     pub fn reports_needed(&self) -> usize {
         (self.copies.len() + 1).saturating_sub(majority(self.copies.len()))
     }
 
-    /// What this copy reported since the slot was sealed.
+    /// The position that this replica has reported since the group was sealed.
     #[must_use]
     pub fn reported(&self, copy: Member) -> Option<Version> {
         self.reports.iter().find(|(member, _)| *member == copy).map(|&(_, position)| position)
     }
 
-    /// The next primary, once N − W + 1 copies have reported: at least one of them has any given write
-    /// that W copies acknowledged. A wanted primary wins if no other has more.
+    /// The next primary, once N − W + 1 replicas have reported: at least one of them has any write
+    /// that W replicas acknowledged. The designated primary wins ties.
     fn most_advanced(&self) -> Option<Member> {
         let mut reports = self.reports.clone();
         reports.retain(|(member, _)| self.copies.contains(member));

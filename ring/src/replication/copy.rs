@@ -1,23 +1,25 @@
-//! A copy follows the primary of its epoch.
+//! The follower role: a replica that follows the primary of its epoch.
 //!
-//! It compares its position with the primary's and decides by itself how to go on:
+//! It compares its position with the primary's and chooses between partial and full
+//! resynchronisation:
 //!
 //! ```text
 //!   primary, epoch 5    ──4:1──4:2──4:3──┬─5:4──5:5──     origin 4:3
-//!   copy at 5:4         ──4:1──4:2──4:3────5:4            continues
-//!   copy at 4:2         ──4:1──4:2                        continues; joins epoch 5 after 4:3
-//!   copy at 4:4         ──4:1──4:2──4:3──4:4              is copied anew, as 4:4 was never confirmed
-//!   copy at 3:9                                           is copied anew, as it missed an epoch
+//!   replica at 5:4      ──4:1──4:2──4:3────5:4            continues
+//!   replica at 4:2      ──4:1──4:2                        continues; joins epoch 5 after 4:3
+//!   replica at 4:4      ──4:1──4:2──4:3──4:4              full resync: 4:4 was never confirmed
+//!   replica at 3:9                                        full resync: it missed an epoch
 //! ```
 //!
-//! Copying anew replaces the store range by range and never empties it. So the copy still holds every
-//! write that it acknowledged, or a later one of the same key, and may report its old position.
+//! A full resynchronisation replaces the store range by range and never empties it. The replica
+//! therefore still has every write that it acknowledged, or a later write of the same key, and may
+//! report its old position.
 
 use super::backlog::Backlog;
 use super::fault::{Fault, planted};
 use super::{Action, BACKLOG_EFFECTS_KEPT, Message, RESEND_MS, Version, Weight};
 
-/// How often the wait for a range is doubled: up to 6.4 seconds.
+/// How often the timeout for a range request is doubled: up to 6.4 seconds.
 const ASKS_DOUBLED_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
@@ -25,7 +27,7 @@ pub(super) struct Copy {
     renewal: Option<Renewal>,
 }
 
-/// The progress of copying anew.
+/// The progress of a full resynchronisation.
 #[derive(Debug)]
 struct Renewal {
     epoch: u32,
@@ -34,27 +36,27 @@ struct Renewal {
     /// The last effect that was applied to them.
     seq: u64,
     asked_ms: u64,
-    /// How often this copy has asked for the next range. Each time it waits longer: a range with a long item
-    /// takes a while, and must not be sent many times.
+    /// How often the next range has been requested. The timeout backs off exponentially, because a
+    /// range with a large item is slow and must not be sent many times.
     asks: u32,
     /// Whether a range has arrived, in this epoch or an earlier one.
     mixed: bool,
 }
 
 impl Copy {
-    /// A copy as an earlier life has left it.
+    /// A follower whose store was recovered from an earlier incarnation or role.
     pub(super) fn returned(mixed: bool) -> Self {
-        // No primary has epoch 0, so the next one decides how to go on.
+        // No primary has epoch 0, so the first message from a primary decides how to continue.
         let renewal = Renewal { epoch: 0, after: 0, seq: 0, asked_ms: 0, asks: 0, mixed };
         Self { renewal: mixed.then_some(renewal) }
     }
 
-    /// Whether the store is a mixture of two histories.
+    /// Whether the store mixes two histories because a full resynchronisation is incomplete.
     pub(super) fn is_mixed(&self) -> bool {
         self.renewal.as_ref().is_some_and(|renewal| renewal.mixed)
     }
 
-    /// Gives up following the effects of `epoch`, and asks for everything anew.
+    /// Stops following the effects of `epoch` and starts a full resynchronisation.
     pub(super) fn resynchronise(&mut self, epoch: u32) {
         let has_begun = |renewal: &Renewal| renewal.epoch == epoch && renewal.after == 0;
         if !self.renewal.as_ref().is_some_and(has_begun) {
@@ -63,7 +65,7 @@ impl Copy {
         }
     }
 
-    /// Handles a message of the primary whose epoch this copy has promised, and returns the answer.
+    /// Handles a message from the primary of the promised epoch, and returns the acknowledgement.
     pub(super) fn receive<E: Clone + Weight>(
         &mut self,
         now_ms: u64,
@@ -79,7 +81,8 @@ impl Copy {
                 for (version, effect) in effects {
                     self.apply(version, effect, backlog, actions);
                 }
-                // What all others have is of no use, and its memory is better used again at once.
+                // Effects that all replicas have are no longer needed; free them now so that their
+                // memory is reused.
                 let unheld = (backlog.last() + 1).saturating_sub(oldest) as usize;
                 backlog.shorten(unheld.min(BACKLOG_EFFECTS_KEPT));
                 if self.renewal.is_none() && origin.is_none_or(|at| at.seq() <= backlog.last()) {
@@ -109,8 +112,8 @@ impl Copy {
         }
     }
 
-    /// Continues from the own position if the primary's history includes it and the missing effects are
-    /// still there. Otherwise everything is copied anew.
+    /// Continues from the current position if it is part of the primary's history and the missing
+    /// effects are still in its backlog. Otherwise starts a full resynchronisation.
     fn choose<E: Clone + Weight>(
         &mut self,
         epoch: u32,
@@ -136,7 +139,7 @@ impl Copy {
         self.renewal = (!continues).then_some(anew);
     }
 
-    /// Applies the effect if it is the next one.
+    /// Applies the effect if it is next in sequence.
     fn apply<E: Clone + Weight>(
         &mut self,
         version: Version,

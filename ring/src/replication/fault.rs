@@ -1,46 +1,48 @@
-//! Faults that tests plant, to prove that the simulation would notice them. Other builds have none.
+//! Protocol bugs that tests inject to prove that the simulation detects them. They are compiled out
+//! of other builds.
 
-/// A way to get the protocol wrong.
+/// A deliberate protocol bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(test), expect(unreachable_pub))]
 pub enum Fault {
-    /// Reads at a quorum are answered without asking anyone.
+    /// Quorum reads complete without a barrier.
     NoBarrier,
     /// Reads join a barrier that was sent before they arrived.
     JoinedBarrier,
-    /// Copies report their position without promising the new epoch.
+    /// Replicas report their position without promising the new epoch.
     NoSeal,
-    /// Copies accept messages of epochs below their promise.
+    /// Replicas accept messages from epochs below the promised one.
     NoFence,
-    /// A copy counts before it has caught up.
+    /// A replica counts towards the quorum before it has caught up.
     EarlyAdmission,
-    /// A copy acknowledges effects that it has not applied.
+    /// A replica acknowledges effects that it has not applied.
     EarlyAck,
-    /// Learners count as copies.
+    /// Learners count towards the quorum.
     CountedLearner,
-    /// The least advanced copy takes over.
+    /// The least advanced replica is promoted.
     LeastAdvanced,
-    /// A copy keeps the writes that the new primary does not know.
+    /// A replica keeps writes that the new primary lacks.
     KeptTail,
-    /// The copies change without a majority of both the old and the new ones.
+    /// The replica set changes without a majority in both the old and the new set.
     SingleMajority,
-    /// What a learner acknowledged before it last cleared its store still counts.
+    /// Acknowledgements that a learner sent before it last cleared its store still count.
     StaleLearner,
-    /// So does what it acknowledged before a configuration that the primary never saw.
+    /// Acknowledgements that a learner sent before a configuration that the primary skipped still
+    /// count.
     SkippedRevision,
     /// Positions compare by the epoch of the last effect instead of the last epoch joined.
     StalePosition,
-    /// A copy reports the end of an epoch although it has promised its primary to wait.
+    /// A replica reports its position before the lease that it granted has expired.
     EarlyReport,
-    /// A primary counts on a promise from when it arrives, not from when it asked.
+    /// A primary measures a lease from the arrival of the grant instead of from its request.
     LateCount,
-    /// It counts on it to the end, though its clock may be slower than the copy's.
+    /// A primary uses a lease without a margin for clock drift.
     NoMargin,
-    /// It counts on a promise that was given after the copy had reported.
+    /// A primary uses a lease that was granted after the replica had reported its position.
     OutdatedPromise,
-    /// It answers reads at once though it has proposed the end of its epoch.
+    /// A primary serves lease reads after proposing to end its epoch.
     KeptLease,
-    /// It answers them at once though only it has what they find.
+    /// A primary serves lease reads of data that a quorum has not acknowledged.
     DirtyRead,
 }
 
@@ -49,7 +51,7 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants a fault in everything this thread runs from now on.
+/// Injects a fault into everything that this thread runs from now on.
 #[cfg(test)]
 pub fn plant(fault: Option<Fault>) {
     PLANTED.set(fault);

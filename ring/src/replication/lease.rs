@@ -1,82 +1,85 @@
-//! Leases: why a primary may answer reads without asking anybody.
+//! Read leases, which let a primary serve reads without contacting its replicas.
 //!
-//! A copy promises a primary to have no part in choosing another one for a while. As long as the promises of a
-//! majority last, nobody else can be primary, so what the primary has is the latest. One promise between two shards
-//! counts for all slots that they share, however quiet these are.
+//! A replica grants a lease by promising not to help elect another primary for a fixed time. While
+//! a majority's leases are valid, no other primary can exist, so the primary's data is current. One
+//! lease between two shards covers all groups that they share, including idle ones.
 //!
 //! ```text
-//!   primary   asks ├──────── counts on it ────────┤
-//!   copy            promises ├────────── keeps it ──────────┤ reports
+//!   primary   requests ├──────── uses the lease ────────┤
+//!   replica               grants ├────────── honours it ──────────┤ may report
 //! ```
 //!
-//! What must stay true:
-//! - The primary counts from before it asked, the copy from after it was asked, each by its own clock. The clocks may
-//!   differ in what they show, but hardly in how fast they run.
-//! - A copy that has reported before it promised is bound to nothing. So a promise says how many epochs had ended as far
-//!   as the copy knew, and does not count for a primary that has heard of fewer.
-//! - A primary that wants to hand over has no lease any more, so nobody waits for its end.
-//! - Only reads rely on this. Writes depend on no clock.
+//! Invariants:
+//! - The primary measures the lease from its request, the replica from its grant, each on its own
+//!   clock. The clocks may have any offset, but their drift must be small.
+//! - A lease granted after the replica has reported its position guarantees nothing. A grant
+//!   therefore carries the number of ended epochs known to the replica, and is invalid for a
+//!   primary that knows of fewer.
+//! - A primary that is handing over gives up its lease, so replicas need not wait for it to expire.
+//! - Only reads rely on leases. Writes depend on no clock.
 
 use serde::{Deserialize, Serialize};
 
 use super::Member;
 use super::fault::{Fault, planted};
 
-/// How long a copy keeps its promise. A primary that is gone is replaced later than that anyway.
+/// How long a replica honours a lease. Detecting a failed primary takes longer than this anyway.
 pub const LEASE_MS: u64 = if cfg!(test) { 300 } else { 900 };
-/// How much earlier the primary stops counting on it, since clocks show whole milliseconds and run a little faster or
-/// slower.
+/// How much earlier the primary stops using a lease, to allow for millisecond rounding and clock
+/// drift.
 pub const LEASE_MARGIN_MS: u64 = LEASE_MS / 9;
 
-/// A copy's answer to a primary that has asked for a lease.
+/// A lease grant: a replica's reply to a primary's lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// When the primary asked, by its own clock.
+    /// When the primary sent the request, on its own clock.
     pub asked_ms: u64,
-    /// How many epochs of all slots had ended as far as the copy knew.
+    /// The number of ended epochs, over all groups, known to the replica.
     pub seals: u64,
 }
 
-/// What one shard has promised to others, and they to it.
+/// The leases that one shard has granted and received.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// How many epochs of all slots have ended as far as this shard knows.
+    /// The number of ended epochs, over all groups, known to this shard.
     seals: u64,
-    /// Until when it keeps its promises.
+    /// The holder and expiry of each lease that this shard has granted.
     given: Vec<(Member, u64)>,
     taken: Vec<Taken>,
 }
 
-/// What another shard has promised.
+/// A lease granted by another shard.
 #[derive(Debug)]
 struct Taken {
     by: u16,
     until_ms: u64,
-    /// A later promise that counts once so many epochs are known to have ended.
+    /// A newer grant, as `(seals, until_ms)`, that becomes valid once this shard knows of that many
+    /// ended epochs.
     next: Option<(u64, u64)>,
 }
 
 impl Leases {
-    /// The shard obeys a configuration from now on in which so many epochs have ended.
+    /// Records that the shard has adopted a cluster state in which `seals` epochs have ended.
     pub fn configure(&mut self, seals: u64) {
         self.seals = self.seals.max(seals);
         self.taken.iter_mut().for_each(|taken| taken.settle(self.seals));
     }
 
-    /// Promises `to` to report none of its epochs as ended for a while.
+    /// Grants `to` a lease: this shard will not report for an election that replaces `to` until it
+    /// expires.
     pub fn promise(&mut self, now_ms: u64, to: Member, asked_ms: u64) -> Promise {
         self.given.retain(|&(other, until_ms)| other != to && until_ms > now_ms);
         self.given.push((to, now_ms + LEASE_MS));
         Promise { asked_ms, seals: self.seals }
     }
 
-    /// Until when this shard keeps what it has promised `to`.
+    /// When the lease granted to `to` expires.
     #[must_use]
     pub fn kept_until_ms(&self, to: Member) -> u64 {
         self.given.iter().find(|(member, _)| *member == to).map_or(0, |(_, until_ms)| *until_ms)
     }
 
-    /// The shard `by` has promised something.
+    /// Records a lease received from the shard at address `grantor`.
     pub fn take(&mut self, now_ms: u64, by: u16, promise: Promise) {
         let margin_ms = if planted(Fault::NoMargin) { 0 } else { LEASE_MARGIN_MS };
         let since_ms =
@@ -89,12 +92,13 @@ impl Leases {
         self.taken_from(by).settle(known);
     }
 
-    /// The shard `by` belongs to the release before, which promises nothing. Reads are as they were there.
+    /// Treats the lease of `grantor` as unlimited. It runs the previous release, which grants no
+    /// leases, so reads have that release's guarantees.
     pub fn do_without(&mut self, by: u16) {
         self.taken_from(by).until_ms = u64::MAX;
     }
 
-    /// Until when the promise of `by` counts.
+    /// Until when the lease received from `grantor` is valid.
     #[must_use]
     pub fn lasts_until_ms(&self, by: u16) -> u64 {
         self.taken.iter().find(|taken| taken.by == by).map_or(0, |taken| taken.until_ms)

@@ -1,25 +1,29 @@
-//! Replication: keeps the copies of a slot equal, and picks a new primary when the old one is gone.
+//! Primary-replica replication with quorum acknowledgement and failover.
 //!
-//! Everything here is a state machine without I/O. It receives the time, messages and requests, and
-//! returns `Action`s. A slot stands for any group of slots that shares its copies and one sequence.
+//! Everything here is a state machine without I/O. It takes the time, messages and requests, and
+//! returns `Action`s. The unit of replication is a group: slots that share one replica set and one
+//! sequence of effects. In public names, `copy` means replica.
 //!
 //! ```text
-//!   clients ──► Primary ── Append (effects, barrier) ──► Copy
+//!   clients ──► Primary ── Append (effects, barrier) ──► Follower
 //!                  ▲  ◄─── Ack (position, barrier) ───────┘
-//!                  │ what each must do
-//!            Configuration ◄── Commands, in the order in which Raft commits them
+//!                  │ assigns roles
+//!            Configuration ◄── Proposals, in Raft commit order
 //! ```
 //!
-//! What must stay true:
+//! Invariants:
 //! - An epoch has at most one primary. Its writes are numbered without gaps.
-//! - A replica that has promised an epoch ignores messages of lower ones.
-//! - A replica acknowledges only what its store has taken (`Replica::decline`, `Replica::rewind`).
-//! - A position is the last epoch a replica was complete in, and its last effect. The highest position
-//!   among any N − W + 1 copies includes every write that W of them acknowledged.
-//! - A node that was restarted is another `Member`. It counts for nothing until it is complete, even if a
-//!   log has brought back what it had: the end of the log may be missing.
-//! - While a primary has a lease, no other is chosen (`lease`). Whoever deposes one ends the wish for another first,
-//!   because copies wait for no lease when a primary hands over.
+//! - A replica that has promised an epoch ignores messages from lower ones.
+//! - A replica acknowledges only what its store has applied (`Replica::decline`,
+//!   `Replica::rewind`).
+//! - A position is the last epoch in which a replica was fully synchronised, and its last effect.
+//!   The highest position among any N − W + 1 replicas includes every write that W replicas
+//!   acknowledged.
+//! - A restarted node is a new `Member`. It does not count towards a quorum until it is fully
+//!   synchronised, even if it recovered its data from the append-only log, whose tail may be
+//!   missing.
+//! - No other primary is elected while a primary has a lease (`lease`). Cancel any pending handover
+//!   before deposing a primary, because replicas do not wait for lease expiry during a handover.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,106 +48,110 @@ pub use replica::Replica;
 use version::SEQ_MAX;
 pub use version::Version;
 
-/// Most effects a replica keeps for copies that lag. Copies further behind are copied anew.
+/// Maximum effects in a backlog. A replica that lags further needs a full resynchronisation.
 pub const BACKLOG_EFFECTS_MAX: usize = if cfg!(test) { 12 } else { 2 * 1024 };
-/// Most bytes of these effects. The latest one is kept even if it is longer.
+/// Maximum bytes in a backlog. The latest effect is retained even if it is larger.
 pub const BACKLOG_BYTES_MAX: usize = if cfg!(test) { 60 } else { 64 * 1024 };
-/// Most effects that a copy keeps of those that others may lack: enough for what is under way when it takes over.
+/// Maximum effects that a follower retains for other replicas: enough to cover those in flight if
+/// it is promoted.
 pub const BACKLOG_EFFECTS_KEPT: usize = if cfg!(test) { 6 } else { 16 };
-/// Most effects in one message.
+/// Maximum effects in one message.
 pub const APPEND_EFFECTS_MAX: usize = if cfg!(test) { 4 } else { 512 };
-/// Most bytes of the effects in one message, unless a single one is longer.
+/// Maximum bytes of effects in one message, unless a single effect is larger.
 pub const APPEND_BYTES_MAX: usize = if cfg!(test) { 20 } else { 32 * 1024 };
-/// Most requests that wait for copies. Further ones are refused.
+/// Maximum requests that wait for acknowledgements. Further ones are rejected.
 pub const WAITING_MAX: usize = if cfg!(test) { 16 } else { 64 * 1024 };
-/// How often a primary contacts its copies while something is going on.
+/// The heartbeat interval of an active primary.
 pub const BEAT_MS: u64 = 50;
-/// How often a primary contacts its copies while it is quiet.
+/// The heartbeat interval of an idle primary.
 pub const QUIET_BEAT_MS: u64 = 1000;
-/// Effects and ranges are sent again after this long without progress.
+/// Effects and ranges are retransmitted after this long without progress.
 pub const RESEND_MS: u64 = 200;
-/// An effect from this length on gets more time to arrive.
+/// Effects of at least this size extend the timeouts.
 pub const LONG_EFFECT_BYTES: usize = if cfg!(test) { 1000 } else { 1024 * 1024 };
-/// A copy is expected to take at least so many bytes of it in a millisecond.
+/// The minimum transfer rate assumed for such an effect.
 pub const BYTES_PER_MS_MIN: usize = if cfg!(test) { 1 } else { 16 * 1024 };
-/// A copy that was silent for this long is not expected to acknowledge a write.
+/// A replica that has been unresponsive for this long is not expected to acknowledge a write.
 pub const SILENCE_MS_MAX: u64 = 1000;
 /// How long a primary without a majority still accepts writes at `Level::One`.
 pub const ISOLATION_MS_MAX: u64 = 2000;
-/// How long a request waits for copies before its outcome is called uncertain.
+/// How long a request waits for acknowledgements before its outcome is uncertain.
 pub const WAIT_MS_MAX: u64 = 1000;
-/// How long writes are held for a planned move: until the next primary has everything, and once more
-/// until the move is committed.
+/// How long writes are paused for a handover: once until the next primary has caught up, and once
+/// more until the handover is committed.
 pub const DRAIN_MS_MAX: u64 = 50;
-/// If that was not enough, the next attempt begins this long after the last one began.
+/// The interval between the starts of two handover attempts.
 pub const DRAIN_AGAIN_MS: u64 = 500;
 
-/// What an effect weighs in a backlog.
+/// The size of an effect, for the limits on backlogs and messages.
 pub trait Weight {
-    /// Bytes of memory that the effect takes, and about as many in a message.
+    /// The effect's size in memory, which approximates its encoded size.
     fn bytes(&self) -> usize;
 }
 
-/// One life of a node: a restart without memory begins another incarnation.
+/// One incarnation of a node. Every restart begins a new one.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Rises whenever the node starts.
+    /// Increases whenever the node starts.
     pub incarnation: u64,
 }
 
 impl Member {
-    /// Whether this is a later life of the same node.
+    /// Whether this is a later incarnation of the same node.
     #[must_use]
     pub fn follows(self, earlier: Member) -> bool {
         self.node == earlier.node && self.incarnation > earlier.incarnation
     }
 }
 
-/// How far a replica is. If it survives a restart together with the store, the next life goes on from there.
+/// A replica's replication position. If it is persisted with the store, the next incarnation
+/// resumes from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// The last epoch in which the replica was complete, and its last effect.
+    /// The last epoch in which the replica was fully synchronised, and its last effect.
     pub position: Version,
-    /// The store is a mixture of two histories, as it was being copied anew.
+    /// The store mixes two histories, because a full resynchronisation was in progress.
     pub is_mixed: bool,
 }
 
-/// How many copies must have what a request wrote or read before it is answered.
+/// The consistency level: how many replicas must have what a request wrote or read before it
+/// completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// The primary alone.
+    /// Only the primary.
     One,
-    /// A majority of the configured copies.
+    /// A majority of the replica set.
     Quorum,
-    /// Every configured copy.
+    /// The whole replica set.
     All,
-    /// This many copies besides the primary, as Redis's `WAIT` counts them.
+    /// This many replicas besides the primary, as Redis's `WAIT` counts them.
     Copies(usize),
 }
 
-/// What the caller has to do, in this order and before the replica's next step.
+/// Work for the caller, to be executed in order and before the next call to the replica.
 #[derive(Clone, Debug)]
 pub enum Action<E> {
-    /// Send a message. It may get lost.
+    /// Send a message. Delivery is best-effort.
     Send(Member, Message<E>),
     /// Send `Message::Range` with the items that follow cursor `after` in the store as it is now.
     SendRange {
         /// The receiver.
         to: Member,
-        /// For the message.
+        /// The message's `epoch`.
         epoch: u32,
-        /// For the message.
+        /// The message's `seq`.
         seq: u64,
-        /// For the message.
+        /// The message's `after`.
         after: u64,
     },
     /// Apply an effect to the store.
     Apply(Version, E),
-    /// Make the store's items in `after..=until` equal to these. No `until` means up to the end.
+    /// Replace the store's items between cursors `after` and `until` by these. An `until` of `None`
+    /// means the end of the store.
     Replace {
         /// The cursor before the range.
         after: u64,
@@ -152,31 +160,32 @@ pub enum Action<E> {
         /// The only items in the range.
         items: Vec<(Version, E)>,
     },
-    /// Remove all items: this node no longer holds the slot.
+    /// Remove all items: this node no longer replicates the group.
     Clear,
-    /// Answer the request with this ticket.
+    /// Complete the request with this ticket.
     Answer(u64, Outcome),
-    /// Propose a change to Raft. It may get lost.
+    /// Propose a change to Raft. Delivery is best-effort.
     Propose(Proposal),
 }
 
-/// What replicas tell each other.
+/// A message between the replicas of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message<E> {
-    /// Primary to copy: new effects, if any.
+    /// Primary to replica: new effects, or none for a heartbeat.
     Append {
         /// The primary's epoch.
         epoch: u32,
         /// The primary's position when its epoch began, if others can continue from it.
         origin: Option<Version>,
-        /// The first effect that the primary still has. Copies that need earlier ones are copied anew.
+        /// The oldest effect in the primary's backlog. A replica that needs earlier ones must
+        /// resynchronise in full.
         oldest: u64,
         /// The effects, without gaps.
         effects: Vec<(Version, E)>,
-        /// The highest barrier the primary has sent. An acknowledgement returns it.
+        /// The highest read barrier that the primary has sent. The acknowledgement echoes it.
         barrier: u64,
     },
-    /// Primary to copy: all items of one range of the store.
+    /// Primary to replica: all items in one range of the store, during a full resynchronisation.
     Range {
         /// The primary's epoch.
         epoch: u32,
@@ -189,19 +198,19 @@ pub enum Message<E> {
         /// The items.
         items: Vec<(Version, E)>,
     },
-    /// Copy to primary: what the copy has.
+    /// Replica to primary: the replica's progress.
     Ack {
         /// The primary's epoch.
         epoch: u32,
-        /// The last configuration that the copy has seen.
+        /// The latest configuration revision that the replica has seen.
         revision: u64,
-        /// The last effect that the copy applied.
+        /// The last effect that the replica applied.
         seq: u64,
-        /// Whether the copy also has everything before it.
+        /// Whether the replica is fully synchronised up to `seq`.
         complete: bool,
-        /// The highest barrier that the copy received.
+        /// The highest barrier that the replica received.
         barrier: u64,
-        /// The copy asks for the range after this cursor.
+        /// Requests the range after this cursor.
         range: Option<u64>,
     },
 }
@@ -228,7 +237,7 @@ impl<E> Message<E> {
         changes.iter().map(|(_, change)| change)
     }
 
-    /// The same, to change them.
+    /// Mutable access to the effects and items in the message.
     pub fn changes_mut(&mut self) -> impl Iterator<Item = &mut E> {
         let changes = match self {
             Message::Append { effects: changes, .. } | Message::Range { items: changes, .. } => {
@@ -239,7 +248,7 @@ impl<E> Message<E> {
         changes.iter_mut().map(|(_, change)| change)
     }
 
-    /// About how long the effects and items in the message are together.
+    /// The approximate total size of the effects and items in the message.
     #[must_use]
     pub fn bytes(&self) -> usize
     where
@@ -248,7 +257,7 @@ impl<E> Message<E> {
         self.changes().map(Weight::bytes).sum()
     }
 
-    /// Whether its numbers are possible. A replica relies on that.
+    /// Whether the epoch and sequence number are in range, which `Replica::receive` requires.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let last = if let Message::Range { seq, .. } = self { *seq } else { 0 };
@@ -264,7 +273,7 @@ impl<E> Message<E> {
     }
 }
 
-/// The write majority of `copies` copies.
+/// The write quorum for this replication factor.
 fn majority(copies: usize) -> usize {
     copies / 2 + 1
 }

@@ -1,5 +1,5 @@
-//! The primary numbers a slot's writes, sends their effects to the copies, and answers a request once
-//! enough of them have what it wrote or read.
+//! The primary role: sequences a group's writes, replicates their effects, and completes a request
+//! once enough replicas have what it wrote or read.
 
 use std::collections::VecDeque;
 
@@ -11,27 +11,27 @@ use super::{
     SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
 };
 
-/// Why a request was refused. Nothing was applied.
+/// Why a request was rejected. Nothing was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another replica orders the writes, or none at the moment.
+    /// Another replica is the primary, or there is none at the moment.
     NotPrimary,
-    /// The slot is about to move: hold the request until the next configuration.
+    /// A handover is imminent: retry under the next configuration.
     Moving,
-    /// Too few copies would acknowledge the request.
+    /// Too few replicas are reachable for the requested level.
     NoQuorum,
     /// The primary has had no majority for too long to accept even writes at `Level::One`.
     Isolated,
-    /// `WAITING_MAX` requests wait already.
+    /// `WAITING_MAX` requests are already waiting.
     Busy,
 }
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// As many copies as its level demands have what the request wrote or read.
+    /// As many replicas as the level requires have what the request wrote or read.
     Confirmed,
-    /// Unknown: a write may survive or get lost.
+    /// Unknown: a write may or may not survive.
     Uncertain,
 }
 
@@ -39,54 +39,57 @@ pub enum Outcome {
 pub(super) struct Primary<E> {
     me: Member,
     epoch: u32,
-    /// The position when the epoch began, if copies can continue from it.
+    /// The position at the start of the epoch, if replicas can continue from it.
     origin: Option<Version>,
     configuration: Configuration,
-    /// The copies after an admission that was proposed and may have been committed.
+    /// The replica set after an admission that was proposed and may have been committed.
     next_copies: Option<Vec<Member>>,
     links: Vec<Link>,
     barrier: u64,
     waiting: VecDeque<Waiting>,
-    /// Writes are held until then, for a planned move.
+    /// Writes are paused until this time, for a handover.
     drained_by_ms: u64,
     drain_again_ms: u64,
-    /// Whether the wanted primary had everything, so that the end of this epoch was proposed.
+    /// The designated primary has caught up, and the end of this epoch was proposed.
     is_drained: bool,
-    /// The end of this epoch was proposed, and may be committed at any time while the configuration stays as it is.
+    /// The end of this epoch was proposed, and may be committed at any time until the configuration
+    /// changes.
     gives_up: bool,
-    /// The caller has changed something that it will only take later.
+    /// The store has changes whose effects have not been appended yet.
     pub(super) holds_back: bool,
-    /// Number and bytes of the effects that came after the last message.
+    /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
 }
 
-/// What the primary knows of another member.
+/// The primary's view of one replica or learner.
 #[derive(Debug, Default)]
 struct Link {
     to: Member,
-    /// Otherwise it is a learner.
+    /// False for a learner.
     is_copy: bool,
-    /// A learner that has not seen this configuration may still have to clear its store, if it left the
-    /// slot before. Until then its acknowledgements mean nothing.
+    /// Acknowledgements from before this configuration revision are ignored: a learner that was
+    /// removed from the group earlier may still be about to clear its store.
     revision: u64,
-    /// The last effect sent. None until the copy has said where it is.
+    /// The last effect sent. `None` until the peer has reported its position.
     sent: Option<u64>,
-    /// The last effect that arrived.
+    /// The last effect that the peer received.
     received: u64,
-    /// Up to here the copy has everything. None until it has been complete in this epoch.
+    /// The peer has every effect up to this one. `None` until it is fully synchronised in this
+    /// epoch.
     held: Option<u64>,
     barrier: u64,
     heard_ms: Option<u64>,
-    /// What was sent and has not arrived by then is sent again.
+    /// Unacknowledged effects are retransmitted at this time.
     resend_ms: u64,
-    /// Long effects that are under way, and how long each may take. Everything else waits behind them.
+    /// Large effects in flight, as sequence number and allowed transfer time. All later effects
+    /// queue behind them.
     long: VecDeque<(u64, u64)>,
-    /// The copy asked for the range after this cursor.
+    /// The peer has requested the range after this cursor.
     range: Option<u64>,
 }
 
-/// A request that waits for copies.
+/// A request that waits for acknowledgements.
 #[derive(Debug)]
 struct Waiting {
     ticket: u64,
@@ -97,7 +100,7 @@ struct Waiting {
 }
 
 impl<E: Clone + Weight> Primary<E> {
-    /// Begins the epoch of `configuration`. A `mixed` store has a history that no copy shares.
+    /// Starts the epoch of `configuration`. A `mixed` store has a history that no replica shares.
     pub(super) fn new(
         me: Member,
         configuration: &Configuration,
@@ -131,7 +134,7 @@ impl<E: Clone + Weight> Primary<E> {
         primary
     }
 
-    /// Adopts a later configuration of the same epoch. It tells the fate of every admission that was
+    /// Adopts a later configuration of the same epoch. This resolves every admission that was
     /// proposed for an earlier revision.
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         let known = std::mem::replace(&mut self.configuration, configuration.clone());
@@ -140,7 +143,7 @@ impl<E: Clone + Weight> Primary<E> {
         let learner = configuration.new_member();
         let others =
             || configuration.copies.iter().copied().chain(learner).filter(|&to| to != self.me);
-        // Whoever learns now may have left, and cleared its store, in a configuration that was skipped.
+        // The learner may have been removed, and have cleared its store, in a skipped revision.
         let skipped = configuration.revision != known.revision + 1 || known.new_member() != learner;
         let begins = |to| Some(to) == learner && skipped && !planted(Fault::SkippedRevision);
         self.links.retain(|link| others().any(|to| to == link.to) && !begins(link.to));
@@ -176,8 +179,8 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Takes the effect of a change that was applied in this step. Without other members nobody will
-    /// ever ask for it: whoever joins later begins with the store as it is then.
+    /// Appends the effect of a change that was applied in this step. Without peers it is not
+    /// retained, because a replica that joins later starts with a full resynchronisation.
     pub(super) fn take(&mut self, effect: E) {
         let version = Version::new(self.epoch, self.backlog.last() + 1);
         if self.links.is_empty() {
@@ -188,15 +191,17 @@ impl<E: Clone + Weight> Primary<E> {
         self.backlog.push(version, effect);
     }
 
-    /// Sends at once what fills a message. If it waited for the end of the turn, the backlog might lose it.
+    /// Sends immediately once a full message has accumulated. By the end of the turn, the backlog
+    /// might have dropped the effects.
     pub(super) fn send_full(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         if self.unsent.0 >= APPEND_EFFECTS_MAX || self.unsent.1 >= APPEND_BYTES_MAX {
             self.send(now_ms, false, actions);
         }
     }
 
-    /// Answers the request once `level` has all effects up to now. A read also needs a barrier that is
-    /// sent after it began: only then is it certain that no other primary had taken over.
+    /// Completes the request once all effects so far are replicated at `level`. A read also needs
+    /// the acknowledgement of a barrier sent after it began, which proves that no other primary had
+    /// been elected.
     pub(super) fn wait(
         &mut self,
         ticket: u64,
@@ -217,7 +222,7 @@ impl<E: Clone + Weight> Primary<E> {
         Ok(())
     }
 
-    /// Learns what a member has, and answers the requests that waited for that.
+    /// Processes a peer's acknowledgement and completes the requests that it satisfies.
     pub(super) fn acknowledged(
         &mut self,
         now_ms: u64,
@@ -246,8 +251,8 @@ impl<E: Clone + Weight> Primary<E> {
         self.answer(now_ms, actions);
     }
 
-    /// The connection to `from` is alive. This counts only while the copy owes no answer: one that obeys
-    /// another primary by now gives none, but is still connected.
+    /// Records that the connection to `from` is alive. This counts only while the peer owes no
+    /// acknowledgement: a peer that follows a newer primary sends none, but stays connected.
     pub(super) fn heard(&mut self, now_ms: u64, from: Member) {
         let (last, barrier) = (Some(self.backlog.last()), self.barrier);
         let link = self.links.iter_mut().find(|link| link.to == from);
@@ -256,14 +261,15 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// What was sent to `to` is still leaving this node, so it would be in vain to send it again.
+    /// Postpones retransmission to `to`, because earlier messages are still in this node's send
+    /// queue.
     pub(super) fn is_sending(&mut self, now_ms: u64, to: Member) {
         if let Some(link) = self.links.iter_mut().find(|link| link.to == to) {
             link.resend_ms = link.resend_ms.max(now_ms + RESEND_MS);
         }
     }
 
-    /// What was under way to `from` is lost.
+    /// Treats all messages in flight to `from` as lost.
     pub(super) fn reconnected(&mut self, from: Member) {
         if let Some(link) = self.links.iter_mut().find(|link| link.to == from) {
             link.sent = None;
@@ -271,8 +277,9 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Until when nobody else can be primary, if each member keeps its promise until the time that `promised` says.
-    /// Only members that have followed this primary know whom they have promised something.
+    /// Until when no other primary can be elected, given each member's lease expiry from
+    /// `promised`. Only members that have followed this primary count, since only they know whose
+    /// lease to honour.
     pub(super) fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
         let until_ms = |link: &Link| link.held.map_or(0, |_| promised(link.to));
         let lasts = |ms: u64| self.enough(Level::Quorum, |link| until_ms(link) >= ms);
@@ -283,13 +290,13 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Whether enough copies have everything written so far.
+    /// Whether a quorum has every write so far.
     pub(super) fn is_confirmed(&self) -> bool {
         let last = Some(self.backlog.last());
         self.enough(Level::Quorum, |link| link.held == last) || planted(Fault::DirtyRead)
     }
 
-    /// Whether an effect that `is_it` recognises may still get lost, because too few copies have it.
+    /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
     pub(super) fn may_lose(&self, is_it: impl Fn(&E) -> bool) -> bool {
         let sets = [Some(&self.configuration.copies), self.next_copies.as_ref()];
         let confirmed = sets.into_iter().flatten().map(|copies| self.confirmed(copies));
@@ -297,12 +304,12 @@ impl<E: Clone + Weight> Primary<E> {
         confirmed + 1 < self.backlog.oldest() || self.backlog.has_after(confirmed, is_it)
     }
 
-    /// How much longer than usual a request may have to wait for copies.
+    /// The extra time that requests may wait because large effects are in flight.
     pub(super) fn slack_ms(&self) -> u64 {
         self.links.iter().map(Link::slack_ms).max().unwrap_or(0)
     }
 
-    /// Whether every member has everything, nobody waits, and no change is planned.
+    /// Whether all peers are in sync, no request is waiting and no reconfiguration is pending.
     pub(super) fn is_quiet(&self) -> bool {
         let (last, barrier) = (Some(self.backlog.last()), self.barrier);
         let follows =
@@ -313,21 +320,21 @@ impl<E: Clone + Weight> Primary<E> {
             && self.links.iter().all(follows)
     }
 
-    /// Whether a member lacks something that was not sent yet, or a move is planned.
+    /// Whether a peer has unsent effects or a range request, or a handover is pending.
     pub(super) fn has_to_send(&self) -> bool {
         let last = Some(self.backlog.last());
         self.configuration.wanted.is_some()
             || self.links.iter().any(|link| link.sent != last || link.range.is_some())
     }
 
-    /// The other copies, with the number of effects that each still lacks. None if it has not been complete
-    /// in this epoch.
+    /// The other replicas with their lag in effects; `None` for one that is not yet fully
+    /// synchronised in this epoch.
     pub(super) fn lags(&self) -> impl Iterator<Item = (Member, Option<u64>)> + '_ {
         let copies = self.links.iter().filter(|link| link.is_copy);
         copies.map(|link| (link.to, link.held.map(|held| self.backlog.last() - held)))
     }
 
-    /// Answers what can be answered, and sends each member all that is new.
+    /// Completes confirmed and timed-out requests, and sends each peer its new effects.
     pub(super) fn end_turn(&mut self, now_ms: u64, beat: bool, actions: &mut Vec<Action<E>>) {
         self.answer(now_ms, actions);
         self.propose_move(now_ms, beat, actions);
@@ -341,7 +348,7 @@ impl<E: Clone + Weight> Primary<E> {
         let last = self.backlog.last();
         for link in &mut self.links {
             if beat && now_ms >= link.resend_ms {
-                // A silent member is only asked where it is, so that nothing piles up for it.
+                // An unresponsive peer gets only heartbeats, so that no data queues up for it.
                 let silent_ms = SILENCE_MS_MAX + link.slack_ms();
                 let silent = link.heard_ms.is_none_or(|heard_ms| now_ms > heard_ms + silent_ms);
                 link.sent = link.sent.filter(|_| !silent).map(|_| link.received);
@@ -353,7 +360,7 @@ impl<E: Clone + Weight> Primary<E> {
         }
         self.send(now_ms, asked || beat, actions);
         for link in &mut self.links {
-            // The store must have nothing beyond the last effect.
+            // A range must not include changes beyond the last effect.
             if link.sent == Some(last)
                 && !self.holds_back
                 && let Some(after) = link.range.take()
@@ -368,7 +375,7 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Sends each member the effects that it was not sent yet, or at least one message if `all` is set.
+    /// Sends each peer its unsent effects. If `all` is set, every peer gets at least one message.
     fn send(&mut self, now_ms: u64, all: bool, actions: &mut Vec<Action<E>>) {
         self.unsent = (0, 0);
         let last = self.backlog.last();
@@ -387,7 +394,8 @@ impl<E: Clone + Weight> Primary<E> {
                         link.resend_ms += takes_ms;
                     }
                 }
-                // If it lacks effects that are gone, it must ask for everything anew.
+                // A peer that needs effects no longer in the backlog must request a full
+                // resynchronisation.
                 link.sent = effects
                     .last()
                     .map(|(version, _)| version.seq())
@@ -400,16 +408,17 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Ends the epoch. Nobody can tell what becomes of the writes that still wait.
+    /// Ends the epoch. The outcome of every waiting request is uncertain.
     pub(super) fn resign(self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
         let uncertain = |waiting: Waiting| Action::Answer(waiting.ticket, Outcome::Uncertain);
         actions.extend(self.waiting.into_iter().map(uncertain));
         self.backlog
     }
 
-    /// Answers the requests that are confirmed or late.
+    /// Completes the requests that are confirmed or have timed out.
     fn answer(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
-        // Effects that every copy has are of no use, and their memory is better used again at once.
+        // Effects that every peer has are no longer needed; free them now so that their memory is
+        // reused.
         if let Some(held) = self.links.iter().map(|link| link.held).min().flatten() {
             let unheld = self.backlog.last().saturating_sub(held) as usize;
             self.backlog.shorten(unheld);
@@ -433,7 +442,7 @@ impl<E: Clone + Weight> Primary<E> {
         self.waiting = waiting;
     }
 
-    /// Proposes to end the epoch once the wanted primary has everything.
+    /// Proposes to end the epoch once the designated primary has caught up.
     fn propose_move(&mut self, now_ms: u64, beat: bool, actions: &mut Vec<Action<E>>) {
         let Some(wanted) = self.configuration.wanted.filter(|_| !self.holds_back) else { return };
         let Some(held) = self.held(wanted) else { return };
@@ -454,7 +463,8 @@ impl<E: Clone + Weight> Primary<E> {
         actions.push(Action::Propose(Proposal::Seal { revision }));
     }
 
-    /// Proposes to admit the learner. Only the primary knows when that is safe.
+    /// Proposes to admit the learner once a majority of the new replica set has every confirmed
+    /// write.
     fn propose_admission(&mut self, actions: &mut Vec<Action<E>>) {
         let revision = self.configuration.revision;
         if self.next_copies.is_none()
@@ -472,7 +482,7 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// The last effect that `member` has, if it is complete.
+    /// The last effect that `member` has, if it is fully synchronised.
     fn held(&self, member: Member) -> Option<u64> {
         if member == self.me {
             return Some(self.backlog.last());
@@ -480,15 +490,16 @@ impl<E: Clone + Weight> Primary<E> {
         self.links.iter().find(|link| link.to == member)?.held
     }
 
-    /// The last effect that a majority of `copies` has, if a majority is complete.
+    /// The last effect that a majority of `replicas` has, if a majority is fully synchronised.
     fn confirmed(&self, copies: &[Member]) -> Option<u64> {
         let mut held: Vec<Option<u64>> = copies.iter().map(|&copy| self.held(copy)).collect();
         held.sort_unstable();
         held[copies.len() - majority(copies.len())]
     }
 
-    /// Whether the copies that `count` are enough for `level`, this one included. While an admission may
-    /// have been committed, they must be enough among the old copies and among the new ones.
+    /// Whether this primary and the peers for which `counts` is true satisfy `level`. While an
+    /// admission may have been committed, they must satisfy it in both the old and the new replica
+    /// set (joint consensus).
     fn enough(&self, level: Level, counts: impl Fn(&Link) -> bool) -> bool {
         let among = |copies: &[Member], others: usize| match level {
             Level::One => true,
@@ -507,7 +518,7 @@ impl<E: Clone + Weight> Primary<E> {
 }
 
 impl Link {
-    /// How much longer than usual the copy may take to answer.
+    /// The extra time that the peer may take to acknowledge.
     fn slack_ms(&self) -> u64 {
         self.long.iter().map(|(_, takes_ms)| takes_ms).sum()
     }

@@ -1,4 +1,4 @@
-//! One member's part in a slot: a copy, or the primary while the configuration says so.
+//! One member's replica of a group: a follower or the primary, as the configuration dictates.
 
 use super::backlog::Backlog;
 use super::copy::Copy;
@@ -9,25 +9,25 @@ use super::{
     Standing, Version, WAIT_MS_MAX, Weight,
 };
 
-/// The replica of one slot on one node.
+/// The replica of one group on one node.
 ///
-/// A turn is any number of calls followed by `end_turn`. All of them append to `actions`, and the
-/// caller carries these out in order before the next call.
+/// A turn is any number of calls followed by `end_turn`. Calls append to `actions`, which the
+/// caller executes in order before the next call.
 #[derive(Debug)]
 pub struct Replica<E> {
     me: Member,
-    /// The lowest epoch whose primary is still obeyed.
+    /// The lowest epoch whose messages are still accepted.
     promised: u32,
     revision: u64,
-    /// The last beat. None if the next one is due at once.
+    /// The time of the last heartbeat. `None` if the next is due immediately.
     beaten_ms: Option<u64>,
     /// The last primary that this replica has followed.
     followed: Option<Member>,
-    /// Proposed again and again while the slot is sealed.
+    /// Proposed repeatedly while the group is sealed.
     report: Option<Proposal>,
-    /// Until then this replica keeps what it has promised to the primary before.
+    /// The report is withheld until this time, when the previous primary's lease expires.
     report_from_ms: u64,
-    /// The report matters only if too few copies are left, so there is no hurry.
+    /// The report matters only if too few replicas survive, so it is repeated at the idle rate.
     is_spare: bool,
     role: Role<E>,
 }
@@ -39,14 +39,15 @@ enum Role<E> {
 }
 
 impl<E: Clone + Weight> Replica<E> {
-    /// A replica that holds nothing.
+    /// An empty replica.
     #[must_use]
     pub fn new(me: Member) -> Self {
         Self::returned(me, Standing::default())
     }
 
-    /// A replica that holds what an earlier life of its node had. Its first configuration must be later than
-    /// everything that the earlier life has heard, so that it keeps those promises.
+    /// A replica recovered from an earlier incarnation of its node. Its first configuration must be
+    /// newer than any that the earlier incarnation saw, so that it keeps that incarnation's
+    /// promises.
     #[must_use]
     pub fn returned(me: Member, Standing { position, is_mixed }: Standing) -> Self {
         let role = Role::Copy(Copy::returned(is_mixed), Backlog::at(position));
@@ -63,14 +64,14 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// What the next life of this node has to know.
+    /// The replication position to persist for the next incarnation.
     #[must_use]
     pub fn standing(&self) -> Standing {
         let is_mixed = matches!(&self.role, Role::Copy(copy, _) if copy.is_mixed());
         Standing { position: self.position(), is_mixed }
     }
 
-    /// The last epoch in which the replica was complete, and its last effect.
+    /// The last epoch in which the replica was fully synchronised, and its last effect.
     #[must_use]
     pub fn position(&self) -> Version {
         match &self.role {
@@ -79,14 +80,14 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether this replica orders the writes.
+    /// Whether this replica is the primary.
     #[must_use]
     pub fn is_primary(&self) -> bool {
         matches!(self.role, Role::Primary(_))
     }
 
-    /// The other copies, with the number of effects that each still lacks, or none if it is not complete.
-    /// Only a primary knows them.
+    /// The other replicas with their lag in effects; `None` for one that is not fully synchronised.
+    /// Empty unless this is the primary.
     pub fn lags(&self) -> impl Iterator<Item = (Member, Option<u64>)> + '_ {
         let primary = match &self.role {
             Role::Primary(primary) => Some(primary),
@@ -95,13 +96,13 @@ impl<E: Clone + Weight> Replica<E> {
         primary.into_iter().flat_map(|primary| primary.lags())
     }
 
-    /// How many copies besides this one have everything written so far.
+    /// How many other replicas have every write so far.
     #[must_use]
     pub fn copies_in_step(&self) -> usize {
         self.lags().filter(|&(_, lag)| lag == Some(0)).count()
     }
 
-    /// Obeys a configuration. Outdated ones are ignored. `leases` are those of this shard.
+    /// Adopts a configuration, unless it is outdated. `leases` are those of this shard.
     pub fn configure(
         &mut self,
         configuration: &Configuration,
@@ -119,9 +120,10 @@ impl<E: Clone + Weight> Replica<E> {
         }
         let is_copy = configuration.copies.contains(&self.me);
         let is_learner = configuration.learner.is_some_and(|learner| learner.member == self.me);
-        // It counts for nothing, but may have what all others have lost.
+        // A later incarnation does not count towards the quorum, but may have data that all others
+        // have lost.
         let was_copy = configuration.copies.iter().any(|&copy| self.me.follows(copy));
-        // The admission of its former life may be under way.
+        // The admission of its previous incarnation may be in flight.
         let was_learner = configuration.learner.is_some_and(|it| self.me.follows(it.member));
         if !is_copy && !is_learner && !was_copy && !was_learner {
             self.role = Role::Copy(Copy::default(), Backlog::at(Version::default()));
@@ -152,7 +154,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Handles a message of another member.
+    /// Handles a message from another member.
     pub fn receive(
         &mut self,
         now_ms: u64,
@@ -176,8 +178,9 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Handles a message whose changes the store cannot take. They are not acknowledged. Later effects may free the
-    /// memory that these lack but cannot pass them, so the replica resynchronises.
+    /// Handles a message whose changes the store has no memory for. They are not acknowledged.
+    /// Later effects might free that memory but cannot overtake them, so the replica
+    /// resynchronises.
     pub fn decline(
         &mut self,
         now_ms: u64,
@@ -185,7 +188,7 @@ impl<E: Clone + Weight> Replica<E> {
         mut message: Message<E>,
         actions: &mut Vec<Action<E>>,
     ) {
-        // A range is asked for again.
+        // A dropped range is requested again after its timeout.
         let Message::Append { epoch, effects, .. } = &mut message else { return };
         effects.clear();
         if *epoch >= self.promised
@@ -196,16 +199,17 @@ impl<E: Clone + Weight> Replica<E> {
         self.receive(now_ms, from, message, actions);
     }
 
-    /// The store has failed to carry out an action, and is only known to have all writes up to `position`. The caller
-    /// drops the actions behind it, which include the acknowledgement. The replica resynchronises.
+    /// Call when the store failed to execute an action and is only known to have all writes up to
+    /// `position`. The caller drops the remaining actions, including the acknowledgement. The
+    /// replica resynchronises.
     pub fn rewind(&mut self, position: Version) {
         if matches!(self.role, Role::Copy(..)) {
             self.role = Role::Copy(Copy::returned(true), Backlog::at(position));
         }
     }
 
-    /// Until when this replica may answer reads without asking the other copies, as no other can be primary before.
-    /// `promised` says until when the promise of a member counts.
+    /// Until when this replica may serve reads without contacting the others, because no other
+    /// primary can be elected. `promised` returns the expiry of the lease from a member.
     #[must_use]
     pub fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
         match &self.role {
@@ -214,8 +218,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether enough copies have everything written so far. If not, an answer to a read may have to wait for them:
-    /// what it found could still get lost.
+    /// Whether a quorum has every write so far. If not, the reply to a read may have to be
+    /// deferred, because the value read could still be lost.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         match &self.role {
@@ -224,7 +228,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether an effect that `is_it` recognises may still get lost, because too few copies have it.
+    /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
     pub fn may_lose(&self, is_it: impl Fn(&E) -> bool) -> bool {
         match &self.role {
             Role::Copy(..) => true,
@@ -240,7 +244,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Replicates an effect. By itself nobody waits for it, as for an eviction. Only a primary's count.
+    /// Replicates an effect without waiting for acknowledgements; use `confirm` to wait. Does
+    /// nothing unless this is the primary.
     pub fn follow(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
         if let Role::Primary(primary) = &mut self.role {
             primary.take(effect);
@@ -248,15 +253,15 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether the store has changes whose effects will only be told later, with [`Replica::follow`]. Until then the store is
-    /// neither copied nor handed over.
+    /// Sets whether the store has uncommitted changes whose effects will be passed to
+    /// [`Replica::follow`] later. While it does, no ranges are sent and no handover starts.
     pub fn hold_back(&mut self, holds: bool) {
         if let Role::Primary(primary) = &mut self.role {
             primary.holds_back = holds;
         }
     }
 
-    /// Confirms once `level` has every effect so far.
+    /// Completes `ticket` once every effect so far is replicated at `level`.
     pub fn confirm(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
             Role::Copy(..) => Err(Refusal::NotPrimary),
@@ -267,8 +272,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Confirms what the caller has just read: a value, a miss, or why a conditional write failed.
-    /// At `Level::One` any replica's answer will do, and there is no need to ask.
+    /// Confirms what the caller has just read: a value, a miss, or the failure of a conditional
+    /// write. Not needed at `Level::One`, where any replica's data is acceptable.
     pub fn read(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
             Role::Copy(..) => Err(Refusal::NotPrimary),
@@ -279,8 +284,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Confirms once `count` copies besides this one have everything written so far, as Redis's `WAIT`
-    /// asks. At `until_ms` the outcome is `Uncertain`, and `copies_in_step` tells how many have it.
+    /// Implements `WAIT`: completes `ticket` once `count` other replicas have every write so far.
+    /// At `until_ms` the outcome is `Uncertain`, and `copies_in_step` returns how many do.
     pub fn wait_for_copies(
         &mut self,
         ticket: u64,
@@ -293,22 +298,24 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// The connection to `from` is alive, which a quiet replica hardly notices itself. Tell this before each turn in
-    /// which a beat is due, and when a request is refused for want of copies.
+    /// Records that the connection to `from` is alive, which an idle replica rarely observes
+    /// itself. Call before each turn in which a heartbeat is due, and when a request is rejected
+    /// for lack of a quorum.
     pub fn heard(&mut self, now_ms: u64, from: Member) {
         if let Role::Primary(primary) = &mut self.role {
             primary.heard(now_ms, from);
         }
     }
 
-    /// What was sent to `to` has not left this node yet. Tell this at least every `RESEND_MS / 2`.
+    /// Records that messages to `to` are still in this node's send queue. Call at least every
+    /// `RESEND_MS / 2` while they are.
     pub fn is_sending(&mut self, now_ms: u64, to: Member) {
         if let Role::Primary(primary) = &mut self.role {
             primary.is_sending(now_ms, to);
         }
     }
 
-    /// There is a new connection to `from`. What was under way on the old one is lost.
+    /// Records a new connection to `from`. Messages in flight on the old one are lost.
     pub fn reconnected(&mut self, from: Member) {
         self.beaten_ms = None;
         if let Role::Primary(primary) = &mut self.role {
@@ -316,7 +323,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether nothing is going on. Then `end_turn` has nothing to do for `QUIET_BEAT_MS`.
+    /// Whether the replica is idle, in which case `end_turn` has no work for `QUIET_BEAT_MS`.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         match &self.role {
@@ -325,7 +332,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether `end_turn` has anything to do because of the messages that were received.
+    /// Whether the messages received have left work for `end_turn`.
     #[must_use]
     pub fn has_to_send(&self) -> bool {
         match &self.role {
@@ -334,16 +341,16 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether the next `end_turn` will contact the copies.
+    /// Whether the next `end_turn` will send a heartbeat.
     #[must_use]
     pub fn is_beat_due(&self, now_ms: u64) -> bool {
         let pause_ms = if self.is_quiet() { QUIET_BEAT_MS } else { BEAT_MS };
         self.beaten_ms.is_none_or(|beaten_ms| now_ms >= beaten_ms + pause_ms)
     }
 
-    /// Sends what the turn produced, and repeats what may have got lost. Must be called soon after something has
-    /// happened, but after a message only if the replica `has_to_send`. Beside that, it must be called at least every
-    /// `BEAT_MS` while the replica is not quiet, and at least every `QUIET_BEAT_MS` otherwise.
+    /// Sends the turn's output and retransmits what may have been lost. Call promptly after any
+    /// event; after a received message, only if the replica `has_to_send`. Also call at least every
+    /// `BEAT_MS` while the replica is active, and every `QUIET_BEAT_MS` while it is idle.
     pub fn end_turn(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         let beat = self.is_beat_due(now_ms);
         if beat {
@@ -357,7 +364,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Stops obeying primaries of epochs below `epoch`, and being one.
+    /// Fences off all epochs below `epoch`, stepping down if this replica is the primary of one.
     fn promise(&mut self, epoch: u32, actions: &mut Vec<Action<E>>) {
         if epoch <= self.promised {
             return;
@@ -366,7 +373,7 @@ impl<E: Clone + Weight> Replica<E> {
         if matches!(self.role, Role::Primary(_)) {
             let blank = Role::Copy(Copy::default(), Backlog::at(Version::default()));
             if let Role::Primary(primary) = std::mem::replace(&mut self.role, blank) {
-                // Nobody else has what was held back.
+                // No other replica has the uncommitted changes, so they force a resynchronisation.
                 let copy = Copy::returned(primary.holds_back);
                 self.role = Role::Copy(copy, primary.resign(actions));
             }

@@ -1,4 +1,4 @@
-//! Versions: the order of a slot's writes across primaries.
+//! Versions: the order of a group's writes across primaries.
 
 use std::fmt;
 
@@ -11,26 +11,27 @@ pub(super) const SEQ_MAX: u64 = (1 << SEQ_BITS) - 1;
 
 /// `epoch:20 | seq:44` in one integer, so that versions compare by epoch first.
 ///
-/// An effect's version is the epoch of the primary that made it, and its number. A replica's position
-/// is the last epoch in which it was complete, and the number of its last effect.
+/// An effect's version is the epoch of the primary that produced it and its sequence number. A
+/// replica's position is the last epoch in which it was fully synchronised and the sequence number
+/// of its last effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version(pub u64);
 
 impl Version {
-    /// Panics if a part is out of range.
+    /// Panics if `epoch` or `seq` is out of range.
     #[must_use]
     pub fn new(epoch: u32, seq: u64) -> Version {
         assert!(epoch <= EPOCH_MAX && seq <= SEQ_MAX, "version {epoch}:{seq} is too large");
         Version(u64::from(epoch) << SEQ_BITS | seq)
     }
 
-    /// The upper part.
+    /// The epoch.
     #[must_use]
     pub fn epoch(self) -> u32 {
         (self.0 >> SEQ_BITS) as u32
     }
 
-    /// The lower part.
+    /// The sequence number.
     #[must_use]
     pub fn seq(self) -> u64 {
         self.0 & SEQ_MAX

@@ -1,4 +1,5 @@
-//! A simulated cluster: nodes, network, Raft's log, control plane and clients, all from one seed.
+//! A simulated cluster: nodes, network, Raft log, control plane and clients, all driven by one
+//! seed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,7 +16,7 @@ use crate::replication::{
 /// A key and its new value.
 type Effect = (u64, u64);
 
-/// Some are longer than everything else in a backlog.
+/// Some effects are larger than the whole backlog.
 impl Weight for Effect {
     fn bytes(&self) -> usize {
         if self.1.is_multiple_of(32) { 70 } else { self.1 as usize % 16 }
@@ -27,11 +28,11 @@ const CLIENTS: usize = 4;
 const TURN_MS: u64 = 10;
 const CONTROL_MS: u64 = 100;
 const CLIENT_PATIENCE_MS: u64 = 300;
-/// How often nodes ask each other for leases.
+/// How often nodes request leases from each other.
 const LEASE_EVERY_MS: u64 = 60;
-/// Clocks run up to this much faster or slower than they should.
+/// Maximum clock drift in either direction.
 const DRIFT_PERMILLE_MAX: u64 = 40;
-/// How many steps the end of a log may lack.
+/// How many unsynced steps an append-only log may lose in a crash.
 const UNSYNCED_STEPS_MAX: usize = 6;
 
 type Store = BTreeMap<u64, (Version, u64)>;
@@ -43,16 +44,16 @@ pub(crate) struct Node {
     leases: Leases,
     clock: Clock,
     paused_until_ms: u64,
-    /// What its log may bring back, newest last.
+    /// The states that recovery from its append-only log may restore, newest last.
     logged: VecDeque<(Standing, Store)>,
 }
 
-/// What a node takes for the time. It goes on while the node is paused.
+/// A node's local clock. It keeps running while the node is paused.
 #[derive(Clone, Copy)]
 struct Clock {
     ahead_ms: u64,
     permille: u64,
-    /// The time that the node noted in its last turn.
+    /// The time that the node cached in its last turn.
     noted_ms: u64,
 }
 
@@ -69,7 +70,7 @@ enum Event {
         to: Member,
         message: Message<Effect>,
     },
-    /// A node asks another one for a lease, or gets its promise.
+    /// A lease request or grant.
     Lease {
         from: Member,
         to: Member,
@@ -79,7 +80,7 @@ enum Event {
     Configure(Member, Configuration),
     Turn(usize),
     Beat(usize),
-    /// The client gives up what it waits for and begins something new.
+    /// The client abandons its pending operation and starts a new one.
     Begin {
         client: usize,
         after: Option<usize>,
@@ -102,12 +103,12 @@ enum Letter {
     Promise(Promise),
 }
 
-/// What the network does to messages.
+/// Message loss, delay and reordering.
 struct Weather {
     loss_percent: u32,
     delay_ms_max: u64,
     in_order: bool,
-    /// How many nodes hear late of a new configuration.
+    /// The probability that a node receives a new configuration late.
     laggards: f64,
 }
 
@@ -122,27 +123,29 @@ pub(crate) struct Cluster {
     sealed_ms: u64,
     copies_max: usize,
     weather: Weather,
-    /// Directions in which nothing arrives.
+    /// Partitioned directions, as sender and receiver.
     blocked: BTreeSet<(NodeId, NodeId)>,
     arrivals_ms: BTreeMap<(Member, Member), u64>,
     pub(crate) operations: Vec<Operation>,
-    /// The newest version that a client was or will be told of.
+    /// The newest version that was or will be confirmed to a client.
     confirmed: Version,
-    /// What each client waits for.
+    /// Each client's pending operation.
     waits: [Option<usize>; CLIENTS],
-    /// The last value that anyone saw of each key, for swaps that succeed.
+    /// The last value observed for each key, so that some compare-and-sets succeed.
     known: [u64; KEYS as usize],
-    /// Whether a node that lost its memory forgets that it did.
+    /// Injected bug: a node that loses its state keeps its incarnation.
     pub(crate) amnesia: bool,
-    /// Whether nodes answer requests with the time of their last turn, though they may have slept since.
+    /// Injected bug: nodes serve requests with the time cached in their last turn, even after a
+    /// pause.
     pub(crate) stale_clocks: bool,
-    /// At this time all nodes lose power, or as soon as the logs of most copies have everything that was confirmed.
+    /// All nodes lose power at this time, or as soon afterwards as a majority has logged every
+    /// confirmed write.
     pub(crate) blackout_ms: Option<u64>,
     pub(crate) trace: bool,
 }
 
 impl Cluster {
-    /// Three to five copies, and sometimes nodes to spare.
+    /// Three to five replicas, and sometimes spare nodes.
     pub(crate) fn new(seed: u64) -> Cluster {
         let mut rng = SmallRng::seed_from_u64(seed);
         let node_count = rng.random_range(3..=5);
@@ -205,7 +208,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all troubles, for good.
+    /// Repairs all faults and stops injecting new ones.
     pub(crate) fn heal(&mut self) {
         self.events.retain(|_, event| !matches!(**event, Event::Trouble));
         self.reconnect();
@@ -213,7 +216,7 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|node| node.paused_until_ms = 0);
     }
 
-    /// Lets the clients finish, and begins nothing new.
+    /// Lets pending operations finish, and starts no new ones.
     pub(crate) fn dismiss_clients(&mut self) {
         self.events.retain(|_, event| !matches!(**event, Event::Begin { .. }));
         self.waits = [None; CLIENTS];
@@ -239,7 +242,8 @@ impl Cluster {
         };
         if let Some(node) = self.nodes.get(paused).filter(|node| node.paused_until_ms > self.now_ms)
         {
-            // It was paused in the middle of a turn, so it handles what waits before it begins the next.
+            // The node was paused mid-turn, so it handles its queued events before starting the
+            // next turn.
             let later_ms = u64::from(matches!(event, Event::Turn(_)));
             return self.after(node.paused_until_ms - self.now_ms + later_ms, event);
         }
@@ -300,7 +304,8 @@ impl Cluster {
         self.nodes.iter().map(|node| node.member).collect()
     }
 
-    /// Runs one step of a member, if it still lives, and often ends its turn.
+    /// Runs one step of a member, if it is still the current incarnation, and usually ends its
+    /// turn.
     fn step(&mut self, to: Member, step: impl FnOnce(&mut Node, &mut Vec<Action<Effect>>)) {
         let index = to.node.0 as usize;
         if self.nodes[index].member != to {
@@ -314,7 +319,7 @@ impl Cluster {
         }
     }
 
-    /// A node knows who is alive even if their replicas are quiet.
+    /// Reports which connections are alive, as links do even while replicas are idle.
     fn hear(&mut self, index: usize) {
         for from in self.members() {
             let Node { member, .. } = self.nodes[index];
@@ -326,7 +331,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all blockades.
+    /// Heals all partitions.
     fn reconnect(&mut self) {
         for (from, to) in std::mem::take(&mut self.blocked) {
             let (from, to) = (from.0 as usize, to.0 as usize);
@@ -387,7 +392,7 @@ impl Cluster {
         self.post(index, to, Event::Deliver { from, to, message });
     }
 
-    /// A node is asked for a lease, or gets one.
+    /// Delivers a lease request or grant.
     fn lease(&mut self, from: Member, to: Member, letter: Letter) {
         let (index, now_ms) = (to.node.0 as usize, self.now_ms);
         let node = &mut self.nodes[index];
@@ -453,7 +458,7 @@ impl Cluster {
             seen,
         });
         self.waits[client] = Some(operation);
-        // Clients often have an old idea of who the primary is.
+        // Clients often have a stale view of the primary.
         let node = match self.configuration.primary {
             Some(primary) if self.rng.random_bool(0.7) => primary.node.0 as usize,
             _ => self.rng.random_range(0..self.nodes.len()),
@@ -521,14 +526,15 @@ impl Cluster {
         self.after(delay_ms, Event::Begin { client, after: Some(index) });
     }
 
-    /// The control plane: replaces primaries that are gone, and copies that lost their memory.
+    /// The control plane: replaces failed primaries, and replicas that lost their state.
     fn control(&mut self) {
         let Configuration { revision, primary, learner, ref copies, .. } = self.configuration;
         let lives = |member: &Member| self.nodes[member.node.0 as usize].member == *member;
         let left = copies.iter().filter(|copy| lives(copy)).count();
         let command = match primary {
             None if left < self.configuration.reports_needed() => {
-                // All that were copies have a log, and tell what it has brought back.
+                // All former replicas have an append-only log, and report the position that they
+                // recovered.
                 let heirs = copies.iter().map(|copy| self.nodes[copy.node.0 as usize].member);
                 let report = |heir| Some((self.configuration.reported(heir)?, heir));
                 let Some(mut reports) = heirs.map(report).collect::<Option<Vec<_>>>() else {
@@ -547,7 +553,7 @@ impl Cluster {
                 let useless = learner.is_some() && self.configuration.next_copies().is_none();
                 let stuck = learner.is_some_and(|learner| !lives(&learner.member)) || useless;
                 let missing = copies.len() < self.copies_max;
-                // A learner that only makes another copy leave heals nothing.
+                // A learner that only removes another replica repairs nothing.
                 let joins = self.configuration.new_member().is_some();
                 let heals = |learner: Learner| joins && learner.replaces == lost;
                 if !stuck && (lost.is_none() && !missing || learner.is_some_and(heals)) {
@@ -563,7 +569,7 @@ impl Cluster {
         self.propose(command);
     }
 
-    /// What deposes the primary.
+    /// The next proposal towards deposing the primary.
     fn deposition(&self) -> Proposal {
         let Configuration { revision, primary, wanted, .. } = self.configuration;
         match primary.filter(|_| wanted.is_some()) {
@@ -604,7 +610,7 @@ impl Cluster {
                 self.restart(index, missing);
             }
             9 => self.propose(self.deposition()),
-            // One copy less.
+            // Remove one replica.
             12 => {
                 if let Some(primary) = self.configuration.primary {
                     let learner = Learner { member: primary, replaces: Some(member) };
@@ -621,7 +627,7 @@ impl Cluster {
         }
     }
 
-    /// Writes at a quorum survive as long as no majority of the copies loses its memory together.
+    /// Quorum writes survive only if no majority of the replicas loses its state at the same time.
     fn can_lose(&self, member: Member) -> bool {
         let Configuration { epoch, ref copies, .. } = self.configuration;
         let intact = |copy: &&Member| {
@@ -631,14 +637,15 @@ impl Cluster {
         };
         let lives = |copy: &&Member| self.nodes[copy.node.0 as usize].member == **copy;
         if copies.iter().filter(lives).count() <= copies.len() / 2 {
-            // After a blackout, only the logs have what was written.
+            // After a power loss, the writes exist only in the append-only logs.
             return false;
         }
         let intact = copies.iter().filter(intact).count();
         !copies.contains(&member) || intact > copies.len() / 2 + 1
     }
 
-    /// Whether most copies have everything that was confirmed. One that has lost the end of its log gets it back soon.
+    /// Whether a majority of the replicas has every confirmed write. One that lost the tail of its
+    /// append-only log soon catches up.
     fn is_logged(&self) -> bool {
         let copies = &self.configuration.copies;
         let has_all = |copy: &&Member| {
@@ -648,7 +655,7 @@ impl Cluster {
         copies.iter().filter(has_all).count() > copies.len() / 2
     }
 
-    /// Starts a node again with what its log has, without the last steps.
+    /// Restarts a node from its append-only log, minus the last `missing` steps.
     fn restart(&mut self, index: usize, missing: usize) {
         let logged = std::mem::take(&mut self.nodes[index].logged);
         self.lose_memory(index);

@@ -1,15 +1,15 @@
-//! What clients saw, and two judges of it.
+//! The history that clients observed, and two consistency checkers for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::replication::{Level, Version};
 
-/// What a client asked of a key. Every written value is unique, and keys begin with value 0.
+/// A client's operation on a key. Every written value is unique, and keys start with value 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     Read,
     Write(u64),
-    /// Writes the second value if the first is there.
+    /// Compare-and-set: writes the second value if the key has the first.
     Swap(u64, u64),
 }
 
@@ -18,13 +18,13 @@ pub(crate) struct Operation {
     pub(crate) key: u64,
     pub(crate) request: Request,
     pub(crate) level: Level,
-    /// The primary asks the other copies before it answers a read, even if it has a lease.
+    /// The primary confirms a read with a barrier even if it has a lease.
     pub(crate) asks: bool,
     /// Times are positions in the order of all events.
     pub(crate) called: u64,
     /// None as long as the outcome is unknown.
     pub(crate) returned: Option<u64>,
-    /// Refused operations had no effect.
+    /// Rejected operations had no effect.
     pub(crate) refused: bool,
     /// The value that the operation found, or the one that it wrote, with its version.
     pub(crate) seen: (Version, u64),
@@ -39,13 +39,13 @@ impl Operation {
         }
     }
 
-    /// Only these promise anything. Writes at `Level::One` may survive or get lost.
+    /// Only confirmed operations carry guarantees. Writes at `Level::One` may be lost.
     fn is_confirmed(&self) -> bool {
         self.returned.is_some() && self.level != Level::One
     }
 }
 
-/// Judges a history twice.
+/// Runs both checkers on each key's history.
 pub(crate) fn check(operations: &[Operation]) -> Result<(), String> {
     let mut by_key: BTreeMap<u64, Vec<&Operation>> = BTreeMap::new();
     for operation in operations.iter().filter(|operation| !operation.refused) {
@@ -57,7 +57,8 @@ pub(crate) fn check(operations: &[Operation]) -> Result<(), String> {
     })
 }
 
-/// Nobody sees an older version than one that was confirmed before, and writes get newer ones.
+/// No operation observes a version older than one confirmed before it began, and writes get newer
+/// versions.
 fn check_versions(operations: &[&Operation]) -> Result<(), String> {
     let confirmed = || operations.iter().filter(|operation| operation.is_confirmed());
     let mut values = BTreeMap::new();
@@ -81,11 +82,11 @@ fn check_versions(operations: &[&Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// Searches an order of all operations that explains every answer, as late as possible: an operation
-/// takes effect only when one that returns needs it (Lowe, Testing for linearizability, 2017).
+/// Searches for a linearization that explains every result, just in time: an operation takes effect
+/// only when a returning one needs it (Lowe, Testing for linearizability, 2017).
 fn check_linearizable(operations: &[&Operation]) -> Result<(), String> {
-    // A write of unknown outcome explains nothing if nobody saw it. Swaps begin after the write that
-    // they build on, so one pass backwards finds all that matter.
+    // A write with an unknown outcome is irrelevant if it was never observed. A compare-and-set
+    // starts after the write that it depends on, so one backward pass finds all relevant ones.
     let confirmed = operations.iter().filter(|operation| operation.is_confirmed());
     let mut seen: BTreeSet<u64> = confirmed.map(|operation| operation.seen.1).collect();
     let mut matters = vec![false; operations.len()];

@@ -1,11 +1,11 @@
-//! Simulates replication under faults, and judges what clients saw.
+//! Simulates replication under faults, and checks the clients' histories.
 //!
 //! `VELODROME_SEED=n` replays one seed and prints its events. `VELODROME_SEEDS=n` runs that many, from
 //! the given one on.
 
 use std::panic::{RefUnwindSafe, catch_unwind};
 
-// The real source, compiled with its faults to plant.
+// The real source, compiled with fault injection enabled.
 #[allow(dead_code, unreachable_pub, unused_imports)]
 #[path = "../../src/replication/mod.rs"]
 mod replication;
@@ -57,7 +57,7 @@ fn run(seed: u64, prepare: impl Fn(&mut Cluster)) -> Result<usize, String> {
     }
     let mut copies =
         cluster.configuration.copies.iter().map(|copy| &cluster.nodes[copy.node.0 as usize]);
-    let first = copies.next().expect("a slot has copies");
+    let first = copies.next().expect("a group has replicas");
     if let Some(other) = copies.find(|other| other.store != first.store) {
         return Err(format!("{:?} and {:?} differ", first.member, other.member));
     }
@@ -69,7 +69,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number")))
 }
 
-/// Runs all seeds, each in the cluster that `prepare` makes of it.
+/// Runs all seeds, each on a cluster customised by `prepare`.
 fn run_all(name: &str, prepare: impl Fn(u64, &mut Cluster) + RefUnwindSafe) {
     let first = number("VELODROME_SEED");
     let count = number("VELODROME_SEEDS").unwrap_or(if first.is_some() { 1 } else { SEEDS });
@@ -89,26 +89,26 @@ fn run_all(name: &str, prepare: impl Fn(u64, &mut Cluster) + RefUnwindSafe) {
 }
 
 #[test]
-fn histories_are_linearizable_whatever_fails() {
+fn histories_are_linearizable_under_faults() {
     run_all("failures", |_, _| {});
 }
 
-/// Nothing that was confirmed gets lost if all copies have logged it before.
+/// No confirmed write is lost if the replicas logged it before the power loss.
 #[test]
-fn histories_go_on_after_all_nodes_have_lost_power() {
+fn histories_are_linearizable_across_a_cluster_wide_power_loss() {
     run_all("blackouts", |seed, cluster| {
         cluster.blackout_ms = Some(100 + seed * 37 % (TROUBLE_MS - 100));
     });
 }
 
-/// The first seed that notices a fault.
+/// The first seed that detects a fault.
 fn first_failure(prepare: fn(&mut Cluster)) -> Option<u64> {
     let passes = |seed| matches!(catch_unwind(|| run(seed, prepare)), Ok(Ok(_)));
     (0..FAULT_SEEDS).find(|&seed| !passes(seed))
 }
 
 #[test]
-fn planted_faults_are_noticed() {
+fn injected_faults_are_detected() {
     let amnesia = first_failure(|cluster| cluster.amnesia = true);
     println!("Amnesia: {amnesia:?}");
     let stale_clocks = first_failure(|cluster| cluster.stale_clocks = true);
@@ -123,6 +123,6 @@ fn planted_faults_are_noticed() {
         }
     }
     plant(None);
-    assert!(missed.is_empty(), "nobody noticed {missed:?}");
+    assert!(missed.is_empty(), "no seed detected {missed:?}");
     assert!(amnesia.is_some() && stale_clocks.is_some());
 }

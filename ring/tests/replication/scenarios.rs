@@ -1,4 +1,5 @@
-//! Schedules that random seeds rarely find. Each holds, and fails with the fault it was written for.
+//! Schedules that random seeds rarely find. Each passes normally, and fails with the fault that it
+//! targets.
 
 use std::cell::Cell;
 
@@ -10,7 +11,7 @@ use crate::replication::{
 };
 
 thread_local! {
-    /// Of every effect.
+    /// The size of every effect.
     static EFFECT_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -22,7 +23,8 @@ impl Weight for () {
 
 const ALL: [usize; 4] = [0, 1, 2, 3];
 
-/// Four nodes whose messages go where the test wants. The first three begin as copies, 0 as primary.
+/// Four nodes whose message delivery the test controls. Nodes 0 to 2 start as replicas, with 0 as
+/// the primary.
 struct Stage {
     now_ms: u64,
     configuration: Configuration,
@@ -83,7 +85,7 @@ impl Stage {
         }
     }
 
-    /// Lets these nodes, and only these, tell each other everything.
+    /// Exchanges messages among only these nodes until they are in sync.
     fn talk(&mut self, nodes: &[usize]) {
         for _ in 0..5 {
             self.end_turns(nodes);
@@ -95,7 +97,7 @@ impl Stage {
     }
 
     fn commit(&mut self, command: Proposal, informed: &[usize]) {
-        assert!(self.configuration.apply(command), "the command has an effect");
+        assert!(self.configuration.apply(command), "the proposal has an effect");
         let configuration = self.configuration.clone();
         for &node in informed {
             let leases = Leases::default();
@@ -103,13 +105,13 @@ impl Stage {
         }
     }
 
-    /// Seals the slot, and lets these nodes decide who takes over.
+    /// Seals the group, and lets these nodes elect the next primary.
     fn elect(&mut self, nodes: &[usize]) {
         self.commit(Proposal::Seal { revision: self.configuration.revision }, nodes);
         self.proposed.clear();
         self.end_turns(nodes);
         let reports = std::mem::take(&mut self.proposed);
-        let (last, others) = reports.split_last().expect("copies report");
+        let (last, others) = reports.split_last().expect("replicas report");
         others.iter().for_each(|report| assert!(!self.configuration.apply(report.clone())));
         self.commit(last.clone(), nodes);
     }
@@ -121,7 +123,7 @@ impl Stage {
 
     fn write(&mut self, node: usize, ticket: u64) {
         let (now_ms, level) = (self.now_ms, Level::Quorum);
-        self.replicas[node].prepare(now_ms, level).expect("a primary with live copies");
+        self.replicas[node].prepare(now_ms, level).expect("a primary with live replicas");
         self.step(node, |replica, out| {
             replica.follow(now_ms, (), out);
             replica.confirm(now_ms, ticket, level).expect("a primary");
@@ -136,7 +138,7 @@ impl Stage {
 /// Returns whether the protocol did the right thing.
 type Scenario = fn() -> bool;
 
-/// A primary that was replaced does not answer reads, even if an old acknowledgement arrives late.
+/// A deposed primary does not confirm reads, even if an old acknowledgement arrives late.
 fn a_replaced_primary_confirms_no_read() -> bool {
     let mut stage = Stage::new();
     stage.end_turns(&[0]);
@@ -161,8 +163,8 @@ fn a_learner_does_not_count() -> bool {
     !stage.confirmed.contains(&7)
 }
 
-/// While the primary does not know whether the learner was admitted, the old copies are not enough:
-/// the new ones may elect another primary without them.
+/// While the primary does not know whether the learner was admitted, a majority of the old replica
+/// set is not enough: the new set may elect another primary without it.
 fn an_admission_needs_both_majorities() -> bool {
     let mut stage = Stage::new();
     stage.learn(3, 2, &ALL);
@@ -173,8 +175,8 @@ fn an_admission_needs_both_majorities() -> bool {
     !stage.confirmed.contains(&7)
 }
 
-/// A copy left and is a learner now, but knows of neither. It will clear its store when it hears of the
-/// first, so what it acknowledges before does not admit it.
+/// A replica was removed and then made a learner, but has seen neither change. It will clear its
+/// store when it sees the first, so its earlier acknowledgements must not admit it.
 fn a_learner_that_may_still_clear_is_not_admitted() -> bool {
     let mut stage = Stage::new();
     stage.learn(3, 2, &[0, 1, 3]);
@@ -186,7 +188,7 @@ fn a_learner_that_may_still_clear_is_not_admitted() -> bool {
     stage.proposed.is_empty()
 }
 
-/// The same, but the primary hears of both changes together. The copy has cleared its store by then.
+/// The same, but the primary sees both changes at once, after the replica has cleared its store.
 fn a_learner_that_left_unnoticed_is_not_admitted() -> bool {
     let mut stage = Stage::new();
     stage.learn(3, 2, &ALL);
@@ -206,7 +208,8 @@ fn a_confirmed_write_beats_a_later_epoch() -> bool {
     stage.elect(&[1, 2]);
     let second = if stage.configuration.primary == Some(member(1)) { 1 } else { 2 };
     let third = 3 - second;
-    // `prepare` would refuse this write, as no copy has joined the epoch. The order must hold anyway.
+    // `prepare` would reject this write, as no replica has joined the epoch. The order must hold
+    // anyway.
     let now_ms = stage.now_ms;
     stage.step(second, |replica, out| {
         replica.follow(now_ms, (), out);
@@ -220,19 +223,19 @@ fn a_confirmed_write_beats_a_later_epoch() -> bool {
     stage.configuration.primary == Some(member(third))
 }
 
-/// The primary's clock is as slow, and the copy's as fast, as can be.
+/// The primary's clock is as slow, and the replica's as fast, as the drift bound allows.
 fn a_lease_ends_before_the_promise() -> bool {
     let (mut primary, mut copy) = (Leases::default(), Leases::default());
     let promise = copy.promise(5000, member(0), 700);
-    // It was long under way.
+    // The grant arrives after a long delay.
     primary.take(900, 1, promise);
     let kept_ms = copy.kept_until_ms(member(0)) - 5000;
     let counted_ms = primary.lasts_until_ms(1) - 700;
-    // A millisecond of the primary takes as long as 1.1 of the copy.
+    // One millisecond on the primary lasts 1.1 milliseconds on the replica.
     counted_ms * 11 / 10 <= kept_ms
 }
 
-/// The copy may have reported before it promised.
+/// The replica may have reported its position before it granted the lease.
 fn an_outdated_primary_gets_no_lease() -> bool {
     let (mut primary, mut copy) = (Leases::default(), Leases::default());
     copy.configure(2);
@@ -244,7 +247,7 @@ fn an_outdated_primary_gets_no_lease() -> bool {
     !counted && primary.lasts_until_ms(1) == 10 + LEASE_MS - LEASE_MARGIN_MS
 }
 
-/// The copies do not wait for the end of the lease when a primary hands over.
+/// Replicas do not wait for the lease to expire when a primary hands over.
 fn a_primary_that_hands_over_has_no_lease() -> bool {
     let mut stage = Stage::new();
     let leased = |stage: &Stage| stage.replicas[0].leased_until_ms(|_| u64::MAX) > 0;
@@ -257,7 +260,7 @@ fn a_primary_that_hands_over_has_no_lease() -> bool {
 }
 
 #[test]
-fn rare_schedules_hold_and_notice_their_faults() {
+fn rare_schedules_pass_and_detect_their_faults() {
     let scenarios: [(Scenario, &[Fault]); 9] = [
         (a_lease_ends_before_the_promise, &[Fault::NoMargin, Fault::LateCount]),
         (an_outdated_primary_gets_no_lease, &[Fault::OutdatedPromise]),
@@ -274,13 +277,14 @@ fn rare_schedules_hold_and_notice_their_faults() {
         assert!(holds(), "scenario {index}");
         for &fault in faults {
             plant(Some(fault));
-            assert!(!holds(), "scenario {index} does not notice {fault:?}");
+            assert!(!holds(), "scenario {index} does not detect {fault:?}");
         }
     }
     plant(None);
 }
 
-/// The messages sent in `turns` turns of 50 ms while all connections are alive. Only `nodes` begin any.
+/// Counts the messages sent in `turns` turns of 50 ms while all connections are alive. Only `nodes`
+/// run turns.
 fn messages_of(stage: &mut Stage, turns: usize, nodes: &[usize]) -> usize {
     let mut sent = 0;
     for _ in 0..turns {
@@ -297,7 +301,7 @@ fn messages_of(stage: &mut Stage, turns: usize, nodes: &[usize]) -> usize {
 }
 
 #[test]
-fn a_quiet_primary_hardly_speaks_and_still_accepts_writes() {
+fn idle_primary_sends_few_heartbeats_and_accepts_writes() {
     let mut stage = Stage::new();
     assert!(stage.replicas.iter().all(Replica::is_quiet));
     assert!(messages_of(&mut stage, 100, &ALL) <= 12, "two messages a second");
@@ -307,9 +311,10 @@ fn a_quiet_primary_hardly_speaks_and_still_accepts_writes() {
     assert!(stage.confirmed.contains(&1) && stage.replicas[0].is_quiet());
 }
 
-/// Its connections live on, but the copies obey another primary, of which it never hears.
+/// The old primary's connections stay alive, but the replicas follow a new primary that it never
+/// learns of.
 #[test]
-fn a_replaced_primary_soon_refuses_writes() {
+fn deposed_primary_soon_rejects_writes() {
     let mut stage = Stage::new();
     stage.elect(&[1, 2]);
     messages_of(&mut stage, 40, &[0]);
@@ -320,7 +325,7 @@ fn a_replaced_primary_soon_refuses_writes() {
 }
 
 #[test]
-fn a_primary_knows_how_far_its_copies_are() {
+fn primary_tracks_replica_lag() {
     let mut stage = Stage::new();
     stage.write(0, 1);
     stage.replicas[0].follow(stage.now_ms, (), &mut Vec::new());
@@ -344,7 +349,7 @@ fn effects(mail: &[(usize, Member, Message<()>)]) -> usize {
 }
 
 #[test]
-fn an_acknowledgement_answers_without_another_turn() {
+fn acknowledgement_completes_a_write_without_another_turn() {
     let mut stage = Stage::new();
     stage.write(0, 1);
     assert!(stage.replicas[0].has_to_send());
@@ -352,7 +357,7 @@ fn an_acknowledgement_answers_without_another_turn() {
     stage.write(0, 2);
     (0..2).for_each(|_| stage.deliver(&[0, 1]));
     assert_eq!(stage.confirmed, [1]);
-    assert!(stage.replicas[0].has_to_send(), "the second write has not left");
+    assert!(stage.replicas[0].has_to_send(), "the second write is unsent");
     stage.end_turns(&[0]);
     (0..2).for_each(|_| stage.deliver(&[0, 1]));
     assert_eq!(stage.confirmed, [1, 2]);
@@ -360,7 +365,7 @@ fn an_acknowledgement_answers_without_another_turn() {
 }
 
 #[test]
-fn what_has_not_left_is_not_sent_again() {
+fn queued_messages_are_not_retransmitted() {
     let mut stage = Stage::new();
     stage.write(0, 1);
     stage.end_turns(&[0]);
@@ -376,9 +381,9 @@ fn what_has_not_left_is_not_sent_again() {
     }
 }
 
-/// Sent again and again, a long effect would only block its own way.
+/// Retransmitting a large effect would only delay the original.
 #[test]
-fn a_long_effect_is_sent_once_and_awaited() {
+fn large_effect_is_sent_once_and_awaited() {
     let mut stage = Stage::new();
     EFFECT_BYTES.set(5000);
     stage.write(0, 1);
