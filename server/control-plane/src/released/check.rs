@@ -1,12 +1,58 @@
-//! Compares bytes with what the release before sends and stores. Each line has a type, the bytes of a value, and how
-//! they are read, or how that begins. A new variant gets a line of its own. If only a name has changed, the line
-//! follows.
+//! Verifies encodings against those of the previous release. Each line of a `released.txt` has a
+//! type, the bytes of a value, and the value's `Debug` output or a prefix of it. Add a line for
+//! each new variant. Existing lines never change: list a renamed type, variant or field in
+//! `RENAMED` instead.
 
 use std::any::type_name;
 
 use serde::{Deserialize, Serialize};
 
-/// Checks the lines that begin with `name`, and returns how many there are. `means` tells how a value is read.
+/// Current identifiers, and their names in `released.txt`. Postcard encodes no names.
+const RENAMED: &[(&str, &str)] = &[
+    ("TransactionBatch", "Batch"),
+    ("BatchOp", "Piece"),
+    ("ops", "pieces"),
+    ("kind", "deed"),
+    ("aof_shards", "shares"),
+    ("RequestRun", "Requests"),
+    ("Replies", "Answers"),
+    ("SingleReply", "Answer"),
+    ("TransactionPart", "Part"),
+    ("reply_index", "place"),
+    ("reports_cost", "curious"),
+    ("LockRequest", "Enter"),
+    ("Lock", "Enter"),
+    ("Locked", "Entered"),
+    ("LockQueueFull", "Crowded"),
+    ("Unlock", "Leave"),
+    ("keep_locks", "keep"),
+    ("watch_ok", "clean"),
+    ("Replication", "Copies"),
+    ("MemoryShortage", "Short"),
+    ("Publish", "Message"),
+    ("Publication", "Message"),
+    ("publication", "message"),
+    ("Invalidate", "Stale"),
+    ("StopTracking", "Unread"),
+    ("TrackPrefixes", "Prefixes"),
+    ("LeaseRequest", "LeaseWanted"),
+    ("LeaseGrant", "LeaseGiven"),
+    ("requested_ms", "asked_ms"),
+    ("table_index", "place"),
+    ("ZeroCopyValue", "Tail"),
+    ("ItemTransfer", "Carried"),
+    ("expires_at_ms", "deadline_ms"),
+    ("ToLeader", "Lead"),
+    ("command", "order"),
+    ("forwarded", "passed_on"),
+    ("requester", "asker"),
+    ("knows_requester", "knows_asker"),
+    ("GossipId", "Known"),
+    ("generation", "life"),
+];
+
+/// Checks the lines that start with `name`, and returns their number. `describe` formats a decoded
+/// value.
 pub(crate) fn check<T: Serialize + for<'a> Deserialize<'a>>(
     released: &str,
     name: &str,
@@ -14,14 +60,27 @@ pub(crate) fn check<T: Serialize + for<'a> Deserialize<'a>>(
 ) -> usize {
     let lines = released.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let check = |line: &str| {
-        let (digits, meaning) = line.split_once(' ').expect("bytes and their meaning");
+        let (digits, meaning) = line.split_once(' ').expect("hex bytes and a description");
         let digit = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).expect("a byte");
         let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(digit).collect();
         let (value, rest) = postcard::take_from_bytes::<T>(&bytes)
             .unwrap_or_else(|error| panic!("{} cannot read {line}: {error}", type_name::<T>()));
-        let found = means(&value);
+        let found = with_released_names(&means(&value));
         assert!(found.starts_with(meaning), "{digits} was {meaning} and is {found}");
         assert_eq!((postcard::to_stdvec(&value), rest), (Ok(bytes.clone()), &[][..]), "{line}");
     };
     lines.map(check).count()
+}
+
+/// Replaces each renamed identifier in `text` by its name in `released.txt`.
+fn with_released_names(text: &str) -> String {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    let mut out = String::new();
+    for token in text.split_inclusive(is_separator) {
+        let word = token.trim_end_matches(is_separator);
+        let renamed = RENAMED.iter().find(|(current, _)| *current == word);
+        out.push_str(renamed.map_or(word, |(_, released)| released));
+        out.push_str(&token[word.len()..]);
+    }
+    out
 }
