@@ -1,19 +1,19 @@
-//! Whether the other nodes have memory for the groups of one that leaves.
+//! Checks that the remaining nodes have enough memory for the groups of a leaving node.
 
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 
-/// The memory of a node that may not evict all its keys.
+/// The memory of a node whose keys are not all evictable.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeMemory {
-    /// What cannot be evicted, of primaries and replicas together.
+    /// Non-evictable data, of primaries and replicas together.
     pub kept_bytes: u64,
-    /// From here on, writes are refused.
+    /// The usage at which writes are rejected.
     pub usable_bytes: u64,
 }
 
-/// Refuses a leave that would overfill another node. Groups are taken to be of equal size; if that is wrong, the
-/// migration stalls without loss.
+/// Rejects a leave that would overfill another node. Groups are assumed to be of equal size; if
+/// they are not, the migration stalls without losing data.
 pub(crate) fn check_leave(
     cluster: &Cluster,
     leaver: NodeId,
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_is_refused_if_the_others_would_be_overfilled() {
+    fn leave_is_rejected_if_it_would_overfill_other_nodes() {
         let check = |nodes, kept_mib: u64| {
             let memory = NodeMemory { kept_bytes: kept_mib << 20, usable_bytes: 100 << 20 };
             check_leave(&cluster_of(nodes), NodeId(1), |_| Some(memory))
@@ -81,7 +81,11 @@ mod tests {
         assert_eq!(check(4, 70), Ok(()));
         let refusal = check(4, 81).expect_err("three nodes need a third more each");
         assert!(refusal.contains("and can use 100 MiB"), "{refusal}");
-        assert_eq!(check(3, 101), Ok(()), "the other two have everything already");
-        assert_eq!(check_leave(&cluster_of(4), NodeId(1), |_| None), Ok(()), "they evict");
+        assert_eq!(check(3, 101), Ok(()), "the other two already replicate every group");
+        assert_eq!(
+            check_leave(&cluster_of(4), NodeId(1), |_| None),
+            Ok(()),
+            "all keys are evictable"
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Lets a change of users or functions take effect on all nodes before it is acknowledged.
+//! Makes a change to ACL users or functions take effect on all nodes before it is acknowledged.
 //!
-//! Followers learn of a commit some milliseconds after the node that proposed it. Until then they would honour revoked
-//! rights and miss new functions. A node that is down, slow or of an older release is not waited for beyond
-//! [`WAIT_MAX`]: the change is committed, and it follows when it can.
+//! Raft followers learn of a commit some milliseconds after the proposing node. Until then they
+//! would honour revoked permissions and miss new functions. The wait skips nodes that are down or
+//! run an older release, and ends after [`WAIT_MAX`]: the change is committed, and they apply it
+//! when they can.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::status::WAITING;
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Waits until the other nodes have the users and functions that this node has.
+/// Waits until the other nodes have applied this node's revision of the users and functions.
 pub(crate) async fn wait_for_others(local: &Arc<Local>, seat: &Seat) {
     let cluster = seat.machine.cluster();
     let mut calls = JoinSet::new();
@@ -32,7 +33,8 @@ pub(crate) async fn wait_for_others(local: &Arc<Local>, seat: &Seat) {
     calls.join_all().await;
 }
 
-/// Answers once this node's shards can see the users and functions of this revision of the cluster.
+/// Responds once the users and functions of this cluster revision are visible to this node's
+/// shards.
 pub(crate) async fn answer(local: &Local, revision: u64) -> Response {
     let Some(seat) = local.seat() else { return Response::Failed(WAITING.to_owned()) };
     let mut changes = seat.machine.changes();

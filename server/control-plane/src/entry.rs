@@ -1,8 +1,8 @@
-//! How a node finds its cluster, or founds it with others.
+//! Bootstrap: how a node discovers its cluster, or creates one.
 //!
-//! Nodes that start together must never form two clusters. So one is founded only while *all* expected
-//! peers answer that they belong to none, and only by the one with the smallest identity. Everybody
-//! else waits until a peer belongs to a cluster, and joins that one.
+//! Nodes that start together must never form two clusters. A cluster is therefore created only when
+//! *all* expected peers report that they belong to none, and only by the node with the smallest id.
+//! The others wait until a peer belongs to a cluster, and join it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,26 +23,27 @@ use super::peer::connect;
 use super::raft;
 use super::recovery::{self, Remedy};
 
-/// Pause between two looks at the peers.
+/// The interval between probes of the peers.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a node that comes back looks for the others before it does anything else, and how often it looks again.
+/// How long a restarting node probes its peers before it tries to rejoin.
 const SEARCH_FIRST: Duration = Duration::from_millis(200);
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
-/// How long the leader may take to let this node join.
+/// How long the leader may take to admit this node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The founder's Raft number. No join ever gets it, since the first entries of a log are Raft's own.
+/// The Raft id of the node that creates the cluster. Other nodes get the index of their join entry,
+/// which is never 1 because the first entries of the Raft log are Raft's own.
 const FOUNDER: u64 = 1;
 
-/// The file in the data directory of a node that has left its cluster.
+/// The marker file in the data directory of a node that has left its cluster.
 const LEFT: &str = "cluster.left";
 
 const NAME_TAKEN: &str =
     "another running node has the name of this one: give each node its own --node-id";
 
-/// Finds or founds the cluster, or goes back to the one of `found`.
+/// Joins or creates a cluster, or rejoins the one in the recovered Raft log `found`.
 ///
 /// # Errors
-/// Returns what the operator has to change.
+/// Returns a message that tells the operator what to change.
 pub(crate) async fn enter(local: &Arc<Local>, found: Option<(Owner, Log)>) -> Result<Seat, String> {
     let founds = local.setup.join.is_empty();
     let addresses = if founds { &local.setup.peers } else { &local.setup.join };
@@ -65,7 +66,7 @@ pub(crate) async fn enter(local: &Arc<Local>, found: Option<(Owner, Log)>) -> Re
                     }
                 }
                 if let Some(reason) = refusal.filter(|reason| *reason != told) {
-                    tracing::warn!("the cluster does not take this node yet: {reason}");
+                    tracing::warn!("the cluster has not admitted this node yet: {reason}");
                     told = reason;
                 }
             }
@@ -84,15 +85,15 @@ pub(crate) async fn enter(local: &Arc<Local>, found: Option<(Owner, Log)>) -> Re
 }
 
 enum Found {
-    /// These belong to a cluster.
+    /// These peers belong to a cluster.
     Cluster(Vec<(String, Hello)>),
-    /// All peers have answered, none belongs to a cluster, and this node is to found one.
+    /// All peers responded, none belongs to a cluster, and this node has the smallest id.
     Nobody { others: usize },
-    /// Some have not answered, or another node will found the cluster.
+    /// Some peers did not respond, or another node will create the cluster.
     Waiting,
 }
 
-/// Asks all peers which cluster they belong to. Also says why one of them cannot be used.
+/// Queries all peers for their cluster. Also returns the error of one unusable peer, if any.
 async fn look(local: &Arc<Local>, addresses: &[String]) -> Result<(Found, Option<String>), String> {
     let attempts: Vec<_> = addresses
         .iter()
@@ -109,11 +110,12 @@ async fn look(local: &Arc<Local>, addresses: &[String]) -> Result<(Found, Option
     let mut is_named = false;
     for attempt in attempts {
         match attempt.await {
-            // The list may name this node as well.
+            // The list may include this node.
             Ok((address, Ok(hello))) if hello.process == local.process => {
                 if std::mem::replace(&mut is_named, true) {
                     return Err(format!(
-                        "--peers has this node twice, also as {address}: name all nodes with their peer ports"
+                        "--peers has this node twice, also as {address}: list each node once, \
+                         with its peer port"
                     ));
                 }
             }
@@ -128,13 +130,14 @@ async fn look(local: &Arc<Local>, addresses: &[String]) -> Result<(Found, Option
         }
     }
     let own = local.node();
-    // The node that started last has to give way.
+    // Of two nodes with the same name, the one that started later exits.
     if answers.iter().any(|(_, other)| other.node == own && other.process < local.process) {
         return Err(NAME_TAKEN.to_owned());
     }
     let members: Vec<_> = answers.iter().filter(|(_, other)| other.cluster != 0).cloned().collect();
     let Some((_, first)) = members.first() else {
-        // If most peers refuse this node, the fault is here. Otherwise the other one has to end.
+        // If most peers reject this node, it is the misconfigured one and exits. Otherwise the
+        // rejecting peer does.
         let trouble = refused.first().or(silent.first()).cloned();
         if refused.len() > answers.len() {
             return Err(refused.swap_remove(0));
@@ -152,7 +155,7 @@ async fn look(local: &Arc<Local>, addresses: &[String]) -> Result<(Found, Option
     Ok((Found::Cluster(members), None))
 }
 
-/// Joins the cluster of another node, or returns why that has to be tried again.
+/// Joins the cluster of another node. The inner error is transient; the outer one is fatal.
 async fn join(
     local: &Arc<Local>,
     address: &str,
@@ -166,14 +169,15 @@ async fn join(
         Ok(Ok(Response::NameTaken)) => return Err(NAME_TAKEN.to_owned()),
         Ok(Ok(Response::Failed(reason))) => {
             if reason.starts_with(HAS_LEFT) && is_new(local) {
-                // An earlier node of this name has left.
+                // An earlier node with this name has left; this is a fresh one, so readmit the
+                // name.
                 let order = Order::Commit(vec![Change::Stay(local.node())]);
                 let _ = timeout(JOIN_TIMEOUT, peer.call(Request::Lead { order, passed_on: false }))
                     .await;
             }
             return Ok(Err(reason));
         }
-        _ => return Ok(Err(format!("{address} does not answer"))),
+        _ => return Ok(Err(format!("{address} is not responding"))),
     };
     let log = create_log(local, cluster, raft_id)?;
     local.setup.data_dir.iter().for_each(|folder| _ = fs::remove_file(folder.join(LEFT)));
@@ -181,23 +185,27 @@ async fn join(
     sit_down(local, cluster, raft_id, member, log).await.map(Ok)
 }
 
-/// Notes that this node has left its cluster, so that it stays out if something starts it again.
+/// Records that this node has left its cluster, so that it stays out if a supervisor restarts it.
 pub(crate) fn note_leaving(local: &Local) {
     if let Some(folder) = &local.setup.data_dir
         && let Err(error) = fs::write(folder.join(LEFT), "")
     {
-        tracing::warn!(%error, "if this node is started again, it joins its cluster again");
+        tracing::warn!(%error, "could not write cluster.left: this node will rejoin if restarted");
     }
 }
 
-/// Whether this node has an empty data directory. Without any, nobody can tell.
+/// Whether this node has a data directory without the `LEFT_MARKER` file. Without a data directory
+/// this is unknown.
 fn is_new(local: &Local) -> bool {
     local.setup.data_dir.as_ref().is_some_and(|folder| !folder.join(LEFT).exists())
 }
 
-/// Founds a cluster that has only this node.
+/// Creates a cluster with this node as its only member.
 async fn begin(local: &Arc<Local>, nodes_expected: usize) -> Result<Seat, String> {
-    let random = || getrandom::u64().map_err(|error| format!("no random numbers: {error}"));
+    let random = || {
+        getrandom::u64()
+            .map_err(|error| format!("the system random number generator failed: {error}"))
+    };
     let cluster = u128::from(random()?) << 64 | u128::from(random()?.max(1));
     let log = create_log(local, cluster, FOUNDER)?;
     let mut seat = sit_down(local, cluster, FOUNDER, local.info.member, log).await?;
@@ -205,9 +213,10 @@ async fn begin(local: &Arc<Local>, nodes_expected: usize) -> Result<Seat, String
     let info = local.introduction();
     let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
     let begun = seat.raft.initialize(BTreeMap::from([(FOUNDER, node)])).await;
-    begun.map_err(|error| format!("the cluster could not begin: {error}"))?;
-    let failed = |error: std::io::Error| format!("the cluster could not begin: {error}");
-    let leads = seat.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "founding").await;
+    begun.map_err(|error| format!("could not create the cluster: {error}"))?;
+    let failed = |error: std::io::Error| format!("could not create the cluster: {error}");
+    let leads =
+        seat.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
     leads.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
     let beginning = Change::Begin { id: cluster, layout: local.setup.layout };
     seat.write(beginning.into()).await.map_err(failed)?;
@@ -218,11 +227,11 @@ async fn begin(local: &Arc<Local>, nodes_expected: usize) -> Result<Seat, String
     for lesson in local.setup.programs.get().lessons() {
         seat.write(Change::Teach(lesson).into()).await.map_err(failed)?;
     }
-    tracing::info!("founded a new cluster");
+    tracing::info!("created a new cluster");
     Ok(seat)
 }
 
-/// An empty log, in the data directory if there is one.
+/// Creates an empty Raft log, persisted in the data directory if there is one.
 fn create_log(local: &Local, cluster: u128, raft_id: u64) -> Result<Log, String> {
     let owner = Owner { node: local.node(), cluster, raft_id };
     Log::create(owner, local.setup.data_dir.as_deref()).map_err(|error| unusable(local, &error))
@@ -233,7 +242,7 @@ fn unusable(local: &Local, error: &std::io::Error) -> String {
     format!("the data directory {folder} cannot be used: {error}")
 }
 
-/// Starts Raft with this log.
+/// Starts Raft on this log.
 async fn sit_down(
     local: &Arc<Local>,
     cluster: u128,
@@ -249,10 +258,10 @@ async fn sit_down(
     Ok(Seat { cluster, member, raft_id, raft, machine, log, nodes_expected: 0 })
 }
 
-/// The log that this node has left in its data directory.
+/// Loads this node's Raft log from its data directory.
 ///
 /// # Errors
-/// Returns what the operator has to change.
+/// Returns a message that tells the operator what to change.
 pub(crate) fn load(local: &Local) -> Result<Option<(Owner, Log)>, String> {
     let Some(folder) = local.setup.data_dir.as_deref() else { return Ok(None) };
     let found = Log::load(local.node(), folder).map_err(|error| unusable(local, &error))?;
@@ -260,8 +269,8 @@ pub(crate) fn load(local: &Local) -> Result<Option<(Owner, Log)>, String> {
     Ok(found)
 }
 
-/// Goes on with the log of an earlier life. The node's keys are another matter, so it becomes a new
-/// member. Returns nothing if the cluster has gone on without it.
+/// Resumes from the Raft log of an earlier incarnation. The node's keys may not have survived, so
+/// it rejoins as a new incarnation. Returns `None` if the cluster has removed it meanwhile.
 async fn resume(
     local: &Arc<Local>,
     owner: Owner,
@@ -274,11 +283,11 @@ async fn resume(
         seat.member = own.info.member;
     }
     tracing::info!("waiting for the other nodes of the cluster");
-    // Others need this node's vote before anybody can join.
+    // Start voting first: no node can rejoin until there is a leader.
     local.take_seat(Some(seat.clone()));
     let search = search(local, addresses);
     tokio::pin!(search);
-    // Before it comes back, it should know where others reach it.
+    // Probe before rejoining, to learn the address at which peers reach this node.
     if let Ok(reason) = timeout(SEARCH_FIRST, &mut search).await {
         return Err(reason);
     }
@@ -301,7 +310,7 @@ async fn resume(
     }
 }
 
-/// Asks all addresses again and again who is there. Returns only if the operator has to change something.
+/// Probes all addresses periodically. Returns only on an error that the operator must fix.
 async fn search(local: &Arc<Local>, addresses: &[String]) -> String {
     loop {
         if let Err(reason) = look(local, addresses).await {
@@ -311,16 +320,16 @@ async fn search(local: &Arc<Local>, addresses: &[String]) -> String {
     }
 }
 
-/// Forgets the cluster. The Raft number is never used again.
+/// Erases this node's Raft state. Its Raft id is never reused.
 pub(crate) async fn give_up(local: &Local, seat: &Seat) {
     local.take_seat(None);
-    // Raft waits for its log, which may wait for room on the disk.
+    // Erase first: shutdown waits for the Raft log, which may be blocked on a full disk.
     seat.log.erase();
     let _ = seat.raft.shutdown().await;
     local.belong_to(0);
 }
 
-/// Joins under the Raft number that this node has already.
+/// Rejoins under this node's existing Raft id.
 async fn come_back(local: &Arc<Local>, raft_id: u64) -> Result<Member, String> {
     loop {
         let (info, process) = (local.introduction(), local.process);
@@ -328,7 +337,7 @@ async fn come_back(local: &Arc<Local>, raft_id: u64) -> Result<Member, String> {
         match local.lead(order, false).await {
             Response::Joined { member, .. } => return Ok(member),
             Response::NameTaken => return Err(NAME_TAKEN.to_owned()),
-            other => tracing::debug!(?other, "not back yet"),
+            other => tracing::debug!(?other, "rejoin failed; retrying"),
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,6 +1,7 @@
-//! Each node sends its figures to all others, so that any of them can show the whole cluster.
+//! Each node broadcasts its metrics, so that any node can show the whole cluster.
 //!
-//! Figures are no sign of life: a node that the leader cannot reach would seem to come back once a second.
+//! Metrics do not count as a heartbeat: a node that the leader cannot reach would otherwise flap
+//! once a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::features::Features;
 
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 
-/// Sends this node's figures once a second. They may get lost: the next ones replace them.
+/// Broadcasts this node's metrics once a second. Losses are harmless: the next broadcast supersedes
+/// them.
 pub(crate) async fn share(local: Arc<Local>, seat: Seat) {
     let mut clock = tokio::time::interval(PERIOD);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);

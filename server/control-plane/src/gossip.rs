@@ -1,8 +1,8 @@
-//! Who answers, as all nodes tell each other in small datagrams. This only raises suspicion: the
-//! leader decides, and Raft commits, that a node is down.
+//! Failure detection by SWIM gossip over UDP. Gossip only raises suspicion: the leader decides that
+//! a node is down, and Raft commits it.
 //!
 //! ```text
-//!  datagram:  proof (16 bytes) │ sender (8 bytes) │ foca's message
+//!  datagram:  MAC (16 bytes) │ sender (8 bytes) │ foca's message
 //! ```
 
 use std::cmp::Reverse;
@@ -29,14 +29,14 @@ use super::local::{Local, Seat};
 
 const PROOF_BYTES: usize = 16;
 const HEAD_BYTES: usize = PROOF_BYTES + 8;
-/// Longest message, so that a datagram is never split on its way.
+/// Maximum message size, chosen to avoid IP fragmentation.
 const MESSAGE_BYTES_MAX: usize = 1300;
-/// How long a probed node has to answer.
+/// How long a probed node has to respond.
 const ROUND_TRIP: Duration = Duration::from_millis(HEALTH_ANSWER_MS_MAX);
-/// How long a suspected node may defend itself.
+/// How long a suspected node has to refute the suspicion.
 const SUSPICION: Duration = Duration::from_millis(800);
 
-/// A node as gossip knows it. A node that was called down comes back with a higher life.
+/// A node's identity in gossip. A node that was declared down rejoins with a higher generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Known {
     node: NodeId,
@@ -45,7 +45,7 @@ pub(super) struct Known {
 
 impl From<Member> for Known {
     fn from(member: Member) -> Known {
-        // Leaves room for 65,536 returns in one incarnation.
+        // Allows 65,536 generations per incarnation.
         Known { node: member.node, life: member.incarnation << 16 }
     }
 }
@@ -76,14 +76,14 @@ struct Gossip {
     members: Vec<Member>,
 }
 
-/// Gossips as long as this node has its seat.
+/// Runs gossip for as long as this node is a cluster member.
 pub(crate) async fn run(local: Arc<Local>, seat: Seat, socket: Arc<UdpSocket>) {
     let config = foca::Config {
         probe_period: local.setup.probe_interval,
         probe_rtt: ROUND_TRIP,
         suspect_to_down_after: SUSPICION,
         max_packet_size: NonZeroUsize::new(MESSAGE_BYTES_MAX).expect("it is not zero"),
-        // News travel with the probes; what is urgent is sent at once, in `react`.
+        // Updates piggyback on probes; `drain_runtime` sends urgent ones immediately.
         periodic_gossip: None,
         periodic_announce: None,
         ..foca::Config::new_lan(NonZeroU32::new(32).expect("it is not zero"))
@@ -122,7 +122,7 @@ pub(crate) async fn run(local: Arc<Local>, seat: Seat, socket: Arc<UdpSocket>) {
 }
 
 impl Gossip {
-    /// Learns from the cluster's state who takes part.
+    /// Updates the gossip membership from the cluster state.
     fn follow(&mut self, cluster: &Cluster) {
         let members: Vec<Member> = cluster.nodes.values().map(|node| node.info.member).collect();
         if members == self.members {
@@ -152,7 +152,7 @@ impl Gossip {
         let Some((proof, signed)) = datagram.split_at_checked(PROOF_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
         if self.prove(signed).verify_truncated_left(proof).is_err() {
-            tracing::debug!(%from, "a datagram of another cluster, or with a wrong secret");
+            tracing::debug!(%from, "dropped a datagram: wrong cluster or secret");
             return;
         }
         let sender = NodeId(u64::from_le_bytes(*sender));
@@ -169,7 +169,7 @@ impl Gossip {
         proof
     }
 
-    /// Does what foca wants.
+    /// Processes foca's pending notifications, timers and datagrams.
     fn react(&mut self) {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
@@ -191,13 +191,13 @@ impl Gossip {
             signed.extend_from_slice(&message);
             let mut datagram = self.prove(&signed).finalize().into_bytes()[..PROOF_BYTES].to_vec();
             datagram.extend_from_slice(&signed);
-            // A datagram may get lost anyway.
+            // Ignore errors: gossip tolerates lost datagrams.
             let _ = self.socket.try_send_to(&datagram, address);
         }
     }
 }
 
-/// Foca goes on after each of its errors.
+/// All foca errors are recoverable, so they are only logged.
 fn report(result: Result<(), foca::Error>) {
     if let Err(error) = result {
         tracing::debug!(%error, "gossip");

@@ -1,18 +1,18 @@
-//! How two nodes begin a connection: each proves that it knows the cluster's secret, and both check
-//! that they can work together.
+//! The handshake between nodes: mutual authentication with the cluster secret, and a compatibility
+//! check.
 //!
 //! ```text
-//!   caller                         answerer
+//!   initiator                      responder
 //!     Hello (with a nonce)  ──────►
-//!                           ◄──────  Hello (with a nonce), proof
-//!     proof                 ──────►
-//!                           ◄──────  verdict
+//!                           ◄──────  Hello (with a nonce), MAC
+//!     MAC                   ──────►
+//!                           ◄──────  status
 //! ```
 //!
-//! A proof is an HMAC over both greetings, so it is worth nothing in another conversation. No byte
-//! after the verdict is read here: it belongs to whoever gets the connection.
+//! Each MAC is an HMAC over both `Hello`s, so it cannot be replayed on another connection. No byte
+//! after the status is read here: those belong to the connection's next owner.
 //!
-//! What the release before does not know stands behind the `Hello`, where it is not read.
+//! Fields that the previous release does not know follow the `Hello`, where it ignores them.
 
 use std::io;
 
@@ -26,21 +26,21 @@ use velodrome_tls::peers::{PeerStream, bound_secret};
 
 use crate::features::Features;
 
-/// Nodes with different numbers refuse each other, so it stays what it is: `features` says how nodes of
-/// two releases understand each other.
+/// Nodes with different versions reject each other, so this never changes. Releases negotiate
+/// through `features` instead.
 const VERSION: u16 = 4;
 const MAGIC: [u8; 4] = *b"VELO";
-/// Longest greeting. Longer ones are refused before they are read.
+/// Maximum size of a `Hello`. Larger ones are rejected before they are read.
 const HELLO_BYTES_MAX: usize = 1024;
 const PROOF_BYTES: usize = 32;
-/// The first byte of what a node with TLS sends to one without.
+/// TLS record types: the first byte that a node with TLS sends to one without.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;
-/// Largest difference between the clocks of a cluster and of a node that joins it. With a wrong clock,
-/// EXPIREAT and its relatives would let keys expire too early or too late.
+/// Maximum clock skew between a cluster and a joining node. With a wrong clock, EXPIREAT and
+/// similar commands would expire keys too early or too late.
 const CLOCKS_APART_MS_MAX: u64 = 5000;
 
-/// What a node says of itself before it is trusted.
+/// What a node sends about itself before it is authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) name: String,
@@ -51,14 +51,14 @@ pub(crate) struct Hello {
     pub(crate) cluster: u128,
     pub(crate) purpose: Purpose,
     pub(crate) wall_ms: u64,
-    /// Makes each conversation different.
+    /// Makes each handshake unique.
     pub(crate) nonce: [u8; 16],
-    /// Stands behind the greeting.
+    /// Encoded separately, after the struct.
     #[serde(skip)]
     pub(crate) features: Features,
 }
 
-/// Identifies a process. The younger one is greater.
+/// Identifies a process. One that started later compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) started_wall_ms: u64,
@@ -74,12 +74,12 @@ pub(crate) enum Purpose {
     Link { number: u16, from: Member, to: Member },
 }
 
-/// Why two nodes do not talk to each other.
+/// Why a connection between two nodes failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("it has another secret: give all nodes the same cluster secret")]
     Secret,
-    #[error("it runs another version of Velodrome: update one of the two nodes")]
+    #[error("it runs an incompatible version of Velodrome: upgrade one of the two nodes")]
     Version,
     #[error(
         "its clock is more than 5 seconds off: synchronize the clocks, for example with chrony"
@@ -99,7 +99,7 @@ impl Refusal {
     const CODES: [Refusal; 5] =
         [Refusal::Secret, Refusal::Version, Refusal::Clocks, Refusal::Cluster, Refusal::NotYet];
 
-    /// Whether only the operator can help.
+    /// Whether the error persists until an operator intervenes.
     pub(crate) fn is_lasting(&self) -> bool {
         !matches!(self, Refusal::NotYet | Refusal::Broken(_))
     }
@@ -111,7 +111,8 @@ impl Refusal {
 
     fn of_code(code: u8) -> Result<(), Refusal> {
         let Some(at) = usize::from(code).checked_sub(1) else { return Ok(()) };
-        let unknown = || Refusal::Broken("it refuses for an unknown reason".to_owned());
+        let unknown =
+            || Refusal::Broken("it rejected the connection for an unknown reason".to_owned());
         Err(Refusal::CODES.get(at).cloned().unwrap_or_else(unknown))
     }
 }
@@ -122,7 +123,7 @@ impl From<io::Error> for Refusal {
     }
 }
 
-/// Begins a conversation. Returns what the other node says of itself.
+/// Performs the initiator's side of the handshake. Returns the peer's `Hello`.
 pub(crate) async fn call(
     stream: &mut PeerStream,
     secret: &[u8],
@@ -136,7 +137,7 @@ pub(crate) async fn call(
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
     let ours = prove(secret, b"caller", &greeting, &answer);
-    // The proof goes out even if the other one was wrong, so that both sides notice.
+    // Send our MAC even if the peer's is wrong, so that both sides detect the mismatch.
     stream.write_all(&ours.finalize().into_bytes()).await?;
     stream.flush().await?;
     let theirs = prove(secret, b"answerer", &greeting, &answer);
@@ -146,7 +147,7 @@ pub(crate) async fn call(
     Ok(other)
 }
 
-/// Answers a node that begins a conversation. `judge` may refuse it.
+/// Performs the responder's side of the handshake. `authorise` may reject the peer.
 pub(crate) async fn answer(
     stream: &mut PeerStream,
     secret: &[u8],
@@ -158,7 +159,7 @@ pub(crate) async fn answer(
     let answer = encode(own)?;
     stream.write_all(&answer).await?;
     stream.flush().await?;
-    // After a greeting of another version, the caller still reads ours and understands.
+    // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
     let (other, greeting) = received?;
     let ours = prove(secret, b"answerer", &greeting, &answer);
     stream.write_all(&ours.finalize().into_bytes()).await?;
@@ -175,9 +176,9 @@ pub(crate) async fn answer(
     verdict.map(|()| other)
 }
 
-/// Checks that two nodes can work together.
+/// Checks that two nodes are compatible.
 fn check(own: &Hello, other: &Hello) -> Result<(), Refusal> {
-    // Nodes that are in a cluster stay together whatever their clocks do.
+    // Clock skew is checked only on joining; it never splits an existing cluster.
     let joining = own.cluster == 0 || other.cluster == 0;
     if !joining && own.cluster != other.cluster {
         return Err(Refusal::Cluster);
@@ -199,15 +200,15 @@ fn encode(hello: &Hello) -> Result<Vec<u8>, Refusal> {
     Ok(greeting)
 }
 
-/// Receives a greeting, and returns its bytes as well.
+/// Receives a `Hello`, and returns it with its raw bytes.
 async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), Refusal> {
     let mut head = [0; 8];
     stream.read_exact(&mut head).await?;
     let [m0, m1, m2, m3, v0, v1, l0, l1] = head;
     if [m0, m1, m2, m3] != MAGIC {
         let text = match m0 {
-            TLS_ALERT | TLS_HANDSHAKE => "it speaks TLS: give all nodes --tls-cluster or none",
-            _ => "it is no Velodrome peer port",
+            TLS_ALERT | TLS_HANDSHAKE => "it speaks TLS: set --tls-cluster on all nodes or on none",
+            _ => "it is not a Velodrome peer port",
         };
         return Err(Refusal::Broken(text.to_owned()));
     }
@@ -216,13 +217,13 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), Refusal> {
     }
     let len = usize::from(u16::from_le_bytes([l0, l1]));
     if len > HELLO_BYTES_MAX {
-        return Err(Refusal::Broken("its greeting is too long".to_owned()));
+        return Err(Refusal::Broken("its handshake is too long".to_owned()));
     }
     let mut greeting = head.to_vec();
     greeting.resize(head.len() + len, 0);
     stream.read_exact(&mut greeting[head.len()..]).await?;
     let hello = decode(&greeting[head.len()..]);
-    let hello = hello.map_err(|_| Refusal::Broken("its greeting makes no sense".to_owned()))?;
+    let hello = hello.map_err(|_| Refusal::Broken("its handshake is malformed".to_owned()))?;
     Ok((hello, greeting))
 }
 
@@ -240,7 +241,7 @@ fn prove(secret: &[u8], role: &[u8], greeting: &[u8], answer: &[u8]) -> Hmac<Sha
     proof
 }
 
-/// An HMAC with the cluster's secret.
+/// An HMAC keyed with the cluster secret.
 pub(crate) fn keyed(secret: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(secret).expect("an HMAC takes keys of any length")
 }
@@ -250,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_release_before_is_understood_and_understands() {
+    fn hello_is_compatible_with_the_previous_release() {
         let member = |node, incarnation| Member { node: NodeId(node), incarnation };
         let hello = Hello {
             name: "a".to_owned(),

@@ -1,11 +1,11 @@
-//! The file that keeps Raft's log, vote and snapshot when the node stops.
+//! The file that persists the Raft log, vote and snapshot.
 //!
 //! ```text
 //!  frame:  length (4 bytes) │ checksum (8 bytes) │ record
 //! ```
 //!
-//! Its own thread writes and syncs it, since a sync may take longer than a heartbeat. When the file has
-//! grown, a new one with only the present state takes its place by a rename.
+//! A dedicated thread writes and syncs it, because an fsync may take longer than a heartbeat. To
+//! compact the file, a new one with only the current state is renamed over it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -20,17 +20,17 @@ use sha2::{Digest, Sha256};
 
 const FILE: &str = "cluster.log";
 const HEAD_BYTES: usize = 12;
-/// Disk space that a new file takes beyond its content.
+/// Disk space preallocated beyond the content of a new file.
 const RESERVE_BYTES: u64 = 4 << 20;
-/// Pause between attempts to write, for example while the disk is full.
+/// The delay between write attempts, for example while the disk is full.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Writes the file. The thread ends with the last handle.
+/// A handle to the writer thread, which exits when the handle is dropped.
 pub(crate) struct Journal {
     orders: Sender<Order>,
 }
 
-/// Is told when the bytes before it are on the disk.
+/// Called once all preceding bytes are durable.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 enum Order {
@@ -40,7 +40,7 @@ enum Order {
 }
 
 impl Journal {
-    /// Begins a new file.
+    /// Creates a new file and starts its writer thread.
     pub(crate) fn create(folder: &Path, content: &[u8]) -> io::Result<Journal> {
         fs::create_dir_all(folder)?;
         let path = folder.join(FILE);
@@ -58,18 +58,19 @@ impl Journal {
         self.order(Order::Append(frames, done));
     }
 
-    /// Puts this in place of everything.
+    /// Replaces the whole file by `content`.
     pub(crate) fn replace(&self, content: Vec<u8>) {
         self.order(Order::Replace(content));
     }
 
-    /// Removes the file. Nothing is written any more.
+    /// Deletes the file and stops the writer thread.
     pub(crate) fn erase(&self) {
         self.order(Order::Erase);
     }
 
     fn order(&self, order: Order) {
-        // The thread ends early only after an erasure. Whoever still waits then hears that it failed.
+        // The thread exits early only after `erase`. Fail the callback so that its waiter does not
+        // hang.
         if let Err(refused) = self.orders.send(order)
             && let Order::Append(_, Some(done)) = refused.0
         {
@@ -78,8 +79,8 @@ impl Journal {
     }
 }
 
-/// Reads the records of a file. Returns none if there is no file, or if it is damaged: then the node has
-/// to come back as one that has lost its memory, since it might have voted.
+/// Reads the records of the file. Returns `None` if it is missing or corrupt; the node must then
+/// rejoin under a new Raft id, because it may have voted.
 pub(crate) fn read<T: for<'a> Deserialize<'a>>(folder: &Path) -> io::Result<Option<Vec<T>>> {
     let path = folder.join(FILE);
     let content = match fs::read(&path) {
@@ -89,15 +90,18 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(folder: &Path) -> io::Result<Opti
     };
     let records = records(&content);
     if records.is_none() {
-        tracing::error!("{} is damaged: this node joins its cluster anew", path.display());
+        tracing::error!(
+            "{} is damaged: this node discards its Raft state and rejoins its cluster",
+            path.display()
+        );
     }
     Ok(records)
 }
 
-/// Reads the records of a file's content. `None` if it is damaged.
+/// Decodes the records in a file's content. Returns `None` if it is corrupt.
 pub(crate) fn records<T: for<'a> Deserialize<'a>>(mut rest: &[u8]) -> Option<Vec<T>> {
     let mut records = Vec::new();
-    // What is incomplete was never synced, so nobody was told that it is there.
+    // An incomplete tail was never synced, so it was never acknowledged.
     while let Some((head, body)) = rest.split_at_checked(HEAD_BYTES)
         && rest.iter().any(|&byte| byte != 0)
     {
@@ -124,8 +128,8 @@ fn digest(record: &[u8]) -> [u8; 8] {
     std::array::from_fn(|index| digest[index])
 }
 
-/// Carries out orders. Raft ends for good once it hears of an error, so what cannot be written is tried until
-/// it can. Raft waits meanwhile, and does not vote.
+/// The writer thread. Raft stops permanently on a storage error, so failed writes are retried until
+/// they succeed. Meanwhile Raft waits and does not vote.
 fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
     let (mut frames, mut waiting) = (Vec::new(), Vec::new());
     let (mut is_failing, mut is_renamed) = (false, false);
@@ -137,7 +141,7 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
         if matches!(order, Err(RecvTimeoutError::Disconnected)) {
             return;
         }
-        // Everything that has come meanwhile shares one sync.
+        // Group commit: everything queued so far shares one sync.
         for order in order.into_iter().chain(orders.try_iter()) {
             match order {
                 Order::Append(more, done) => {
@@ -145,13 +149,13 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
                     waiting.extend(done);
                 }
                 Order::Replace(content) => match replace(path, &content) {
-                    // It has all that came before.
+                    // The new content includes all earlier frames.
                     Ok(new) => {
                         (file, len, is_renamed) = (new, content.len() as u64, true);
                         frames.clear();
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "{} could not be shortened", path.display());
+                        tracing::warn!(%error, "{} could not be compacted", path.display());
                     }
                 },
                 Order::Erase => {
@@ -162,7 +166,7 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
                 }
             }
         }
-        // A second try overwrites what the first one has left.
+        // A retry overwrites any partial write.
         let written = file.write_all_at(&frames, len).and_then(|()| file.sync_data());
         match written.and_then(|()| if is_renamed { sync_folder(path) } else { Ok(()) }) {
             Ok(()) => {
@@ -178,7 +182,8 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
                 is_failing = true;
                 tracing::error!(
                     %error,
-                    "{} cannot be written: until it can, this node has no vote in its cluster",
+                    "{} cannot be written: this node cannot vote in Raft until it can; check the \
+                     disk",
                     path.display()
                 );
             }
@@ -187,12 +192,12 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
     }
 }
 
-/// Puts a new file in the place of the old one, so that there is always a whole one. It stays there once the
-/// folder is synced, too.
+/// Atomically replaces the file. The rename is durable once the directory has been synced.
 fn replace(path: &Path, content: &[u8]) -> io::Result<File> {
     let new: PathBuf = path.with_extension("new");
     let mut file = File::create(&new)?;
-    // Has room for what comes, so that a full disk does not take this node's vote. Not every file system can.
+    // Preallocate, so that a full disk does not stop this node from voting. Not every file system
+    // supports it.
     let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, content.len() as u64 + RESERVE_BYTES);
     file.write_all(content)?;
     file.sync_data()?;
@@ -211,16 +216,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_only_delays() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn writes_resume_after_the_disk_was_full() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=256k", "tmpfs"]).arg(folder.path());
         if !mount.status().is_ok_and(|status| status.success()) {
             return println!("skipped: this process may not mount a file system");
         }
-        let journal = Journal::create(folder.path(), &[]).expect("there is room");
+        let journal = Journal::create(folder.path(), &[]).expect("the disk has space");
         let ballast = folder.path().join("ballast");
-        fs::write(&ballast, vec![1; 200 << 10]).expect("there is room");
+        fs::write(&ballast, vec![1; 200 << 10]).expect("the disk has space");
         let mut frames = Vec::new();
         let records: Vec<Vec<u8>> = (0..100).map(|number| vec![number; 1000]).collect();
         records.iter().for_each(|record| frame(&mut frames, record));

@@ -1,5 +1,5 @@
-//! What the leader does for all: it lets nodes join, decides who votes in Raft, notices who is down,
-//! and has the planner's changes committed.
+//! The Raft leader's duties: admitting nodes, choosing voters, marking nodes down, and committing
+//! the planner's changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,27 +18,27 @@ use super::message::{HAS_LEFT, Order, Response};
 use super::peer::connect;
 use super::spread;
 
-/// Most nodes that vote. More would make each change slower and no safer.
+/// Maximum number of voters. More would slow down every commit without a useful gain in safety.
 const VOTERS_MAX: usize = 5;
-/// How often the leader looks at everything, if nothing wakes it before.
+/// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const ROUND: Duration = Duration::from_millis(200);
-/// A node that gossip calls down is down once it has not answered the leader for this long.
+/// A node that gossip suspects is marked down after being unresponsive to the leader for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// After this long it is down whatever gossip says, which may miss a death.
+/// After this long a node is marked down regardless of gossip, which can miss a failure.
 const SILENCE_SURE: Duration = Duration::from_secs(2);
-/// A leader that has heard of no majority for this long decides nothing.
+/// A leader that has had no quorum acknowledgement for this long makes no decisions.
 const ALONE_MS_MAX: u64 = 1000;
-/// A new node votes once it lacks fewer entries than this.
+/// A new node may become a voter once it lags by at most this many entries.
 const LAG_MAX: u64 = 100;
-/// How long another process may take to prove that it still uses a node's name.
+/// How long to wait for an existing process that still uses a joining node's name.
 const NAME_CHECK: Duration = Duration::from_millis(500);
 const RETIRE_ATTEMPTS: usize = 20;
-/// How long a change of the voters may take.
+/// The timeout for a Raft membership change.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Metrics = RaftMetrics<u64, RaftNode>;
 
-/// Carries out an order as the leader.
+/// Executes a command as the leader.
 pub(crate) async fn carry_out(local: &Arc<Local>, seat: &Seat, order: Order) -> Response {
     match order {
         Order::Join { info, process, raft_id } => join(local, seat, info, process, raft_id).await,
@@ -53,7 +53,7 @@ pub(crate) async fn carry_out(local: &Arc<Local>, seat: &Seat, order: Order) -> 
         Order::Retire { raft_id } => {
             local.retire(raft_id);
             let mut outcome = settle_voters(local, seat).await;
-            // Another change of the voters may be under way.
+            // Another membership change may be in progress.
             for _ in 0..RETIRE_ATTEMPTS {
                 if outcome.is_ok() {
                     return Response::Done;
@@ -109,20 +109,20 @@ async fn join(
     }
 }
 
-/// Does the leader's work whenever this node is the leader.
+/// Performs the leader's duties whenever this node is the leader.
 pub(crate) async fn serve(local: Arc<Local>, seat: Seat) {
     let mut metrics = seat.raft.server_metrics();
     // Fails only when Raft has stopped.
     while metrics.wait_for(|metrics| metrics.state.is_leader()).await.is_ok() {
-        tracing::info!("this node leads the cluster");
-        // A change of the voters may take long, and must not hold up the replacement of primaries.
+        tracing::info!("this node is now the Raft leader");
+        // Run these concurrently: a slow membership change must not delay failover.
         tokio::select! {
             () = keep_voters(&local, &seat) => {}
             () = keep_groups(&local, &seat) => {}
             () = spread::spread_work(&local, &seat) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
         }
-        tracing::info!("another node may lead the cluster now");
+        tracing::info!("this node is no longer the Raft leader");
     }
 }
 
@@ -130,7 +130,7 @@ async fn keep_voters(local: &Local, seat: &Seat) {
     let mut changes = seat.machine.changes();
     loop {
         if let Err(error) = settle_voters(local, seat).await {
-            tracing::debug!(error, "the voters could not be changed");
+            tracing::debug!(error, "could not change the Raft voters");
         }
         let _ = timeout(ROUND, changes.changed()).await;
     }
@@ -153,11 +153,11 @@ async fn keep_groups(local: &Arc<Local>, seat: &Seat) {
     }
 }
 
-/// What a leader remembers while it leads.
+/// The leader's state for one term.
 struct Term {
     since: Instant,
     planner: Planner,
-    /// The revision of the cluster for which there was nothing left to do.
+    /// The cluster revision for which the planner had nothing left to do.
     settled: Option<u64>,
 }
 
@@ -172,9 +172,9 @@ async fn round(local: &Arc<Local>, seat: &Seat, term: &mut Term) {
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
         if !plan.lost.is_empty() {
             let groups = plan.lost.len();
-            tracing::error!(groups, "too few copies are left: the latest writes may be lost");
+            tracing::error!(groups, "too few replicas survive: the latest writes may be lost");
         }
-        // Time alone changes the plan only while something is under way.
+        // The planner's timers matter only while a change is in progress.
         let is_settled = plan.changes.is_empty()
             && cluster.nodes.values().all(|node| !node.is_down && !node.is_yielding)
             && Progress::of(&cluster) == Progress::default();
@@ -183,26 +183,26 @@ async fn round(local: &Arc<Local>, seat: &Seat, term: &mut Term) {
     }
     for change in changes {
         if let Err(error) = seat.write(change.into()).await {
-            tracing::warn!(%error, "a change could not be committed");
+            tracing::warn!(%error, "could not commit a cluster change");
             return;
         }
     }
 }
 
-/// The nodes that went down or came back, and those that will not come back.
+/// The changes for nodes that went down, came back, or were abandoned by the operator.
 fn health(local: &Local, cluster: &Cluster, since: Instant) -> Vec<Change> {
     let mut changes = Vec::new();
     for node in cluster.nodes.values() {
         let member = node.info.member;
         let (heard, is_suspect) = local.health(member.node);
-        // A new leader gives everybody time to answer.
+        // A new leader gives every node a full timeout to respond.
         let silence = heard.unwrap_or(since).elapsed();
         let is_down = match node.is_down {
             false => silence > if is_suspect { SILENCE_MAX } else { SILENCE_SURE },
             true => heard.is_none() || silence > SILENCE_MAX / 2,
         };
         if is_down != node.is_down {
-            let state = if is_down { "is down" } else { "answers again" };
+            let state = if is_down { "is down" } else { "is up again" };
             tracing::warn!("node {} {state}", node.info.name);
             changes.push(Change::Down { member, is_down });
         }
@@ -213,7 +213,7 @@ fn health(local: &Local, cluster: &Cluster, since: Instant) -> Vec<Change> {
     changes
 }
 
-/// Brings Raft's nodes in line with the members of the cluster, one step at a time.
+/// Reconciles the Raft membership with the cluster's members, one step at a time.
 async fn settle_voters(local: &Local, seat: &Seat) -> Result<(), String> {
     let cluster = seat.machine.cluster();
     let raft_ids = seat.machine.raft_ids();
@@ -223,16 +223,16 @@ async fn settle_voters(local: &Local, seat: &Seat) -> Result<(), String> {
         else {
             return Ok(());
         };
-        tracing::debug!(?step, "Raft's nodes change");
+        tracing::debug!(?step, "changing the Raft membership");
         let change = seat.raft.change_membership(step, retain);
         let changed = timeout(VOTERS_TIMEOUT, change).await;
-        let changed = changed.map_err(|_| "too few nodes answer".to_owned())?;
+        let changed = changed.map_err(|_| "too few nodes are reachable".to_owned())?;
         changed.map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
-/// The next change of Raft's nodes, and whether voters that lose their vote go on as learners.
+/// The next Raft membership change, and whether removed voters stay on as learners.
 fn next_step(
     metrics: &Metrics,
     cluster: &Cluster,
@@ -265,8 +265,9 @@ fn next_step(
     (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), true))
 }
 
-/// Chooses an odd number of voters, as an even one tolerates no more failures. Nodes that answer go
-/// first. A voter that has lost its memory keeps its seat until another node is ready to take it.
+/// Chooses an odd number of voters, since an even number tolerates no more failures. Live nodes are
+/// preferred. A voter that has lost its Raft state stays a voter until another node is ready to
+/// replace it.
 fn choose_voters(
     metrics: &Metrics,
     voters: &BTreeSet<u64>,

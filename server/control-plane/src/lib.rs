@@ -1,27 +1,28 @@
-//! The control thread of a node: it keeps the cluster's configuration, notices which nodes are down, and opens
-//! the connections between nodes. Shards get the results as `News` and never wait for this thread.
+//! The control plane: a node's control thread replicates the cluster state, detects failures and
+//! opens the connections between nodes. Shards receive the results as `ControlEvent`s and never
+//! block on this thread.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `entry` | finds the cluster, or founds it |
-//! | `raft`, `machine`, `log`, `journal` | agree on the state of the cluster |
-//! | `leader` | decides who votes and who is down, and plans moves |
-//! | `spread` | lets others lead groups of a node that has too much to do |
-//! | `figures` | tells all nodes what this one has counted |
-//! | `recovery` | goes on when too few voters are left |
-//! | `gossip` | suspects nodes that do not answer |
+//! | `bootstrap` | discovers or creates the cluster |
+//! | `raft`, `state_machine`, `raft_log`, `journal` | replicate the cluster state |
+//! | `leader` | chooses voters, marks nodes down and plans migrations |
+//! | `balance` | moves primaries off overloaded nodes |
+//! | `metrics` | broadcasts this node's metrics |
+//! | `recovery` | recovers from the loss of a Raft quorum |
+//! | `gossip` | detects unresponsive nodes |
 //! | `links` | opens connections for the shards |
-//! | `port`, `peer`, `message`, `handshake` | carry requests between control threads |
-//! | `reach`, `relay` | find a node that does not answer where it was |
-//! | `operate` | answers operators |
-//! | `local` | this node, as the others see it |
-//! | `programs` | the functions and scripts that it knows |
-//! | `news`, `status`, `features` | what shards, operators and nodes of other releases are told |
+//! | `port`, `peer`, `message`, `handshake` | RPC between control threads |
+//! | `reach`, `relay` | connect to a node that is unreachable at its last address |
+//! | `operate`, `capacity`, `catch_up` | execute administrative operations |
+//! | `local` | state shared by this thread's tasks |
+//! | `scripts` | stores function libraries and scripts |
+//! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
 //!
-//! What must stay true:
-//! - Safety never depends on gossip or on a clock. Gossip suggests, Raft decides.
-//! - A node that lost its Raft log comes back under another Raft number and another incarnation.
-//! - Everything that arrives is checked for the secret and for its length before it is used.
+//! Invariants:
+//! - Safety never depends on gossip or on a clock. Gossip raises suspicion; Raft decides.
+//! - A node that lost its Raft log rejoins with a new Raft id and a new incarnation.
+//! - All input is authenticated and length-checked before it is used.
 
 mod capacity;
 mod catch_up;
@@ -81,76 +82,78 @@ pub use self::news::{Ask, News, Operation};
 use self::programs::LatestPrograms;
 use self::recovery::Remedy;
 
-/// Most requests of shards that wait for the control thread. Further ones are dropped.
+/// Capacity of the queue of requests from shards. Further ones are dropped.
 const ASKS_MAX: usize = 1024;
-/// Most batches of commands that wait to be committed. Shards repeat what gets lost.
+/// Capacity of the queue of proposal batches. Shards resend lost proposals.
 const PROPOSALS_MAX: usize = 256;
-/// Most entries with commands that are on their way to being committed.
+/// Maximum Raft entries with shard proposals in flight.
 const ENTRIES_MAX: usize = 8;
-/// How long commands are collected for one entry of Raft's log, and changes for one piece of news.
+/// How long to batch proposals into one Raft entry, and cluster changes into one event.
 const BATCH_PAUSE: Duration = Duration::from_millis(1);
-/// How long Raft may take to end when the node stops.
+/// How long to wait for Raft to shut down when the node stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the control thread has to know.
+/// The configuration of the control thread.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The node, without its incarnation. If the port of `peer_address` is 0, the one that the system
-    /// chose replaces it.
+    /// This node, without its incarnation. A port of 0 in `peer_address` is replaced by the one
+    /// that the OS assigns.
     pub info: NodeInfo,
-    /// Where the peer port listens.
+    /// The addresses that the peer port binds to.
     pub listen: Vec<IpAddr>,
-    /// Nobody has said by which address clients reach this node.
+    /// No client address was configured, so it may be derived from peer connections.
     pub is_host_guessed: bool,
-    /// Where other nodes reach this one; 0 lets the system choose.
+    /// The port for connections from other nodes; 0 lets the OS choose.
     pub peer_port: u16,
     /// `--peers`: all nodes that form the cluster together. This node may be among them.
     pub peers: Vec<String>,
-    /// `--join`: nodes of a cluster that exists.
+    /// `--join`: nodes of an existing cluster.
     pub join: Vec<String>,
-    /// What all nodes of the cluster know, and nobody else.
+    /// The shared cluster secret.
     pub secret: Option<Vec<u8>>,
     /// Encrypts connections between nodes.
     pub certificates: Option<Arc<Certificates>>,
-    /// Keeps Raft's log when the node stops.
+    /// The directory in which the Raft log is persisted.
     pub data_dir: Option<PathBuf>,
-    /// This node's users. The node that founds a cluster brings them along.
+    /// This node's ACL users. Those of the node that creates a cluster become the cluster's.
     pub users: Arc<LatestUsers>,
-    /// This node's functions and scripts. The node that founds a cluster brings them along.
+    /// This node's functions and scripts. Those of the node that creates a cluster become the
+    /// cluster's.
     pub programs: Arc<LatestPrograms>,
-    /// Counts only for the node that founds the cluster.
+    /// Used only by the node that creates the cluster.
     pub layout: Layout,
-    /// How long a node may be down before its copies are made anew on other nodes.
+    /// How long a node may be down before its replicas are rebuilt on other nodes.
     pub replace_after_ms: u64,
     /// How often a node is probed by gossip.
     pub probe_interval: Duration,
 }
 
-/// The shards of this node.
+/// The control thread's interface to this node's shards.
 pub trait Shards: Send + Sync {
-    /// How many there are.
+    /// The number of shards.
     fn count(&self) -> u16;
 
-    /// Gives news to a shard. Never blocks.
+    /// Sends an event to a shard. Never blocks.
     fn tell(&self, shard: u16, news: News);
 
-    /// These nodes do not answer, and nobody can decide that they are down.
+    /// Reports the nodes that are unreachable while there is no leader to mark them down.
     fn silent(&self, nodes: BTreeSet<NodeId>);
 
-    /// How long each group has kept this node's shards busy since the start, in microseconds.
+    /// Each group's CPU time on this node since startup, in microseconds.
     fn costs_us(&self) -> Vec<u64>;
 
-    /// What this node has counted, in a form that every release can read.
+    /// This node's metrics, in an encoding that every release can read.
     fn figures(&self) -> Vec<u8>;
 
-    /// Another node has sent its figures.
+    /// Stores the metrics received from another node.
     fn note_figures(&self, node: NodeId, figures: Vec<u8>);
 
-    /// A node's memory by its latest figures. `None` if there are none, or if all keys may be evicted.
+    /// A node's memory usage according to its latest metrics. `None` if there are none, or if all
+    /// its keys are evictable.
     fn memory_of(&self, node: NodeId) -> Option<NodeMemory>;
 
-    /// The node has left the cluster, as it was told to. An error says why the cluster will never take it
-    /// as it is, and what to change.
+    /// Called when the node has left the cluster on request, or with an error that explains why it
+    /// can never join and what to change.
     fn parted(&self, outcome: Result<(), String>);
 }
 
@@ -162,7 +165,7 @@ pub struct Control {
     thread: JoinHandle<()>,
 }
 
-/// Brings requests of shards to the control thread, and never blocks.
+/// A non-blocking handle through which shards send requests to the control thread.
 #[derive(Clone)]
 pub struct Asks {
     local: Arc<Local>,
@@ -170,16 +173,16 @@ pub struct Asks {
 }
 
 impl Asks {
-    /// Tells the control thread something.
+    /// Sends a request to the control thread.
     ///
     /// # Errors
-    /// Returns it if too much waits already.
+    /// Returns the request if the queue is full.
     pub fn send(&self, ask: Ask) -> Result<(), Ask> {
         self.local.asks.try_send(ask).map_err(mpsc::error::TrySendError::into_inner)
     }
 
-    /// Has an operator's request carried out. `answer` gets the outcome on the control thread; an error says what
-    /// to do.
+    /// Runs an administrative operation. `on_done` is called with the result on the control thread;
+    /// an error states the fix.
     pub fn operate(
         &self,
         operation: Operation,
@@ -190,10 +193,10 @@ impl Asks {
     }
 }
 
-/// Starts the control thread. Returns once the peer port listens.
+/// Starts the control thread. Returns once the peer port is listening.
 ///
 /// # Errors
-/// Returns one line for the operator.
+/// Returns a one-line message for the operator.
 pub fn start(setup: Setup, shards: Arc<dyn Shards>) -> Result<Control, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
@@ -219,48 +222,48 @@ pub fn start(setup: Setup, shards: Arc<dyn Shards>) -> Result<Control, String> {
 }
 
 impl Control {
-    /// For the shards.
+    /// A handle for the shards.
     #[must_use]
     pub fn asks(&self) -> Asks {
         Asks { local: self.local.clone(), runtime: self.runtime.clone() }
     }
 
-    /// Takes part in the cluster from now on: the shards have loaded their data.
+    /// Starts joining the cluster. Call once the shards have loaded their data.
     pub fn enter(&self) {
         self.local.is_loaded.notify_one();
     }
 
-    /// Where other nodes reach this one.
+    /// This node's advertised peer address.
     #[cfg(test)]
     pub(crate) fn peer_address(&self) -> &str {
         &self.local.info.peer_address
     }
 
-    /// Gives this node's primaries to other nodes, then its vote. Blocks until that is done or time is
-    /// up.
+    /// Hands this node's primaries over to other nodes, then gives up its vote. Blocks until done
+    /// or until `time_limit` has passed.
     pub fn hand_over(&self, within: Duration) {
         let (done, is_done) = blocking::channel();
         let local = self.local.clone();
         self.runtime.spawn(async move {
             hand_over(&local).await;
-            // Nobody waits any more if time was up.
+            // The receiver is gone after a timeout.
             let _ = done.send(());
         });
         if is_done.recv_timeout(within).is_err() {
-            tracing::warn!("stopping before all groups have moved: other nodes take over");
+            tracing::warn!("stopping before all groups have moved: the rest will fail over");
         }
     }
 
-    /// Ends the thread.
+    /// Stops and joins the thread.
     pub fn stop(self) {
         self.stop.notify_one();
         if self.thread.join().is_err() {
-            tracing::error!("the control thread has failed");
+            tracing::error!("the control thread panicked");
         }
     }
 }
 
-/// The sockets of the peer port. Gossip uses the same number as the connections.
+/// The sockets of the peer port. Gossip uses the same port number for UDP.
 struct Ports {
     number: u16,
     listeners: Vec<TcpListener>,
@@ -268,7 +271,7 @@ struct Ports {
 }
 
 impl Ports {
-    /// A port that the system chose for one may be taken for the other, so this tries a few.
+    /// An OS-assigned TCP port may be in use for UDP, so this retries a few times.
     async fn bind(setup: &Setup) -> Result<Ports, String> {
         let mut attempts = if setup.peer_port == 0 { 16 } else { 1 };
         loop {
@@ -303,7 +306,7 @@ impl Ports {
     }
 }
 
-/// The thread's whole life.
+/// The main function of the control thread.
 fn run(
     runtime: &Runtime,
     local: &Arc<Local>,
@@ -325,15 +328,16 @@ fn run(
             }
         }
         if let Some(seat) = local.seat() {
-            // It waits for its log, which may wait for room on the disk. It ends with the runtime anyway.
+            // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
+            // runtime stops Raft anyway.
             let _ = timeout(STOP_WITHIN, seat.raft.shutdown()).await;
         }
     });
     local.take_seat(None);
 }
 
-/// Enters the cluster and serves it until the node leaves, or until that is impossible. The error says what
-/// the operator has to change.
+/// Joins the cluster and serves it until the node leaves or hits a fatal error. The error tells the
+/// operator what to change.
 async fn take_part(
     local: &Arc<Local>,
     gossip: &Arc<UdpSocket>,
@@ -347,7 +351,7 @@ async fn take_part(
         let seat = loop {
             tokio::select! {
                 seat = &mut entry => break seat,
-                // What shards say means nothing without a cluster.
+                // Discard shard requests until there is a cluster.
                 Some(_) = asks.recv() => {}
             }
         };
@@ -356,7 +360,9 @@ async fn take_part(
         loop {
             match serve(local, &seat, gossip, &mut asks).await {
                 End::Without(Remedy::Join) => {
-                    tracing::warn!("the cluster has gone on without this node: joining anew");
+                    tracing::warn!(
+                        "this node was removed from the cluster: rejoining as a new member"
+                    );
                     entry::give_up(local, &seat).await;
                     break;
                 }
@@ -374,15 +380,15 @@ async fn take_part(
     }
 }
 
-/// Why this node gives up its seat.
+/// Why `serve` returned.
 enum End {
-    /// The cluster cannot go on with it as it is.
+    /// The node needs recovery before it can continue.
     Without(Remedy),
-    /// It was told to leave, and has given everything away.
+    /// The node was decommissioned and all its groups have migrated.
     Left,
 }
 
-/// Serves the shards as long as this node has its seat in the cluster.
+/// Serves the shards for as long as this node is a functioning member.
 async fn serve(
     local: &Arc<Local>,
     seat: &Seat,
@@ -408,7 +414,7 @@ async fn serve(
                 remedy => return End::Without(remedy),
             },
             Ok(()) = changes.changed() => {
-                // More changes may follow at once. They make one piece of news.
+                // Coalesce a burst of changes into one event.
                 tokio::time::sleep(BATCH_PAUSE).await;
                 changes.mark_unchanged();
                 let cluster = seat.machine.cluster();
@@ -429,7 +435,7 @@ async fn serve(
                 local.keep_only(|node| cluster.nodes.contains_key(&node));
             }
             Some(ask) = asks.recv() => match ask {
-                // Shards repeat commands that got lost.
+                // Dropping is safe: shards resend lost proposals.
                 Ask::Propose(commands) => _ = proposals.try_send(commands),
                 Ask::LinkLost { peer, link } => links.lost(peer, link),
             },
@@ -437,7 +443,7 @@ async fn serve(
     }
 }
 
-/// Has the shards' commands committed, many with one entry.
+/// Commits the shards' proposals, batching many into one Raft entry.
 async fn propose(local: Arc<Local>, mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>) {
     let entries = Arc::new(Semaphore::new(ENTRIES_MAX));
     while let Some(mut commands) = proposed.recv().await {
@@ -449,19 +455,20 @@ async fn propose(local: Arc<Local>, mut proposed: mpsc::Receiver<Vec<(u16, Propo
         let local = local.clone();
         tokio::spawn(async move {
             if let Err(error) = local.commit(vec![Change::Groups(commands)]).await {
-                tracing::debug!(error, "commands of shards were not committed");
+                tracing::debug!(error, "could not commit proposals from shards");
             }
             drop(permit);
         });
     }
 }
 
-/// Moves this node's primaries away, then gives up its vote: its memory ends with the process.
+/// Moves this node's primaries away, then gives up its vote if its Raft state will not survive the
+/// process.
 async fn hand_over(local: &Arc<Local>) {
     let Some(seat) = local.seat() else { return };
     let yields = Change::Yield { member: seat.member, is_yielding: true };
     if let Err(error) = local.commit(vec![yields]).await {
-        tracing::warn!(error, "the groups of this node could not be handed over");
+        tracing::warn!(error, "could not hand over this node's primaries");
     }
     let mut changes = seat.machine.changes();
     while operate::can_yield(&seat.machine.cluster(), seat.member) {
@@ -469,7 +476,7 @@ async fn hand_over(local: &Arc<Local>) {
             return;
         }
     }
-    // With a data directory it will vote again.
+    // With a data directory, the node votes again after a restart.
     if local.setup.data_dir.is_none() {
         local.lead(Order::Retire { raft_id: seat.raft_id }, false).await;
     }

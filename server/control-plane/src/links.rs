@@ -1,5 +1,5 @@
-//! Connections between shards of two nodes. There is one for each core of the larger node, and the
-//! node with the smaller identity opens them. Once authenticated they belong to the shards.
+//! Opens the links between the shards of two nodes. There is one per core of the larger node, and
+//! the node with the smaller id initiates them. Once authenticated, they are passed to the shards.
 
 use std::collections::BTreeSet;
 use std::net::Shutdown;
@@ -23,12 +23,12 @@ use super::reach::{HEAD_START, Reached, reach};
 use crate::features::Features;
 use crate::news::News;
 
-/// Pauses between attempts: the first one, and the longest.
+/// The initial reconnection delay, which doubles up to `BACKOFF_MAX`.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How often the usual way is tried while links go over a third node.
+/// How often a direct connection is retried while links are relayed.
 const RELAYED_LOOK: Duration = Duration::from_secs(5);
-/// How long a shard may take to read what a link has brought.
+/// The TCP user timeout for links: how long the peer's shard may take to read.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 
 /// The tasks that keep links open, one for each node that this one connects to.
@@ -54,7 +54,7 @@ impl Links {
         Links { local, seat, connectors: HashMap::new() }
     }
 
-    /// Connects to new members and forgets those that are gone.
+    /// Connects to new members and drops the connectors of departed ones.
     pub(crate) fn follow(&mut self, cluster: &Cluster) {
         let is_member = |member: &Member| {
             cluster.nodes.get(&member.node).is_some_and(|n| n.info.member == *member)
@@ -76,26 +76,26 @@ impl Links {
         }
     }
 
-    /// Has a link opened again.
+    /// Requests that a lost link be reopened.
     pub(crate) fn lost(&self, peer: Member, link: u16) {
         if let Some(connector) = self.connectors.get(&peer) {
-            // The task ends only with the connector.
+            // Cannot fail: the task lives as long as the connector.
             let _ = connector.lost.send(link);
             return;
         }
-        // The other node opens it.
+        // The peer is the initiator.
         let cluster = self.seat.machine.cluster();
         let Some(node) = cluster.nodes.get(&peer.node).filter(|n| n.info.member == peer) else {
             return;
         };
         let other = self.local.peer(peer.node, &node.info.peer_address);
         let request = Request::LinkLost { from: self.seat.member, link };
-        // If this gets lost, the other node's shard notices the broken connection itself.
+        // If this request is lost, the peer's shard detects the broken connection itself.
         tokio::spawn(async move { other.call(request).await });
     }
 }
 
-/// Opens all links to a node, and again those that were lost.
+/// Opens all links to a node, and reopens those that are lost.
 async fn keep_open(
     local: Arc<Local>,
     own: Member,
@@ -105,7 +105,8 @@ async fn keep_open(
     let count = local.info.cores.max(peer.cores);
     let mut missing: BTreeSet<u16> = (0..count).collect();
     let mut pause = PAUSE;
-    // Links over a third node. The shards have them; this thread can only end them.
+    // Duplicate descriptors of relayed links. The shards own the links; these serve only to shut
+    // them down.
     let mut relayed: Vec<OwnedFd> = Vec::new();
     loop {
         while let Ok(link) = losses.try_recv() {
@@ -120,7 +121,7 @@ async fn keep_open(
                 () = tokio::time::sleep(RELAYED_LOOK), if !relayed.is_empty() => {
                     let address = &peer.peer_address;
                     if connect(&local, address, Purpose::Control).await.is_ok() {
-                        // The shards notice, and have them opened again.
+                        // The shards detect the shutdown and request new links.
                         relayed.drain(..).for_each(|link| _ = SockRef::from(&link).shutdown(Shutdown::Both));
                     }
                 }
@@ -138,7 +139,7 @@ async fn keep_open(
                 hand_over(&local, (peer.member, features), number, stream);
             }
             Err(refusal) => {
-                tracing::debug!(peer = peer.name, number, %refusal, "no link");
+                tracing::debug!(peer = peer.name, number, %refusal, "could not open a link");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
@@ -146,7 +147,7 @@ async fn keep_open(
     }
 }
 
-/// Gives a link to the shard that serves it.
+/// Passes a link to the shard that serves it.
 pub(crate) fn hand_over(
     local: &Local,
     (peer, features): (Member, Features),
@@ -154,7 +155,7 @@ pub(crate) fn hand_over(
     stream: PeerStream,
 ) {
     local.note_features(peer, features);
-    // If this fails, the link is only given up earlier.
+    // On failure the shorter control timeout remains, which only drops the link sooner.
     let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     match into_parts(stream) {
         Ok((socket, session)) => {
@@ -162,6 +163,6 @@ pub(crate) fn hand_over(
             let news = News::Link { peer, link, features, socket, session };
             local.shards.tell(link % local.shards.count(), news);
         }
-        Err(error) => tracing::warn!(%error, "a link could not be used"),
+        Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),
     }
 }

@@ -1,4 +1,4 @@
-//! This node, as its control thread's tasks share it.
+//! The state of this node that the control thread's tasks share.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,7 +23,7 @@ use super::{Setup, Shards, recovery};
 use crate::features::Features;
 use crate::news::Ask;
 
-/// How long a change may take until it is committed.
+/// The timeout for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Local {
@@ -31,56 +31,60 @@ pub(crate) struct Local {
     pub(crate) secret: Vec<u8>,
     pub(crate) process: Process,
     pub(crate) shards: Arc<dyn Shards>,
-    /// What this node knows of itself; see `introduction`. Its incarnation is in the seat.
+    /// This node's configured details; see `advertised_info`. Its incarnation is in the
+    /// `RaftContext`.
     pub(crate) info: NodeInfo,
     surroundings: Mutex<Surroundings>,
     seat: Mutex<Option<Seat>>,
-    /// The cluster that this node remembers, or 0. Others trust that a node without one never votes
-    /// again under its old number, so this is set before the peer port answers.
+    /// The id of the cluster for which this node has Raft state, or 0. Peers assume that a node
+    /// reporting 0 never votes again under its old Raft id, so this is set before the peer port is
+    /// served.
     cluster: Mutex<u128>,
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
-    /// What other members understand. Each life of a node is another member.
+    /// The features of other members, by incarnation.
     features: Mutex<HashMap<Member, Features>>,
-    /// Raft nodes that said that they stop for good. Only the leader knows them.
+    /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
-    /// Nodes that the operator has given up, although no leader could note it.
+    /// Nodes that the operator declared permanently lost while no leader could commit that.
     given_up: Mutex<BTreeSet<NodeId>>,
-    /// Reaches the task that serves the shards.
+    /// The queue of the task that serves the shards.
     pub(crate) asks: mpsc::Sender<Ask>,
-    /// When the leader last sent something of Raft's.
+    /// When the last Raft message from a leader arrived.
     led: Mutex<Option<Instant>>,
-    /// SCRIPT LOAD does not wait for its script to be kept, which takes this to read. SCRIPT FLUSH takes it to write.
+    /// Orders SCRIPT FLUSH (write lock) after script loads (read lock), which SCRIPT LOAD commits
+    /// in the background.
     pub(crate) keeping_scripts: tokio::sync::RwLock<()>,
-    /// The node is ready to take part.
+    /// Notified once the shards have loaded their data.
     pub(crate) is_loaded: Notify,
-    /// Wakes the leader when gossip has news.
+    /// Wakes the leader when gossip reports a change.
     pub(crate) suspicion: Notify,
 }
 
-/// What this thread noticed about another node.
+/// What this thread has observed about a peer.
 #[derive(Clone, Copy, Default)]
 struct Contact {
-    /// Where its peer port is.
+    /// The resolved address of its peer port.
     location: Option<SocketAddr>,
-    /// When it last sent something on a connection of the control threads.
+    /// When it last sent something on a control connection.
     heard: Option<Instant>,
-    /// Gossip calls it down.
+    /// Gossip considers it down.
     is_suspect: bool,
 }
 
-/// What this node found out when it asked other nodes.
+/// What this node has learned by connecting to peers.
 #[derive(Default)]
 struct Surroundings {
-    /// Who has answered at which address.
+    /// The node that responded at each address.
     nodes: HashMap<String, NodeId>,
-    /// The name by which `--peers` means this node itself. Its address may change, the name stays.
+    /// The host name under which `--peers` lists this node. Unlike its IP address, the name is
+    /// stable.
     own_name: Option<String>,
-    /// From which of its addresses it reaches others.
+    /// The source address of its connections to peers.
     own_ip: Option<IpAddr>,
 }
 
-/// This node's place in a cluster.
+/// This node's membership in a cluster, with its running Raft instance.
 #[derive(Clone)]
 pub(crate) struct Seat {
     pub(crate) cluster: u128,
@@ -89,7 +93,7 @@ pub(crate) struct Seat {
     pub(crate) raft: Raft<Types>,
     pub(crate) machine: Machine,
     pub(crate) log: Log,
-    /// How many nodes the cluster begins with, if this one has founded it.
+    /// The expected initial cluster size, if this node created the cluster.
     pub(crate) nodes_expected: usize,
 }
 
@@ -100,7 +104,8 @@ impl Local {
         shards: Arc<dyn Shards>,
         asks: mpsc::Sender<Ask>,
     ) -> Result<Local, String> {
-        let random = getrandom::u64().map_err(|error| format!("no random numbers: {error}"))?;
+        let random = getrandom::u64()
+            .map_err(|error| format!("the system random number generator failed: {error}"))?;
         Ok(Local {
             secret: setup.secret.clone().unwrap_or_default(),
             setup,
@@ -134,7 +139,7 @@ impl Local {
         nonce
     }
 
-    /// What this node tells others of itself, with the address at which they reach it.
+    /// This node's details as advertised to peers, with the address at which they can reach it.
     pub(crate) fn introduction(&self) -> NodeInfo {
         let mut info = self.info.clone();
         let Surroundings { own_name, own_ip, .. } = &*lock(&self.surroundings);
@@ -153,12 +158,12 @@ impl Local {
         info
     }
 
-    /// Notes who answers at an address, and which of its own this node has used for that.
+    /// Records which node responded at `address`, and the source address of that connection.
     pub(crate) fn found(&self, address: &str, other: &Hello, own_ip: IpAddr) {
         let mut known = lock(&self.surroundings);
         known.nodes.insert(address.to_owned(), other.node);
         if other.process != self.process {
-            // One that leads out of this machine is better.
+            // Prefer a non-loopback address.
             if known.own_ip.is_none_or(|ip| ip.is_loopback()) {
                 known.own_ip = Some(own_ip);
             }
@@ -167,8 +172,8 @@ impl Local {
         }
     }
 
-    /// Where a node might be that is not at `address` any more: what `--peers` and `--join` name, without what
-    /// belongs to others.
+    /// Candidate addresses for a node that is no longer at `address`: those in `--peers` and
+    /// `--join` that are not known to belong to other nodes.
     pub(crate) fn other_addresses(&self, node: NodeId, address: &str) -> Vec<String> {
         let known = lock(&self.surroundings);
         let may_be = |other: &&String| {
@@ -178,7 +183,7 @@ impl Local {
         named.map(|address| bare(address).to_owned()).filter(|it| may_be(&it)).collect()
     }
 
-    /// The peer ports of members that may hear `node` although this one does not.
+    /// The peer addresses of members that may be able to relay to `node`.
     pub(crate) fn relays_to(&self, node: NodeId) -> Vec<String> {
         let Some(seat) = self.seat() else { return Vec::new() };
         if self.health(node).1 {
@@ -194,7 +199,7 @@ impl Local {
         others.filter_map(|state| self.address_of(state.info.member.node)).collect()
     }
 
-    /// Where a member's peer port is.
+    /// The address of a member's peer port.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         let cluster = self.seat()?.machine.cluster();
         let state = cluster.nodes.get(&node)?;
@@ -202,7 +207,7 @@ impl Local {
         Some(location.unwrap_or_else(|| state.info.peer_address.clone()))
     }
 
-    /// The greeting for a new connection.
+    /// The `Hello` for a new connection.
     pub(crate) fn hello(&self, purpose: Purpose) -> Hello {
         Hello {
             name: self.info.name.clone(),
@@ -224,7 +229,7 @@ impl Local {
         *lock(&self.seat) = seat;
     }
 
-    /// Notes the cluster that this node belongs to from now on, or 0 once it has forgotten everything.
+    /// Sets the id of this node's cluster, or 0 once its Raft state is erased.
     pub(crate) fn belong_to(&self, cluster: u128) {
         *lock(&self.cluster) = cluster;
     }
@@ -242,7 +247,7 @@ impl Local {
         }
     }
 
-    /// Forgets nodes that are no members any more, and closes the connections to them.
+    /// Drops the state and connections of nodes that are no longer members.
     pub(crate) fn keep_only(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
@@ -250,7 +255,7 @@ impl Local {
         lock(&self.given_up).retain(|&node| is_member(node));
     }
 
-    /// Notes where a node's peer port is.
+    /// Records the resolved address of a node's peer port.
     pub(crate) fn locate(&self, node: NodeId, location: SocketAddr) {
         lock(&self.contacts).entry(node).or_default().location = Some(location);
     }
@@ -259,13 +264,13 @@ impl Local {
         lock(&self.contacts).get(&node)?.location
     }
 
-    /// Notes what a member understands.
+    /// Records the features that a member supports.
     pub(crate) fn note_features(&self, member: Member, features: Features) {
         lock(&self.features).insert(member, features);
     }
 
-    /// Whether all these members are known to understand something. Members that this node has not been
-    /// linked with may not.
+    /// Whether all these members are known to support `required`. A member that has never had a
+    /// link to this node counts as not supporting it.
     pub(crate) fn all_know(
         &self,
         mut members: impl Iterator<Item = Member>,
@@ -278,18 +283,19 @@ impl Local {
         })
     }
 
-    /// Notes that a node has just sent something.
+    /// Records that a node has just sent something.
     pub(crate) fn heard_from(&self, node: NodeId) {
         lock(&self.contacts).entry(node).or_default().heard = Some(Instant::now());
         lock(&self.given_up).remove(&node);
     }
 
-    /// Notes that a leader has sent entries or a heartbeat.
+    /// Records that a leader has sent entries or a heartbeat.
     pub(crate) fn led(&self) {
         *lock(&self.led) = Some(Instant::now());
     }
 
-    /// Whether this node has had a leader within `patience`. Raft goes on believing in the last one.
+    /// Whether this node has had a live leader during the last `within`. Raft itself keeps
+    /// reporting the last known leader indefinitely.
     pub(crate) fn has_leader(&self, seat: &Seat, patience: Duration) -> bool {
         let metrics = seat.raft.metrics();
         let metrics = metrics.borrow();
@@ -300,13 +306,13 @@ impl Local {
         lock(&self.led).is_some_and(|led| led.elapsed() < patience)
     }
 
-    /// Notes what gossip says about a node.
+    /// Records whether gossip considers a node down.
     pub(crate) fn suspect(&self, node: NodeId, is_suspect: bool) {
         lock(&self.contacts).entry(node).or_default().is_suspect = is_suspect;
         self.suspicion.notify_one();
     }
 
-    /// When a node last sent something to this thread, and whether gossip calls it down.
+    /// When a node last contacted this thread, and whether gossip considers it down.
     pub(crate) fn health(&self, node: NodeId) -> (Option<Instant>, bool) {
         if node == self.node() {
             return (Some(Instant::now()), false);
@@ -315,8 +321,8 @@ impl Local {
         (contact.heard, contact.is_suspect)
     }
 
-    /// The nodes that gossip calls down while there is no leader. A leader knows better: gossip may take long to
-    /// notice that a node is back.
+    /// The nodes that gossip considers down, while there is no leader. With a leader the committed
+    /// state is more accurate, because gossip can be slow to notice a recovery.
     pub(crate) fn silent(&self, seat: &Seat) -> BTreeSet<NodeId> {
         if self.has_leader(seat, recovery::PATIENCE) {
             return BTreeSet::new();
@@ -326,7 +332,7 @@ impl Local {
         silent.map(|(node, _)| *node).collect()
     }
 
-    /// Takes the vote of a Raft node that stops for good.
+    /// Marks a Raft id as permanently stopped, so that it is removed from the voters.
     pub(crate) fn retire(&self, raft_id: u64) {
         lock(&self.retired).insert(raft_id);
     }
@@ -335,7 +341,7 @@ impl Local {
         lock(&self.retired).clone()
     }
 
-    /// Believes the operator that a node will never come back with its memory.
+    /// Accepts the operator's assertion that a node will never return with its Raft state.
     pub(crate) fn give_up(&self, node: NodeId) {
         lock(&self.given_up).insert(node);
     }
@@ -344,16 +350,16 @@ impl Local {
         lock(&self.given_up).contains(&node)
     }
 
-    /// Has changes committed, wherever the leader is.
+    /// Commits changes through the current leader.
     pub(crate) async fn commit(self: &Arc<Local>, changes: Vec<Change>) -> Result<(), String> {
         match self.lead(Order::Commit(changes), false).await {
             Response::Done => Ok(()),
             Response::Failed(reason) => Err(reason),
-            _ => Err("the leader's answer makes no sense".to_owned()),
+            _ => Err("unexpected response from the Raft leader".to_owned()),
         }
     }
 
-    /// Carries out an order if this node is the leader. Otherwise the leader gets it.
+    /// Executes a command if this node is the leader, and otherwise forwards it to the leader.
     pub(crate) async fn lead(self: &Arc<Local>, order: Order, passed_on: bool) -> Response {
         let failed = |reason: &str| Response::Failed(reason.to_owned());
         let Some(seat) = self.seat() else { return failed("this node has not joined yet") };
@@ -371,8 +377,8 @@ impl Local {
             response = peer.call(request) => response.unwrap_or_else(|error| {
                 Response::Failed(format!("the leader cannot be reached: {error}"))
             }),
-            () = tokio::time::sleep(COMMIT_TIMEOUT) => failed("the leader does not answer"),
-            // A stopped leader would hold up what the next one waits for.
+            () = tokio::time::sleep(COMMIT_TIMEOUT) => failed("the leader is not responding"),
+            // Fail early: waiting on a stalled leader would delay proposals that the new one needs.
             _ = metrics.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
                 failed("the leader has just changed")
             }
@@ -395,7 +401,9 @@ impl Seat {
         match timeout(COMMIT_TIMEOUT, self.raft.client_write(proposal)).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(error)) => Err(io::Error::other(error.to_string())),
-            Err(_) => Err(io::Error::other("too few nodes answer: the change is uncertain")),
+            Err(_) => Err(io::Error::other(
+                "too few nodes are reachable: the change may or may not be committed",
+            )),
         }
     }
 }
@@ -404,7 +412,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether an address begins with a name that other machines know, not with an IP address.
+/// Whether an address has a host name that other machines can resolve, rather than an IP address or
+/// `localhost`.
 fn is_name(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -416,7 +425,7 @@ pub(crate) fn wall_ms() -> u64 {
     since.map_or(0, |since| since.as_millis() as u64)
 }
 
-/// The address without what a URL has around it.
+/// Strips the URL scheme and trailing slashes from an address.
 pub(crate) fn bare(address: &str) -> &str {
     let bare = address.strip_prefix("http://").or(address.strip_prefix("https://"));
     bare.unwrap_or(address).trim_end_matches('/')

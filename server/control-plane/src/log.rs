@@ -1,4 +1,5 @@
-//! Raft's log, vote and snapshot: in memory, and in a file as well if the node has a data directory.
+//! Storage for the Raft log, vote and snapshot: in memory, and also in a file if the node has a
+//! data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -19,10 +20,11 @@ use velodrome_ring::NodeId;
 use super::journal::{self, Journal};
 use super::machine::{RaftNode, Types};
 
-/// The file is written anew when it is longer than this and than twice its last beginning.
+/// The file is compacted when it exceeds both this size and twice its size after the last
+/// compaction.
 const FILE_BYTES_MIN: usize = 4 << 20;
 
-/// The log. Clones share it.
+/// The Raft log. Clones share the same storage.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Arc<Mutex<Kept>>);
 
@@ -36,12 +38,12 @@ struct Kept {
     entries: BTreeMap<u64, Entry<Types>>,
     snapshot: Option<Snapshot<Types>>,
     journal: Option<Journal>,
-    /// Length of the file, and what it had when it was last written anew.
+    /// The current size of the file.
     file_bytes: usize,
     new_file_bytes: usize,
 }
 
-/// Whose log it is.
+/// Identifies the node, cluster and Raft id that a Raft log belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) node: NodeId,
@@ -49,28 +51,28 @@ pub(crate) struct Owner {
     pub(crate) raft_id: u64,
 }
 
-/// What the file consists of.
+/// A record in the journal file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record {
     Owner(Owner),
     Vote(Vote<u64>),
     Entry(Entry<Types>),
-    /// The entries from this one on are gone.
+    /// The entries from this index on were removed.
     Truncated(u64),
-    /// The entries up to this one are gone.
+    /// The entries up to and including this one were removed.
     Purged(LogId<u64>),
     Snapshot(SnapshotMeta<u64, RaftNode>, Vec<u8>),
 }
 
 impl Log {
-    /// An empty log for a node that has just got its Raft number.
+    /// An empty Raft log for a node that has just been assigned its Raft id.
     pub(crate) fn create(owner: Owner, folder: Option<&Path>) -> io::Result<Log> {
         let mut kept = Kept { owner, ..Kept::default() };
         kept.open(folder)?;
         Ok(Log(Arc::new(Mutex::new(kept))))
     }
 
-    /// The log that `node` has left in its data directory.
+    /// Loads the Raft log of `node` from its data directory.
     pub(crate) fn load(node: NodeId, folder: &Path) -> io::Result<Option<(Owner, Log)>> {
         let Some(records) = journal::read::<Record>(folder)? else { return Ok(None) };
         let mut kept = Kept::default();
@@ -82,26 +84,27 @@ impl Log {
         Ok(Some((kept.owner, Log(Arc::new(Mutex::new(kept))))))
     }
 
-    /// Removes the file: this Raft number is never used again.
+    /// Deletes the file. This Raft id is never used again.
     pub(crate) fn erase(&self) {
         if let Some(journal) = self.kept().journal.take() {
             journal.erase();
         }
     }
 
-    /// The last entry.
+    /// The id of the last entry.
     pub(crate) fn last(&self) -> Option<LogId<u64>> {
         self.kept().last()
     }
 
-    /// Makes this Raft node the only voter, though no majority has agreed on that. Only for a cluster
-    /// that has no other way to go on, and only while Raft does not run.
+    /// Makes this node the only voter without the agreement of a majority. Use only when the quorum
+    /// is permanently lost, and only while Raft is stopped.
     pub(crate) fn take_over(&self, nodes: BTreeMap<u64, RaftNode>) {
         let mut kept = self.kept();
         let Some(last) = kept.last() else { return };
         let raft_id = kept.owner.raft_id;
         let voted = kept.vote.map_or(0, |vote| vote.leader_id.term);
-        // A term of its own tells this entry from any other that a lost node may have had here.
+        // A new term distinguishes this entry from any that a lost node may have had at the same
+        // index.
         let term = voted.max(last.leader_id.term) + 1;
         let log_id = LogId::new(CommittedLeaderId::new(term, raft_id), last.index + 1);
         let membership = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
@@ -128,7 +131,7 @@ impl Kept {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    /// Does what a record says.
+    /// Applies a record to the in-memory state.
     fn take(&mut self, record: Record) {
         match record {
             Record::Owner(owner) => self.owner = owner,
@@ -145,7 +148,7 @@ impl Kept {
         }
     }
 
-    /// Does what these records say, and appends them to the file. `done` is called once they are there.
+    /// Applies these records and appends them to the file. `done` is called once they are durable.
     fn write(&mut self, records: Vec<Record>, done: Option<Done>) {
         let mut frames = Vec::new();
         if self.journal.is_some() {
@@ -173,7 +176,7 @@ impl Kept {
         Ok(())
     }
 
-    /// A file with only the present state.
+    /// The content of a compacted file: only the current state.
     fn content(&self) -> Vec<u8> {
         let mut frames = Vec::new();
         let mut add = |record| journal::frame(&mut frames, &record);
@@ -213,7 +216,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
         let (done, saved) = oneshot::channel();
-        // Raft waits for the vote below.
+        // The vote must be durable before this returns.
         let done: Done = Box::new(|outcome| _ = done.send(outcome));
         self.kept().write(vec![Record::Vote(*vote)], Some(done));
         let outcome = saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()));
@@ -228,7 +231,7 @@ impl RaftLogStorage<Types> for Log {
         &mut self,
         committed: Option<LogId<u64>>,
     ) -> Result<(), StorageError<u64>> {
-        // After a restart the leader tells it anew, so the file does without it.
+        // Not persisted: the leader sends the commit index again after a restart.
         self.kept().committed = committed;
         Ok(())
     }
@@ -279,7 +282,7 @@ mod tests {
 
     impl StoreBuilder<Types, Log, Machine, Option<TempDir>> for Fresh {
         async fn build(&self) -> Result<(Option<TempDir>, Log, Machine), StorageError<u64>> {
-            let folder = self.in_file.then(|| TempDir::new().expect("a folder"));
+            let folder = self.in_file.then(|| TempDir::new().expect("a temporary directory"));
             let path = folder.as_ref().map(TempDir::path);
             let log = Log::create(Owner::default(), path).expect("a file");
             let machine = Machine::new(LAYOUT, log.clone()).expect("an empty state");
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_accepts_log_and_state() {
+    fn passes_the_openraft_storage_suite() {
         Suite::test_all(Fresh { in_file: false }).expect("the suite passes in memory");
         Suite::test_all(Fresh { in_file: true }).expect("the suite passes with a file");
     }

@@ -1,4 +1,4 @@
-//! What Raft replicates: the `Cluster`, and under which number each node takes part in Raft.
+//! The Raft state machine: the `Cluster`, and each node's Raft id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -26,12 +26,12 @@ openraft::declare_raft_types!(
         Node = RaftNode,
 );
 
-/// An entry of Raft's log.
+/// The payload of a Raft log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) change: Change,
-    /// With `Change::Join`: the Raft number that the node has already. Otherwise it gets the index of
-    /// this entry, which no other node ever gets.
+    /// With `Change::Join`: the node's existing Raft id. If `None`, its id is the index of this
+    /// entry, which is unique.
     pub(crate) raft_id: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ impl From<Change> for Proposal {
     }
 }
 
-/// How Raft finds a node.
+/// A node's id and address, as stored in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RaftNode {
     pub(crate) node: NodeId,
@@ -52,7 +52,7 @@ pub(crate) struct RaftNode {
 #[derive(Clone)]
 pub(crate) struct Machine {
     state: Arc<Mutex<State>>,
-    /// Counts what shards have to hear of.
+    /// Counts the changes that shards must be notified of.
     changes: Arc<watch::Sender<u64>>,
 }
 
@@ -61,14 +61,14 @@ struct State {
     membership: StoredMembership<u64, RaftNode>,
     cluster: Arc<Cluster>,
     raft_ids: BTreeMap<NodeId, u64>,
-    /// Nodes that were told to leave and have done so. They stay out until somebody wants them back.
+    /// Decommissioned nodes. They cannot rejoin until `Change::Stay` readmits them.
     left: BTreeSet<NodeId>,
-    /// Keeps the snapshots.
+    /// Stores the snapshots.
     log: Log,
 }
 
 impl Machine {
-    /// The state of the log's last snapshot.
+    /// Restores the state from the Raft log's latest snapshot.
     pub(crate) fn new(layout: Layout, log: Log) -> postcard::Result<Machine> {
         let snapshot = log.snapshot();
         let mut state = State {
@@ -86,22 +86,22 @@ impl Machine {
         Ok(Machine { state: Arc::new(Mutex::new(state)), changes })
     }
 
-    /// The cluster as it is now.
+    /// The current cluster state.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         self.state().cluster.clone()
     }
 
-    /// The Raft numbers of the members.
+    /// The Raft ids of the members.
     pub(crate) fn raft_ids(&self) -> BTreeMap<NodeId, u64> {
         self.state().raft_ids.clone()
     }
 
-    /// Whether a node was told to leave, and has done so.
+    /// Whether a node has been decommissioned.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
         self.state().left.contains(&node)
     }
 
-    /// The nodes that vote, whatever change of the voters is under way.
+    /// The nodes that are voters in every configuration of the joint consensus.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
         let state = self.state();
         let membership = state.membership.membership();
@@ -110,7 +110,7 @@ impl Machine {
         nodes.map(|(_, at)| at.node).collect()
     }
 
-    /// Notices each change.
+    /// Subscribes to changes of the cluster state.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -153,7 +153,7 @@ impl State {
             }
             self.raft_ids.insert(info.member.node, raft_id.unwrap_or(entry.log_id.index));
         }
-        // This copies the cluster if a shard still looks at the state before.
+        // Copy-on-write: clones the state if a shard still references the previous one.
         let cluster = Arc::make_mut(&mut self.cluster);
         match &change {
             Change::Forget(node) if cluster.nodes.get(node).is_some_and(|it| it.is_leaving) => {
@@ -169,7 +169,8 @@ impl State {
     }
 }
 
-/// Reads what a later release has added to snapshots. Earlier ones end before it, and read no further.
+/// Reads a field that a later release appended to snapshots. Older snapshots end before it, and
+/// older releases ignore it.
 fn read_later<'a, T: Default + Deserialize<'a>>(rest: &'a [u8]) -> postcard::Result<(T, &'a [u8])> {
     if rest.is_empty() { Ok((T::default(), rest)) } else { postcard::take_from_bytes(rest) }
 }
@@ -240,7 +241,8 @@ impl RaftSnapshotBuilder<Types> for Machine {
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.membership.clone(),
-            // The state after an entry is the same on every node, so the entry names the snapshot.
+            // The state after an entry is the same on every node, so the entry's id identifies the
+            // snapshot.
             snapshot_id: state.applied.map_or_else(String::new, |applied| applied.to_string()),
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) };

@@ -1,5 +1,5 @@
-//! What control threads ask of each other, and how it is put into bytes. How to add to it stands in
-//! `mail/features.rs`.
+//! The RPC messages between control threads, and their framing. See `features.rs` for how to add
+//! one.
 
 use std::io;
 
@@ -17,29 +17,30 @@ use velodrome_ring::replication::Member;
 use super::handshake::Process;
 use super::machine::Types;
 
-/// The beginning of the answer to a node that may not come back yet.
+/// The prefix of the error for a decommissioned node that tries to rejoin. Other nodes match on it,
+/// so it must not change.
 pub(crate) const HAS_LEFT: &str = "it was told to leave";
 
-/// Longest message. A snapshot of the largest cluster fits.
+/// Maximum message size, enough for a snapshot of the largest cluster.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// A request to another control thread.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// For the Raft node `to` of `cluster`. Both are checked, since a node that lost its memory keeps
-    /// its address but is another Raft node, perhaps even of another cluster.
+    /// For Raft node `to` of `cluster`. Both are checked, because a node that lost its Raft state
+    /// keeps its address but has a new Raft id, possibly in another cluster.
     Raft { cluster: u128, to: u64, rpc: Rpc },
-    /// For the leader. A node that is not the leader passes the request on, but only once.
+    /// For the leader. Any other node forwards the request, but only once.
     Lead { order: Order, passed_on: bool },
-    /// Asks the node that connects links to open this one again.
+    /// Asks the initiator of a link to reopen it.
     LinkLost { from: Member, link: u16 },
-    /// A node without a leader asks whether others have one.
+    /// Sent by a node without a leader, to query whether the receiver has one.
     State { asker: Member },
-    /// The leader asks how long each group has kept the node busy.
+    /// Sent by the leader, to query each group's CPU time.
     Costs,
-    /// What the sender has counted, from `Shards::figures`.
+    /// The sender's metrics, from `Shards::metrics`.
     Figures(Vec<u8>),
-    /// Is answered when the users and functions of this revision of the cluster are in effect.
+    /// The response is sent once the users and functions of this cluster revision are in effect.
     CatchUp { revision: u64 },
 }
 
@@ -51,26 +52,26 @@ pub(crate) enum Rpc {
     Snapshot(InstallSnapshotRequest<Types>),
 }
 
-/// What only the leader can do.
+/// A command that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Let this node join. If it still has its log, it keeps its Raft number.
+    /// Admit this node. If it still has its Raft log, it keeps its Raft id.
     Join { info: NodeInfo, process: Process, raft_id: Option<u64> },
     /// Commit these changes, in this order.
     Commit(Vec<Change>),
-    /// The Raft node stops for good: go on without its vote.
+    /// This Raft node is stopping permanently: remove it from the voters.
     Retire { raft_id: u64 },
 }
 
-/// Answers a `Request`.
+/// The response to a `Request`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Append(AppendEntriesResponse<u64>),
     Vote(VoteResponse<u64>),
     Snapshot(InstallSnapshotResponse<u64>),
-    /// The sender has to begin the snapshot again.
+    /// The sender must restart the snapshot transfer.
     SnapshotMismatch(openraft::error::SnapshotMismatch),
-    /// The order was carried out.
+    /// The request succeeded.
     Done,
     /// The node has joined.
     Joined {
@@ -80,21 +81,21 @@ pub(crate) enum Response {
     },
     /// Another running node has the same name.
     NameTaken,
-    /// Answers `Request::State`.
+    /// Response to `Request::State`.
     State {
         last_log: Option<LogId<u64>>,
         has_leader: bool,
         knows_asker: bool,
     },
-    /// It did not work this time.
+    /// The request failed, and may be retried.
     Failed(String),
-    /// Answers `Request::Costs`: microseconds since the start, by group.
+    /// Response to `Request::Costs`: CPU microseconds since startup, by group.
     Costs(Vec<u64>),
-    /// Answers `Request::Figures`.
+    /// Response to `Request::Metrics`.
     Noted,
 }
 
-/// A message with its length before it. `id` connects a response with its request.
+/// Encodes a length-prefixed message. `id` correlates a response with its request.
 pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
     let frame = postcard::to_extend(&(id, message), vec![0; 4]);
     let mut frame = frame.map_err(io::Error::other)?;
@@ -112,7 +113,7 @@ pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -
     stream.flush().await
 }
 
-/// Receives a message. The buffer grows with what arrives, not with what was announced.
+/// Receives a message. The buffer grows with the bytes received, not with the announced length.
 pub(crate) async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(u64, T)> {

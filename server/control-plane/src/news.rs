@@ -1,4 +1,4 @@
-//! What the control thread and the shards tell each other.
+//! Messages between the control thread and the shards.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,38 +11,37 @@ use velodrome_ring::replication::{Member, Proposal};
 
 use crate::features::Features;
 
-/// What the control thread tells a shard.
+/// An event that the control thread sends to a shard.
 #[derive(Debug)]
 pub enum News {
-    /// The configuration has changed. Sent to every shard.
+    /// The cluster state has changed. Sent to every shard.
     Cluster {
-        /// What holds from now on.
+        /// The new state.
         cluster: Arc<Cluster>,
         /// This node.
         me: Member,
     },
-    /// A connection to another node is open and authenticated. From now on it carries the shards' own
-    /// messages, in both directions.
+    /// A link to another node is open and authenticated. The shard owns it from now on.
     Link {
         /// The other node.
         peer: Member,
         /// The connection's number.
         link: u16,
-        /// What the other node understands.
+        /// The features that the other node supports.
         features: Features,
         /// The connection.
         socket: OwnedFd,
-        /// Encrypts it.
+        /// Its TLS session, if any.
         session: Option<Box<rustls::Connection>>,
     },
 }
 
-/// What a shard tells the control thread.
+/// A request that a shard sends to the control thread.
 #[derive(Debug)]
 pub enum Ask {
-    /// Commit these commands, each for a group. They may get lost: the shard repeats them.
+    /// Commit these proposals, each for one group. Best-effort: the shard resends them.
     Propose(Vec<(u16, Proposal)>),
-    /// A connection to another node has ended: open it again.
+    /// A link to another node has closed: reopen it.
     LinkLost {
         /// The other node.
         peer: Member,
@@ -51,35 +50,35 @@ pub enum Ask {
     },
 }
 
-/// What an operator may ask of the cluster. Nodes are given by name or identity.
+/// An administrative operation on the cluster. Nodes are specified by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Nodes, their health and the progress of moves, as JSON.
+    /// Nodes, their health and the progress of migrations, as JSON.
     Status,
-    /// The node hands its primaries over to other copies.
+    /// The node hands its primaries over to other replicas.
     Failover {
-        /// Which one.
+        /// The node's name or id.
         node: String,
     },
-    /// The node gives all its groups away and leaves.
+    /// Decommissions the node: its groups migrate away, then it leaves.
     Leave {
-        /// Which one.
+        /// The node's name or id.
         node: String,
-        /// Only say what would go where.
+        /// Only report which nodes would receive its groups.
         dry_run: bool,
     },
-    /// The node does not leave after all.
+    /// Cancels a leave, or readmits a node that has left.
     Stay {
-        /// Which one.
+        /// The node's name or id.
         node: String,
     },
-    /// The node is gone for good.
+    /// Removes a permanently lost node.
     Forget {
-        /// Which one.
+        /// The node's name or id.
         node: String,
     },
-    /// Changes the users, or reads or writes their file.
+    /// Changes the ACL users, or loads or saves the ACL file.
     Users(Edit),
-    /// Changes functions or scripts, and then answers this.
+    /// Changes functions or scripts, and returns the given reply on success.
     Teach(Lesson, Done),
 }

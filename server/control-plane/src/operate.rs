@@ -1,4 +1,4 @@
-//! What an operator asks of the cluster.
+//! Executes administrative operations on the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::features::Features;
 use crate::news::Operation;
 use crate::status::{Council, WAITING, seen, status, without};
 
-/// Attempts to change the users while other nodes change them as well.
+/// Maximum compare-and-set attempts when other nodes change the users concurrently.
 const USERS_TRIES_MAX: usize = 10;
-/// How long this node may take to hear of a change that it has made.
+/// How long to wait for a committed change to be applied on this node.
 const HEAR_WITHIN: Duration = Duration::from_secs(2);
-const UNHEARD: &str = "the change is made, but this node has not heard of it yet";
+const UNHEARD: &str = "the change is committed, but this node has not applied it yet";
 
-/// Carries out an operation. An error says what to do.
+/// Executes an operation. An error states the fix.
 pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done, String> {
     let seat = local.seat().ok_or(WAITING)?;
     let cluster = seat.machine.cluster();
@@ -42,10 +42,12 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
             let node = find(&cluster, &node)?;
             let (member, name) = (node.info.member, &node.info.name);
             if !can_yield(&cluster, member) {
-                return Err(format!("no other node has live copies of what {name} serves"));
+                return Err(format!(
+                    "no other node has live replicas of the groups that {name} serves"
+                ));
             }
             local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
-            format!("node {name} hands over, and takes part again after a minute")
+            format!("node {name} hands over its primaries, and gets them back after a minute")
         }
         Operation::Leave { node, dry_run } => {
             let node = find(&cluster, &node)?;
@@ -54,7 +56,7 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
             }
             let (leaver, memory_of) = (node.info.member.node, |it| local.shards.memory_of(it));
             if memory_of(local.node()).is_some() {
-                // The latest figures of the other nodes may lack a second of writes.
+                // The other nodes' latest metrics may miss up to a second of writes.
                 tokio::time::sleep(figures::PERIOD + figures::PERIOD / 4).await;
                 capacity::check_leave(&cluster, leaver, memory_of)?;
             }
@@ -62,11 +64,11 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
                 return Ok(Done::Text(without(&cluster, node)));
             }
             local.commit(vec![Change::Leave(leaver)]).await?;
-            format!("node {} gives its groups away and then leaves", node.info.name)
+            format!("node {} migrates its groups away and then leaves", node.info.name)
         }
         Operation::Stay { node } if seat.machine.has_left(NodeId::of_name(&node)) => {
             local.commit(vec![Change::Stay(NodeId::of_name(&node))]).await?;
-            format!("node {node} may come back: start it if it does not run")
+            format!("node {node} may rejoin: start it if it is not running")
         }
         Operation::Stay { node } => {
             let node = find(&cluster, &node)?;
@@ -82,12 +84,12 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
             if !state.is_down && !local.health(node).1 {
                 return Err(format!("node {name} is running: let it leave, or stop it first"));
             }
-            // A leader may just have lost the others, too.
+            // The leader may have just lost its quorum, so the commit can still fail.
             if has_leader && local.commit(vec![Change::Forget(node)]).await.is_ok() {
                 format!("node {name} is no longer a member")
             } else {
                 local.give_up(node);
-                format!("the other nodes go on without {name} if they can")
+                format!("the remaining nodes will recover without {name} if they can")
             }
         }
         Operation::Users(edit) => return change_users(local, &seat, edit).await,
@@ -96,18 +98,19 @@ pub(crate) async fn run(local: &Arc<Local>, operation: Operation) -> Result<Done
     Ok(Done::Text(told))
 }
 
-/// Refuses what some member may not know.
+/// Fails unless every member is known to support `feature`.
 fn require(local: &Local, seat: &Seat, feature: Features, what: &str) -> Result<(), String> {
     let cluster = seat.machine.cluster();
     let is_known = local.all_know(cluster.nodes.values().map(|node| node.info.member), feature);
     is_known.then_some(()).ok_or_else(|| {
         format!(
-            "some nodes know no {what} yet: update them, and wait until all nodes are connected"
+            "some nodes do not support {what} yet: upgrade them, and wait until all nodes are \
+             connected"
         )
     })
 }
 
-/// Changes the users of all nodes. Those that are up have them when the answer leaves.
+/// Changes the ACL users cluster-wide. Live nodes have applied the change when this returns.
 async fn change_users(local: &Arc<Local>, seat: &Seat, edit: Edit) -> Result<Done, String> {
     let store = local.setup.users.clone();
     if edit == Edit::Save {
@@ -122,10 +125,10 @@ async fn change_users(local: &Arc<Local>, seat: &Seat, edit: Edit) -> Result<Don
         store.follow(&seat.machine.cluster().users);
         let mut users = Users::clone(&store.get());
         let done = users.edit(&edit, &file)?;
-        // Whoever does not know the rule would take all rights from its user.
+        // A node that does not support the rule would revoke all of the user's permissions.
         let has_rates = |users: &Users| users.iter().any(|user| user.rate.is_some());
         if has_rates(&users) && !has_rates(&store.get()) {
-            require(local, seat, Features::RATES, "rule rate=")?;
+            require(local, seat, Features::RATES, "the rule rate=")?;
         }
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
@@ -140,10 +143,11 @@ async fn change_users(local: &Arc<Local>, seat: &Seat, edit: Edit) -> Result<Don
             return Ok(done);
         }
     }
-    Err("other nodes change the users all the time: try again".to_owned())
+    Err("too many concurrent changes to the users on other nodes: try again".to_owned())
 }
 
-/// Changes the functions or scripts of all nodes. Those that are up have them when the answer leaves.
+/// Changes the functions or scripts cluster-wide. Live nodes have applied the change when this
+/// returns.
 async fn teach(local: &Arc<Local>, seat: &Seat, lesson: Lesson) -> Result<(), String> {
     let _keeping = match lesson {
         Lesson::Keep { .. } => Some(local.keeping_scripts.read().await),
@@ -169,7 +173,7 @@ async fn teach(local: &Arc<Local>, seat: &Seat, lesson: Lesson) -> Result<(), St
     Ok(())
 }
 
-/// Whether a node is primary of a group that another copy could take.
+/// Whether a node is the primary of a group that another live replica could serve.
 pub(crate) fn can_yield(cluster: &Cluster, member: Member) -> bool {
     let can_serve = |copy: &Member| {
         let state = cluster.nodes.get(&copy.node).filter(|state| state.info.member == *copy);

@@ -1,4 +1,4 @@
-//! The connection on which this node asks another one.
+//! The RPC client for another node's control thread.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,21 +19,22 @@ use super::local::Local;
 use super::message::{self, Request, Response};
 use super::reach::{HEAD_START, Reached, reach};
 
-/// Most requests that wait for one node. Further ones fail.
+/// Maximum requests queued for one node. Further ones fail.
 const REQUESTS_MAX: usize = 256;
-/// How long a connection may take until its handshake is done.
+/// The timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long sent bytes may stay unacknowledged before the connection counts as broken. Another way is tried then.
+/// The TCP user timeout: how long sent bytes may stay unacknowledged before the connection counts
+/// as broken and another route is tried.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(1);
-/// Bytes that the kernel takes before it can send them. All that follows waits behind them.
+/// `TCP_NOTSENT_LOWAT`: limits the unsent bytes in the kernel, which delay everything behind them.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// How long no new connection is tried after a failure.
+/// The delay before reconnecting after a failure.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a conversation over a third node lasts, before the usual way is tried again.
+/// How long a relayed connection is used before a direct one is tried again.
 const RELAYED_MAX: Duration = Duration::from_secs(30);
 
-/// Another control thread. It is connected when the first request goes out, and again after
-/// failures. Giving up on a request leaves the connection open.
+/// A client for another control thread. It connects on the first request and reconnects after
+/// failures. Cancelling a request leaves the connection open.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) address: String,
@@ -45,7 +46,7 @@ struct Call {
     answer: oneshot::Sender<Response>,
 }
 
-/// Requests that wait for their answers.
+/// Requests that await their responses, by id.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
 
 impl Peer {
@@ -55,16 +56,16 @@ impl Peer {
         Peer { address, calls }
     }
 
-    /// Sends a request and waits for the answer.
+    /// Sends a request and waits for the response.
     pub(crate) async fn call(&self, request: Request) -> io::Result<Response> {
         let (answer, answered) = oneshot::channel();
-        let full = |_| io::Error::other("too many requests wait for this node");
+        let full = |_| io::Error::other("too many requests are queued for this node");
         self.calls.try_send(Call { request, answer }).map_err(full)?;
         answered.await.map_err(|_| io::Error::other(format!("no connection to {}", self.address)))
     }
 }
 
-/// Opens a connection to `address` and does the handshake.
+/// Opens a connection to `address` and performs the handshake.
 pub(crate) async fn connect(
     local: &Local,
     address: &str,
@@ -78,11 +79,11 @@ pub(crate) async fn connect(
         local.found(address, &other, own.ip());
         Ok((stream, other))
     };
-    let slow = |_| Refusal::Broken("it does not answer".to_owned());
+    let slow = |_| Refusal::Broken("it is not responding".to_owned());
     timeout(CONNECT_TIMEOUT, handshake).await.map_err(slow)?
 }
 
-/// Does the handshake on a new connection.
+/// Performs the TLS and cluster handshakes on a new connection.
 pub(crate) async fn greet(
     local: &Local,
     stream: TcpStream,
@@ -94,16 +95,16 @@ pub(crate) async fn greet(
     Ok((stream, other))
 }
 
-/// Sets what all connections between nodes need.
+/// Sets the socket options for all connections between nodes.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    // Without this, a connection that was cut off for 10 s needs as long again to notice that it is
-    // whole.
+    // Without this, TCP's retransmission backoff makes a connection that was partitioned for 10 s
+    // take as long again to recover.
     SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
 }
 
-/// Runs until all handles of the peer are gone.
+/// Runs until all handles of the peer are dropped.
 async fn keep_connected(
     local: Arc<Local>,
     node: NodeId,
@@ -123,7 +124,7 @@ async fn keep_connected(
                 }
             }
             Err(refusal) => {
-                // The same reason is told once.
+                // Log each distinct error once.
                 if refusal.is_lasting() && refused.as_ref() != Some(&refusal) {
                     tracing::error!("node {address} cannot be used: {refusal}");
                 }
@@ -131,12 +132,13 @@ async fn keep_connected(
             }
         }
         let pause = Instant::now() + RECONNECT_PAUSE;
-        // What was asked meanwhile fails at once instead of waiting for the next attempt.
+        // Fail requests during the delay immediately, instead of queueing them for the next
+        // attempt.
         while let Ok(Some(_)) = tokio::time::timeout_at(pause, calls.recv()).await {}
     }
 }
 
-/// Sends requests until the connection breaks or nobody is left to send any.
+/// Sends requests until the connection breaks or all handles are dropped.
 async fn converse(
     local: &Arc<Local>,
     node: NodeId,
@@ -155,7 +157,7 @@ async fn converse(
                     local.heard_from(node);
                 }
                 let asker = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-                // Nobody waits any more if the request took too long.
+                // The requester is gone if the request timed out.
                 asker.map(|asker| asker.send(response));
             }
         }

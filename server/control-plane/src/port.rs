@@ -1,4 +1,4 @@
-//! The peer port: other nodes' requests and links arrive here.
+//! The peer port, which accepts RPC connections and links from other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +18,16 @@ use super::peer::prepare;
 use super::{links, raft, recovery, relay};
 use crate::news::Ask;
 
-/// Most connections that are in their handshake or carry requests. Further ones are closed.
+/// Maximum connections that are in their handshake or carry requests. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1024;
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most requests of one connection that are worked on at the same time.
+/// Maximum concurrent requests per connection.
 const REQUESTS_MAX: usize = 64;
-/// Pause after the system could not accept a connection, for example for want of descriptors.
+/// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections for ever.
+/// Accepts connections until the task is cancelled.
 pub(crate) async fn serve(local: Arc<Local>, listener: TcpListener) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -37,7 +37,7 @@ pub(crate) async fn serve(local: Arc<Local>, listener: TcpListener) {
                 tokio::spawn(welcome(local.clone(), stream, permit));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection of another node could not be accepted");
+                tracing::warn!(%error, "could not accept a connection on the peer port");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -51,7 +51,7 @@ async fn welcome(local: Arc<Local>, stream: TcpStream, permit: OwnedSemaphorePer
         && first[0] == relay::MARK
     {
         if let Err(error) = relay::serve(&local, stream).await {
-            tracing::debug!(from, %error, "nothing is passed on");
+            tracing::debug!(from, %error, "relay failed");
         }
         return drop(permit);
     }
@@ -71,15 +71,15 @@ async fn welcome(local: Arc<Local>, stream: TcpStream, permit: OwnedSemaphorePer
             links::hand_over(&local, (from, features), number, stream);
         }
         Ok(Err(refusal)) if refusal.is_lasting() => {
-            tracing::warn!("a node at {from} was refused: {refusal}");
+            tracing::warn!("rejected a node at {from}: {refusal}");
         }
-        Ok(Err(refusal)) => tracing::debug!(from, %refusal, "no handshake"),
-        Err(_) => tracing::debug!(from, "the handshake took too long"),
+        Ok(Err(refusal)) => tracing::debug!(from, %refusal, "handshake failed"),
+        Err(_) => tracing::debug!(from, "handshake timed out"),
     }
     drop(permit);
 }
 
-/// Links are accepted between the current lives of two members.
+/// Accepts a link only between the current incarnations of two members.
 fn judge(local: &Local, other: &Hello) -> Result<(), Refusal> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
     let seat = local.seat().filter(|seat| seat.member == to).ok_or(Refusal::NotYet)?;
@@ -88,7 +88,7 @@ fn judge(local: &Local, other: &Hello) -> Result<(), Refusal> {
     known.filter(|_| from.node == other.node).map(|_| ()).ok_or(Refusal::NotYet)
 }
 
-/// Answers requests until the connection ends.
+/// Serves requests until the connection closes.
 async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
     let (incoming, outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
@@ -103,7 +103,7 @@ async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
         tokio::spawn(async move {
             let response = answer(&local, node, request).await;
             if let Ok(frame) = message::encode(id, &response) {
-                // If this fails, the connection has ended and the loop above as well.
+                // If this fails, the connection has closed, which also ends the loop above.
                 let _ = message::send(&mut *outgoing.lock().await, &frame).await;
             }
             drop(permit);
@@ -121,7 +121,7 @@ async fn answer(local: &Arc<Local>, sender: NodeId, request: Request) -> Respons
                 }
                 response
             }
-            _ => Response::Failed("it is another Raft node now".to_owned()),
+            _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
         Request::Lead { order, passed_on } => local.lead(order, passed_on).await,
         Request::State { asker } => match local.seat() {
@@ -135,7 +135,7 @@ async fn answer(local: &Arc<Local>, sender: NodeId, request: Request) -> Respons
             Response::Noted
         }
         Request::LinkLost { from, link } => {
-            // Both shards may report the same loss, so this one may get lost.
+            // Dropping is safe: the shards at both ends may report the same loss.
             let _ = local.asks.try_send(Ask::LinkLost { peer: from, link });
             Response::Done
         }

@@ -1,7 +1,8 @@
-//! The functions and scripts that a node knows.
+//! A node's store of function libraries and scripts.
 //!
-//! On a node alone they are in the file `functions.snapshot` of its data directory: backups of snapshots have it, too. In a
-//! cluster all nodes know the same ones, and `cluster.log` has them.
+//! A standalone node persists them in `functions.snapshot` in its data directory, so that backups
+//! of the snapshots include them. In a cluster they are replicated through Raft and persisted in
+//! `cluster.log`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,22 +16,22 @@ use super::journal;
 
 const FILE: &str = "functions.snapshot";
 
-/// The latest ones, for all threads.
+/// The current function libraries and scripts, shared by all threads.
 #[derive(Debug, Default)]
 pub struct LatestPrograms {
     programs: Mutex<Arc<Programs>>,
-    /// Rises with each change.
+    /// Incremented by each change.
     version: AtomicU64,
     file: Option<PathBuf>,
-    /// Whoever changes them holds it until they are on the disk. Nobody waits for it who only reads them.
+    /// Held by a writer until its change is durable. Readers never take it.
     writer: Mutex<()>,
 }
 
 impl LatestPrograms {
-    /// What a node knows that starts.
+    /// Loads the store at startup.
     ///
     /// # Errors
-    /// Says what is wrong with the file.
+    /// Returns a message if the file is unreadable or corrupt.
     pub fn load(folder: Option<&Path>) -> Result<Self, String> {
         let Some(file) = folder.map(|folder| folder.join(FILE)) else { return Ok(Self::default()) };
         let shown = file.display();
@@ -47,21 +48,21 @@ impl LatestPrograms {
         Ok(Self { programs, version: AtomicU64::new(1), file: Some(file), ..Self::default() })
     }
 
-    /// Which version the latest is.
+    /// The current version, for cheap change detection.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// All as they are now.
+    /// A snapshot of the current contents.
     pub fn get(&self) -> Arc<Programs> {
         self.programs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Makes a change on a node alone. It is on the disk then, if there is one.
+    /// Applies a change on a standalone node, and persists it if there is a data directory.
     ///
     /// # Errors
-    /// Says why not. Then nothing has changed.
+    /// Returns the message for the client. Nothing has changed in that case.
     pub fn learn(&self, lesson: Lesson) -> Result<(), String> {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         let mut programs = Programs::clone(&self.get());
@@ -73,7 +74,7 @@ impl LatestPrograms {
         Ok(())
     }
 
-    /// Takes what the cluster knows.
+    /// Adopts the cluster's functions and scripts.
     pub fn follow(&self, programs: &Programs) {
         if *self.get() != *programs {
             self.put(programs.clone());
@@ -86,7 +87,7 @@ impl LatestPrograms {
     }
 }
 
-/// Writes all or nothing.
+/// Replaces the file atomically.
 fn save(path: &Path, programs: &Programs) -> io::Result<()> {
     let mut content = Vec::new();
     journal::frame(&mut content, programs);
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_learnt_is_there_after_a_restart() {
+    fn changes_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let latest = LatestPrograms::load(Some(folder.path())).unwrap();
         let libraries = BTreeMap::from([("lib".to_owned(), b"text".to_vec())]);

@@ -1,4 +1,4 @@
-//! Raft's settings, and its messages to other nodes.
+//! Raft's settings and network layer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,13 @@ use super::log::Log;
 use super::machine::{Machine, RaftNode, Types};
 use super::message::{Request, Response, Rpc};
 
-/// The leader's heartbeat, and the fastest timer of the whole control thread.
+/// The leader's heartbeat interval, which is the control thread's shortest periodic timer.
 const HEARTBEAT_MS: u64 = 100;
-/// Followers that hear nothing for a random time in this range start an election.
+/// The range of the randomised election timeout.
 const ELECTION_MS: std::ops::Range<u64> = 300..600;
-/// How long Raft leaves a node alone that could not be reached. The default of 500 ms would delay
-/// elections and the return of nodes.
+/// Raft's backoff for an unreachable node. The default of 500 ms would delay elections and rejoins.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
-/// A snapshot replaces this many entries of the log.
+/// A snapshot is taken after this many Raft log entries.
 const ENTRIES_PER_SNAPSHOT: u64 = 500;
 
 type Error<E = openraft::error::Infallible> = RPCError<u64, RaftNode, RaftError<u64, E>>;
@@ -53,7 +52,7 @@ pub(crate) async fn start(
     raft.map_err(|error| format!("Raft could not start: {error}"))
 }
 
-/// Answers a message of another node's Raft.
+/// Handles a Raft RPC from another node.
 pub(crate) async fn answer(seat: &Seat, rpc: Rpc) -> Response {
     let failed = |error: String| Response::Failed(error);
     match rpc {
@@ -113,7 +112,7 @@ fn unreachable<E: std::error::Error>(error: std::io::Error) -> Error<E> {
 }
 
 fn nonsense<E: std::error::Error>() -> Error<E> {
-    RPCError::Network(NetworkError::new(&std::io::Error::other("the answer makes no sense")))
+    RPCError::Network(NetworkError::new(&std::io::Error::other("unexpected response type")))
 }
 
 impl RaftNetwork<Types> for Line {

@@ -1,8 +1,8 @@
-//! Ways to another node.
+//! Connects to another node, with fallbacks.
 //!
-//! Usually that is its address. If nobody answers there, the node may have come back with another address, which one of
-//! the names in `--peers` has now. Or the two do not hear each other, but a third node hears both and passes on what
-//! they say.
+//! The node's known address is tried first. If it does not respond, the node may have restarted
+//! with a new IP address, to which one of the names in `--peers` now resolves. Or there is a
+//! partial partition, and a third node can relay the connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::local::Local;
 use super::peer::{connect, greet};
 use super::relay;
 
-/// How long the usual way may take before the others are tried, too.
+/// How long the direct attempt runs before the fallbacks start in parallel.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(300);
-/// Most nodes that are asked to pass something on.
+/// Maximum number of relays to try.
 const RELAYS_MAX: usize = 2;
 
 /// A connection to another node.
 pub(crate) struct Reached {
     pub(crate) stream: PeerStream,
     pub(crate) hello: Hello,
-    /// A third node passes everything on.
+    /// The connection goes through a third node.
     pub(crate) is_relayed: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn reach(
             Some(Ok(Ok(reached))) => return Ok(reached),
             Some(Ok(Err(refusal))) => {
                 let refusal = first_refusal.get_or_insert(refusal);
-                // The node itself has refused.
+                // The node itself rejected the connection, so other routes would not help.
                 if !matches!(refusal, Refusal::Broken(_)) {
                     return Err(refusal.clone());
                 }
@@ -72,7 +72,7 @@ pub(crate) async fn reach(
             }
         }
         if ways.is_empty() {
-            let nobody = || Refusal::Broken("it does not answer".to_owned());
+            let nobody = || Refusal::Broken("it is not responding".to_owned());
             return Err(first_refusal.unwrap_or_else(nobody));
         }
     }

@@ -1,9 +1,10 @@
-//! What a node does when it has heard of no leader for a while.
+//! Recovery when a node has had no Raft leader for a while.
 //!
-//! If the others have a leader but do not know this node any more, it joins anew. If so many voters came
-//! back without their memory that the rest can never elect a leader, the survivors go on without them.
-//! Their votes will never be heard again, since Raft numbers are not given twice. So the survivors only
-//! have to agree on one of them: all must answer, and the one with the longest log continues it alone.
+//! If the other nodes have a leader but no longer list this node, it rejoins as a new member. If so
+//! many voters restarted without their Raft state that the rest can never elect a leader, the
+//! survivors force a new quorum. That is safe because Raft ids are never reused, so the lost voters
+//! cannot vote again. The survivors only have to agree on one node: all must respond, and the one
+//! with the most up-to-date Raft log continues it as the only voter.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,26 +21,26 @@ use super::machine::RaftNode;
 use super::message::{Request, Response};
 use super::reach::{HEAD_START, Reached, reach};
 
-/// Elections take up to 1.2 s, so after this time something is wrong.
+/// How long a node may be leaderless before recovery starts. Elections take up to 1.2 s.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Keeps a Raft that ends again and again from taking the whole thread.
+/// Keeps a crash-looping Raft from monopolising the thread.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a node without a leader has to do.
+/// How a node without a leader recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
-    /// Join anew: this node is no member any more.
+    /// This node is no longer a member: rejoin as a new one.
     Join,
-    /// Go on without the voters that lost their memory.
+    /// Continue without the voters that lost their Raft state.
     Continue,
-    /// Raft has ended by itself: start it again.
+    /// Raft has stopped unexpectedly: restart it.
     Restart,
 }
 
-/// Another node's view.
+/// The result of querying a peer.
 enum View {
-    /// It runs, but without memory of the cluster.
+    /// It is running, but has no Raft state.
     Blank,
     Member {
         last_log: Option<LogId<u64>>,
@@ -49,11 +50,11 @@ enum View {
     Silent,
 }
 
-/// Returns once this node cannot go on as it is.
+/// Returns once this node needs recovery.
 pub(crate) async fn needed(local: &Arc<Local>, seat: &Seat) -> Remedy {
     let mut metrics = seat.raft.metrics();
     loop {
-        // Raft ends when something unforeseen happens, and nobody else would notice.
+        // Raft stops on a fatal error, and nothing else monitors it.
         let has_ended = metrics.wait_for(|metrics| metrics.running_state.is_err());
         if timeout(PATIENCE, has_ended).await.is_ok() {
             return Remedy::Restart;
@@ -74,7 +75,7 @@ async fn look(local: &Arc<Local>, seat: &Seat) -> Option<Remedy> {
         .filter(|&(&raft_id, _)| raft_id != seat.raft_id)
         .map(|(&raft_id, node)| (raft_id, node.clone()))
         .collect();
-    // The smaller identity goes first.
+    // The smaller node id wins ties.
     let own = (seat.log.last(), Reverse(local.node()));
     let (mut lost, mut is_first, mut all_answer) = (BTreeSet::new(), true, true);
     for (raft_id, node) in others {
@@ -94,7 +95,7 @@ async fn look(local: &Arc<Local>, seat: &Seat) -> Option<Remedy> {
     continues.then_some(Remedy::Continue)
 }
 
-/// Whether the voters that are left can never elect a leader.
+/// Whether the remaining voters can never elect a leader.
 fn is_dead(membership: &Membership<u64, RaftNode>, lost: &BTreeSet<u64>) -> bool {
     let too_few = |voters: &BTreeSet<u64>| voters.difference(lost).count() < voters.len() / 2 + 1;
     membership.get_joint_config().iter().any(too_few)
@@ -117,7 +118,7 @@ async fn ask(local: &Arc<Local>, seat: &Seat, node: &RaftNode) -> View {
     }
 }
 
-/// Answers another node that looks for a leader.
+/// Responds to `Request::State` from a node that has no leader.
 pub(crate) fn state(local: &Local, seat: &Seat, asker: Member) -> Response {
     Response::State {
         last_log: seat.log.last(),
@@ -126,9 +127,9 @@ pub(crate) fn state(local: &Local, seat: &Seat, asker: Member) -> Response {
     }
 }
 
-/// Continues the log with this node as the only voter.
+/// Continues the Raft log with this node as the only voter.
 pub(crate) async fn continue_alone(local: &Arc<Local>, seat: &Seat) -> Result<Seat, String> {
-    tracing::error!("most voters have lost their memory: going on with what this node knows");
+    tracing::error!("Raft state lost on a majority of voters; recovering from this node's state");
     stop(local, seat).await;
     let membership = seat.raft.metrics().borrow().membership_config.clone();
     let nodes: BTreeMap<u64, RaftNode> =
@@ -137,16 +138,17 @@ pub(crate) async fn continue_alone(local: &Arc<Local>, seat: &Seat) -> Result<Se
     start(local, seat).await
 }
 
-/// Starts Raft again with what it had.
+/// Restarts Raft from its existing state.
 pub(crate) async fn restart(local: &Arc<Local>, seat: &Seat) -> Result<Seat, String> {
     let reason = seat.raft.metrics().borrow().running_state.clone().err();
-    tracing::error!(?reason, "Raft has ended and is started again");
+    tracing::error!(?reason, "Raft stopped unexpectedly; restarting it");
     stop(local, seat).await;
     tokio::time::sleep(RESTART_PAUSE).await;
     start(local, seat).await
 }
 
-/// Raft has to stop before its log is changed. Others get no answer meanwhile, and wait.
+/// Raft must be stopped before its log is modified. Requests from peers fail meanwhile and are
+/// retried.
 async fn stop(local: &Local, seat: &Seat) {
     local.take_seat(None);
     let _ = seat.raft.shutdown().await;
@@ -165,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_dead_without_a_majority_of_each_group_of_voters() {
+    fn quorum_is_lost_without_a_majority_in_every_joint_configuration() {
         let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let is_dead = |voters: &[&[u64]], lost: &[u64]| {
             let configs = voters.iter().map(|voters| ids(voters)).collect();

@@ -1,12 +1,13 @@
-//! A node that hears two others, which do not hear each other, passes on what they say.
+//! Relays a connection between two nodes that cannot reach each other directly.
 //!
 //! ```text
-//!   asks:     mark:1 │ node:8 │ nonce:16 │ proof:32
-//!   answers:  one byte, and from then on everything in both directions, unread
+//!   request:   mark:1 │ node:8 │ nonce:16 │ MAC:32
+//!   response:  one byte; from then on, bytes are forwarded unread in both directions
 //! ```
 //!
-//! The two nodes greet, and encrypt, as on any other connection. The proof only keeps strangers from using this node to
-//! reach others; whoever repeats it gets no further than the greeting.
+//! The two nodes authenticate and encrypt end to end, as on any other connection. The MAC only
+//! keeps outsiders from using this node as a proxy; a replayed request gets no further than the
+//! handshake.
 
 use std::io;
 use std::time::Duration;
@@ -21,15 +22,15 @@ use super::handshake::{Refusal, keyed};
 use super::local::Local;
 use super::peer::prepare;
 
-/// The first byte of a request. Greetings and TLS begin with others.
+/// The first byte of a relay request. The cluster handshake and TLS start with other bytes.
 pub(crate) const MARK: u8 = b'R';
 const SIGNED_BYTES: usize = 1 + 8 + 16;
 const REQUEST_BYTES: usize = SIGNED_BYTES + 32;
-/// How long each step may take.
+/// The timeout for each step.
 const STEP_MAX: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Has the node at `between` connect this one with `node`.
+/// Connects to `node` through the relay at `relay_address`.
 pub(crate) async fn ask(local: &Local, between: &str, node: NodeId) -> Result<TcpStream, Refusal> {
     let exchange = async {
         let mut stream = TcpStream::connect(between).await?;
@@ -43,11 +44,11 @@ pub(crate) async fn ask(local: &Local, between: &str, node: NodeId) -> Result<Tc
         stream.read_u8().await?;
         io::Result::Ok(stream)
     };
-    let late = |_| Refusal::Broken(format!("{between} does not reach it either"));
+    let late = |_| Refusal::Broken(format!("the relay {between} cannot reach it either"));
     Ok(timeout(2 * STEP_MAX, exchange).await.map_err(late)??)
 }
 
-/// Connects two nodes until one of them hangs up.
+/// Relays between two nodes until the connection closes.
 pub(crate) async fn serve(local: &Local, mut near: TcpStream) -> io::Result<()> {
     prepare(&near)?;
     let mut request = [0; REQUEST_BYTES];

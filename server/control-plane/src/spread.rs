@@ -1,5 +1,5 @@
-//! Spreads the work over the nodes: the leader asks all of them what their groups cost, and lets others lead some groups
-//! of a node that has too much to do.
+//! Load balancing: the leader collects each group's CPU time from all nodes and moves primaries off
+//! an overloaded node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use super::local::{Local, Seat};
 use super::message::{Request, Response};
 use crate::features::Features;
 
-/// How long the costs of groups are counted before any of them moves.
+/// The sampling interval: load is measured for this long before any primary moves.
 const PERIOD: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
-/// How long a node may take to answer.
+/// How long a node may take to respond.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What the groups had cost their primaries at some time.
+/// Each group's cumulative CPU time on its primary at one instant.
 struct Reading {
     revision: u64,
     at: Instant,
     costs_us: [u64; GROUP_COUNT],
 }
 
-/// Looks from time to time whether a node has too much to do.
+/// Periodically checks for an overloaded node and rebalances primaries.
 pub(crate) async fn spread_work(local: &Arc<Local>, seat: &Seat) {
     let mut before = None;
     loop {
@@ -40,19 +40,16 @@ pub(crate) async fn spread_work(local: &Arc<Local>, seat: &Seat) {
             && let Some(wishes) = wishes(&cluster, before, now)
         {
             let groups = wishes.len();
-            tracing::info!(
-                groups,
-                "a node has too much to do: others exchange groups of keys with it"
-            );
+            tracing::info!(groups, "a node is overloaded: swapping primaries with other nodes");
             if let Err(error) = seat.write(Change::Lead(wishes).into()).await {
-                tracing::debug!(%error, "the work could not be spread");
+                tracing::debug!(%error, "could not rebalance primaries");
             }
         }
         before = now;
     }
 }
 
-/// Whether all nodes serve, and nothing moves.
+/// Whether all nodes are serving and support load reports, and no migration is in progress.
 fn is_calm(local: &Local, cluster: &Cluster) -> bool {
     let mut nodes = cluster.nodes.values();
     let members = cluster.nodes.values().map(|node| node.info.member);
@@ -61,7 +58,7 @@ fn is_calm(local: &Local, cluster: &Cluster) -> bool {
         && local.all_know(members, Features::COSTS)
 }
 
-/// Asks each node what the groups cost that it is primary of.
+/// Queries each node for the CPU time of the groups that it is the primary of.
 async fn read(local: &Arc<Local>, cluster: &Cluster) -> Option<Reading> {
     let mut reading =
         Reading { revision: cluster.revision, at: Instant::now(), costs_us: [0; GROUP_COUNT] };
@@ -88,9 +85,9 @@ async fn read(local: &Arc<Local>, cluster: &Cluster) -> Option<Reading> {
     Some(reading)
 }
 
-/// Who shall lead other groups than before, if that is worth it.
+/// The primary reassignments, if any are worthwhile.
 fn wishes(cluster: &Cluster, before: &Reading, now: &Reading) -> Option<Vec<(u16, NodeId)>> {
-    // If anything has moved meanwhile, other nodes have counted.
+    // If the cluster changed in between, the two samples may come from different primaries.
     if before.revision != now.revision || now.revision != cluster.revision {
         return None;
     }

@@ -1,4 +1,4 @@
-//! What operators are told: the state of the cluster, and where a key is. Both are JSON.
+//! JSON reports for operators: the cluster's status and a key's location.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use velodrome_ring::replication::Configuration;
 /// The cluster as a node sees it.
 #[derive(Serialize, Deserialize)]
 pub struct Status {
-    /// The identity of the cluster, in hex.
+    /// The cluster id, in hex.
     pub id: String,
-    /// Rises with every change of the cluster.
+    /// Incremented by every cluster change.
     pub revision: u64,
     /// Raft's term.
     pub term: u64,
     /// The name of Raft's leader.
     pub leader: Option<String>,
-    /// The name of the node that tells this.
+    /// The name of the reporting node.
     pub this_node: String,
-    /// How many groups of slots there are.
+    /// The number of replication groups.
     pub groups: usize,
-    /// Groups that are not yet where they shall be, including those below.
+    /// Groups that do not match the target placement yet, including those counted below.
     pub groups_misplaced: usize,
     /// Groups that have no primary at the moment.
     pub groups_unserved: usize,
-    /// Groups that are being copied to another node.
+    /// Groups that are being synchronised to a new replica.
     pub groups_copying: usize,
     /// Groups whose primary is about to move.
     pub groups_moving: usize,
@@ -41,33 +41,33 @@ pub struct Status {
 pub struct NodeStatus {
     /// Its name.
     pub name: String,
-    /// Its identity, which follows from the name.
+    /// Its id, derived from the name.
     pub id: String,
-    /// Rises each time that it comes back without its memory.
+    /// Increases each time that the node restarts.
     pub incarnation: u64,
-    /// Where other nodes reach it.
+    /// Its address for other nodes.
     pub peer_address: String,
-    /// Where clients of Redis reach it.
+    /// Its address for Redis clients.
     pub client_address: String,
     /// How many shards it has.
     pub cores: u16,
-    /// Where it stands, if it says so.
+    /// Its availability zone, if configured.
     pub zone: Option<String>,
     /// `up`, `down`, `leaving` or `handing over`.
     pub state: String,
-    /// Whether it leads Raft.
+    /// Whether it is the Raft leader.
     pub is_leader: bool,
-    /// Whether it votes in Raft.
+    /// Whether it is a Raft voter.
     pub is_voter: bool,
     /// Groups that the node is primary of.
     pub primaries: usize,
-    /// Groups that it has a copy of, those above included.
+    /// Groups that it has a replica of, including primaries.
     pub copies: usize,
-    /// Groups that it is copying.
+    /// Groups that it is synchronising as a learner.
     pub learning: usize,
 }
 
-/// Where a key is.
+/// The location of a key.
 #[derive(Serialize, Deserialize)]
 pub struct Location {
     /// The key.
@@ -76,18 +76,18 @@ pub struct Location {
     pub slot: u16,
     /// The group of that slot.
     pub group: u16,
-    /// None while another primary is being chosen.
+    /// `None` during a failover.
     pub primary: Option<Place>,
-    /// All nodes with a copy, the primary included.
+    /// All replicas, including the primary.
     pub copies: Vec<Place>,
 }
 
-/// A node that has a key.
+/// A node that has a replica of a key.
 #[derive(Serialize, Deserialize)]
 pub struct Place {
     /// Its name.
     pub node: String,
-    /// Where clients of Redis reach it.
+    /// Its address for Redis clients.
     pub client_address: String,
     /// The core that has the key.
     pub core: Option<u16>,
@@ -95,22 +95,23 @@ pub struct Place {
     pub state: String,
 }
 
-/// What a node says that has not found its cluster.
-pub const WAITING: &str = "this node is still waiting for its cluster: see its log";
+/// The error of a node that has not joined its cluster yet.
+pub const WAITING: &str = "this node is still waiting for its cluster: see the server log";
 
-/// What Raft knows; nothing for a node alone.
+/// The Raft status; empty on a standalone node.
 #[derive(Debug, Default)]
 pub struct Council {
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Its leader.
+    /// The current leader.
     pub leader: Option<NodeId>,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
 }
 
-/// The cluster as it looks while some nodes are silent: they are down and serve nothing. The members may have agreed
-/// on something else, as nobody can decide anything without a leader.
+/// The cluster state with the `unreachable` nodes shown as down and serving nothing. This is a
+/// local view that may differ from the committed state, since nothing can be committed without a
+/// leader.
 pub fn seen(cluster: &Arc<Cluster>, silent: &BTreeSet<NodeId>) -> Arc<Cluster> {
     if silent.is_empty() {
         return cluster.clone();
@@ -168,7 +169,7 @@ pub fn status(cluster: &Cluster, me: NodeId, council: &Council) -> String {
     })
 }
 
-/// Where a key is.
+/// The location of a key, as JSON.
 pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
     let slot = velodrome_ring::slot(key);
     let group = cluster.group(slot);
@@ -190,7 +191,7 @@ pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
     })
 }
 
-/// What would go where if a node left.
+/// Describes which nodes would receive the groups of `leaver`.
 pub fn without(cluster: &Cluster, leaver: &NodeState) -> String {
     let mut after = cluster.clone();
     after.apply(Change::Leave(leaver.info.member.node));
@@ -208,7 +209,7 @@ pub fn without(cluster: &Cluster, leaver: &NodeState) -> String {
         (copies + primaries > 0).then(|| {
             let name = &state.info.name;
             format!(
-                "node {name} gets copies of {} of the keys, and serves {} more",
+                "node {name} gets replicas of {} of the keys, and becomes primary for {} more",
                 percent(copies),
                 percent(primaries)
             )
@@ -216,7 +217,7 @@ pub fn without(cluster: &Cluster, leaver: &NodeState) -> String {
     });
     let gains: Vec<String> = gains.collect();
     match gains.is_empty() {
-        true => format!("node {} has nothing that others do not have", leaver.info.name),
+        true => format!("no data would move if node {} left", leaver.info.name),
         false => gains.join("\n"),
     }
 }

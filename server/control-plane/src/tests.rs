@@ -1,5 +1,5 @@
-//! Several control threads in one process, over loopback. Their shards only do what replicas would do
-//! with the configuration.
+//! Runs several control threads in one process over loopback. Mock shards only make the proposals
+//! that replicas would make.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -25,17 +25,17 @@ use super::{Ask, Asks, Control, News, Operation, Setup, Shards, relay, start};
 use crate::features::Features;
 use crate::programs::LatestPrograms;
 
-/// How long anything may take. Only a failing test waits so long.
+/// The timeout for every wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// The shards of one node: they keep what they are told and act as replicas without data.
+/// The shards of one node. They record events and act as replicas without data.
 #[derive(Default)]
 struct Replicas {
     node: NodeId,
     seen: Mutex<Seen>,
     news: Condvar,
     asks: OnceLock<Asks>,
-    /// Groups that keep their primary busy, and since when.
+    /// Groups that report load, and since when.
     busy: OnceLock<(Vec<u16>, Instant)>,
 }
 
@@ -132,7 +132,7 @@ struct Node {
 
 impl Node {
     fn start(name: &str, port: u16, configure: impl FnOnce(&mut Setup)) -> Node {
-        // Shows what RUST_LOG asks for, if the test fails.
+        // Honour RUST_LOG; the output is shown if the test fails.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let node = NodeId::of_name(name);
@@ -174,7 +174,7 @@ impl Node {
         self.control.as_ref().expect("it runs").peer_address().to_owned()
     }
 
-    /// Waits until the shards have seen what `is_there` looks for.
+    /// Waits until `predicate` returns a value for what the shards have observed.
     fn wait<T>(&self, what: &str, mut is_there: impl FnMut(&Seen) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
@@ -188,12 +188,12 @@ impl Node {
             }
             let waited = self.shards.news.wait_timeout(seen, Duration::from_millis(50));
             drop(waited.expect("no thread has panicked"));
-            // Proposals may get lost.
+            // Resend proposals, which may get lost.
             self.shards.act();
         }
     }
 
-    /// Waits until the cluster looks like this.
+    /// Waits until the cluster state satisfies `predicate`.
     fn wait_cluster(&self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Arc<Cluster> {
         self.wait(what, |seen| seen.cluster.clone().filter(|cluster| is_so(cluster)))
     }
@@ -224,7 +224,7 @@ fn is_served_by(cluster: &Cluster, nodes: usize) -> bool {
 }
 
 #[test]
-fn a_cluster_of_one_takes_a_second_node() {
+fn second_node_joins_a_single_node_cluster() {
     let first = Node::start("a", 0, |_| {});
     first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
     let second = Node::start("b", 0, |setup| setup.join = vec![first.address()]);
@@ -233,9 +233,9 @@ fn a_cluster_of_one_takes_a_second_node() {
     assert_eq!(seen.id, same.id);
 }
 
-/// If the node was down when another one led, nobody else can say that it is back.
+/// If a node was marked down under another leader, only it can mark itself up once it leads.
 #[test]
-fn a_leader_is_up() {
+fn leader_marks_itself_up() {
     let node = Node::start("a", 0, |_| {});
     let cluster = node.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
     let member = cluster.nodes[&NodeId::of_name("a")].info.member;
@@ -263,7 +263,7 @@ fn nodes_that_start_together_form_one_cluster() {
         let nodes: Vec<Node> = order
             .iter()
             .map(|&index| {
-                // The delay is what is tested.
+                // The random start delay is the test's input.
                 std::thread::sleep(Duration::from_millis(random.random_range(0..400)));
                 let peers = all.clone();
                 let name = ["a", "b", "c"][index];
@@ -293,7 +293,7 @@ fn trio() -> Vec<Node> {
     let started = Instant::now();
     let votes = |node: &serde_json::Value| node["is_voter"] == true;
     while !nodes[0].status()["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(votes)) {
-        assert!(started.elapsed() < DEADLINE, "some do not vote: {}", nodes[0].status());
+        assert!(started.elapsed() < DEADLINE, "not all nodes are voters: {}", nodes[0].status());
     }
     nodes
 }
@@ -303,7 +303,7 @@ impl Node {
         let (sender, answer) = channel();
         let asks = self.shards.asks.get().expect("it runs");
         asks.operate(operation, move |outcome| _ = sender.send(outcome));
-        answer.recv_timeout(DEADLINE).expect("an answer")
+        answer.recv_timeout(DEADLINE).expect("a response")
     }
 
     fn status(&self) -> serde_json::Value {
@@ -313,7 +313,7 @@ impl Node {
         }
     }
 
-    /// Ends the node without a word to the others.
+    /// Stops the node without a handover.
     fn kill(&mut self) {
         if let Some(control) = self.control.take() {
             control.stop();
@@ -329,7 +329,7 @@ fn all_nodes_have_the_same_users() {
         Operation::Users(Edit::Set { name: name.to_owned(), rules })
     };
     let names = ["ann", "bob", "eve"];
-    // Nobody's change gets lost, although all make one at the same time.
+    // Concurrent changes on all nodes must all be applied.
     std::thread::scope(|scope| {
         for (node, name) in nodes.iter().zip(names) {
             scope.spawn(move || assert_eq!(node.operate(set(name)), Ok(Done::Ok)));
@@ -344,30 +344,34 @@ fn all_nodes_have_the_same_users() {
     }
     let gone = Edit::Delete { names: vec!["ann".to_owned()] };
     assert_eq!(late.operate(Operation::Users(gone)), Ok(Done::Count(1)));
-    assert!(late.users.get().get("ann").is_none(), "who changes users sees it at once");
+    assert!(late.users.get().get("ann").is_none(), "a change is visible on its own node at once");
     for node in nodes {
-        assert!(node.users.get().get("ann").is_none(), "a revocation holds on every node at once");
+        assert!(
+            node.users.get().get("ann").is_none(),
+            "a revocation applies on every node at once"
+        );
     }
 }
 
 #[test]
-fn all_nodes_know_the_same_functions() {
+fn all_nodes_have_the_same_functions() {
     let libraries = |text: &str| BTreeMap::from([("lib".to_owned(), text.into())]);
     let brought = Lesson::Load { libraries: libraries("old"), before: Before::Stay };
-    let founder = Node::start("a", 0, |setup| setup.programs.learn(brought).expect("it is alone"));
+    let founder =
+        Node::start("a", 0, |setup| setup.programs.learn(brought).expect("it is standalone"));
     let joins = |name| Node::start(name, 0, |setup| setup.join = vec![founder.address()]);
     let nodes = [&founder, &joins("b"), &joins("c")];
     let lesson = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
     let teach = |node: &Node, lesson: &Lesson| {
         node.operate(Operation::Teach(lesson.clone(), Done::Text("lib".to_owned())))
     };
-    // Only nodes that are connected know of each other that they understand it.
+    // Nodes learn each other's features only once they are linked.
     let started = Instant::now();
     while let Err(reason) = teach(nodes[1], &lesson) {
         assert!(started.elapsed() < DEADLINE, "{reason}");
         std::thread::sleep(Duration::from_millis(20));
     }
-    // Cluster clients ask every node.
+    // Cluster clients send the change to every node.
     for node in nodes {
         node.wait_cluster("functions", |cluster| cluster.programs.know(&lesson));
         assert_eq!(teach(node, &lesson), Ok(Done::Text("lib".to_owned())));
@@ -383,12 +387,12 @@ fn all_nodes_know_the_same_functions() {
 }
 
 #[test]
-fn the_leader_dies_and_comes_back() {
+fn leader_crashes_and_rejoins() {
     death_and_return(true);
 }
 
 #[test]
-fn another_node_dies_and_comes_back() {
+fn follower_crashes_and_rejoins() {
     death_and_return(false);
 }
 
@@ -409,7 +413,7 @@ fn death_and_return(of_leader: bool) {
     }
     println!("served again after {:?}", died.elapsed());
 
-    // Back without its memory, it is another member with the same identity.
+    // It restarts without state, as a new incarnation with the same id.
     let before = nodes[0].wait_cluster("node", |_| true).nodes[&id].info.member;
     let others: Vec<String> = nodes.iter().map(Node::address).collect();
     let back = Node::start(&dead.name, dead.port, |setup| setup.peers = others);
@@ -420,7 +424,7 @@ fn death_and_return(of_leader: bool) {
     });
 }
 
-/// Whether each group has its copies on this many living members.
+/// Whether each group has `count` replicas on current incarnations.
 fn has_full_copies(cluster: &Cluster, copies: usize) -> bool {
     (0..cluster.groups.len() as u16).all(|group| cluster.holders(group).count() == copies)
 }
@@ -428,7 +432,7 @@ fn has_full_copies(cluster: &Cluster, copies: usize) -> bool {
 #[test]
 fn busy_groups_are_spread_over_the_nodes() {
     let nodes = trio();
-    let cluster = nodes[0].wait_cluster("three copies", |cluster| has_full_copies(cluster, 3));
+    let cluster = nodes[0].wait_cluster("three replicas", |cluster| has_full_copies(cluster, 3));
     let busiest = NodeId::of_name("a");
     let led =
         (0..GROUP_COUNT as u16).filter(|it| cluster.placement.group_owners(*it)[0] == busiest);
@@ -436,7 +440,7 @@ fn busy_groups_are_spread_over_the_nodes() {
     for node in &nodes {
         node.shards.busy.set((busy.clone(), Instant::now())).expect("it is set once");
     }
-    nodes[0].wait_cluster("spread work", |cluster| {
+    nodes[0].wait_cluster("balanced load", |cluster| {
         let primary = |group: &u16| cluster.groups[usize::from(*group)].configuration.primary;
         let led_by = |node: &NodeId| {
             busy.iter().filter(|it| primary(it).is_some_and(|it| it.node == *node)).count()
@@ -446,7 +450,7 @@ fn busy_groups_are_spread_over_the_nodes() {
 }
 
 #[test]
-fn a_node_whose_raft_has_ended_still_votes() {
+fn raft_is_restarted_after_stopping_unexpectedly() {
     let mut nodes = trio();
     let dead = nodes.remove(0);
     let control = nodes[0].control.as_ref().expect("it runs");
@@ -477,13 +481,18 @@ fn a_fourth_node_joins_and_a_stopping_one_hands_over() {
 }
 
 #[test]
-fn links_connect_all_cores_and_are_opened_again() {
+fn links_cover_all_cores_and_are_reopened() {
     let nodes = trio();
     let linked = |seen: &Seen| (seen.links.len() == 4).then(|| *seen.links.keys().next().unwrap());
     for node in &nodes {
         let (peer, link) = node.wait("links to both others", linked);
         let lost = lock(&node.shards.seen).links.remove(&(peer, link));
-        node.shards.asks.get().expect("it runs").send(Ask::LinkLost { peer, link }).expect("room");
+        node.shards
+            .asks
+            .get()
+            .expect("it runs")
+            .send(Ask::LinkLost { peer, link })
+            .expect("the queue has capacity");
         node.wait("new link", linked);
         drop(lost);
         let cluster = node.wait_cluster("whole cluster", |cluster| cluster.nodes.len() == 3);
@@ -495,7 +504,7 @@ fn links_connect_all_cores_and_are_opened_again() {
 }
 
 #[test]
-fn strangers_and_wrong_names_are_refused() {
+fn wrong_secrets_and_duplicate_names_are_rejected() {
     let nodes = trio();
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
     let refusal = |name: &str, secret: &[u8]| {
@@ -503,7 +512,7 @@ fn strangers_and_wrong_names_are_refused() {
             setup.peers = all.clone();
             setup.secret = Some(secret.to_vec());
         });
-        stranger.wait("refusal", |seen| seen.parted.clone()?.err())
+        stranger.wait("rejection", |seen| seen.parted.clone()?.err())
     };
     assert!(refusal("d", b"guess").contains("cluster secret"));
     assert!(refusal("a", b"secret").contains("--node-id"));
@@ -514,9 +523,9 @@ fn strangers_and_wrong_names_are_refused() {
     assert!(unknown.unwrap_err().contains("a"), "it names the nodes");
 }
 
-/// With two nodes only one votes. If it loses its memory, the other one has to go on.
+/// With two nodes only one votes. If it loses its Raft state, the other must force a new quorum.
 #[test]
-fn the_only_voter_loses_its_memory() {
+fn cluster_recovers_when_the_only_voter_loses_its_state() {
     let mut first = Node::start("a", 0, |_| {});
     first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
     let second = Node::start("b", 0, |setup| setup.join = vec![first.address()]);
@@ -546,7 +555,7 @@ fn a_node_leaves() {
     leaver.wait("end", |seen| seen.parted.clone()?.ok());
     let rest = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
     fourth.wait_cluster("cluster of three", rest);
-    // Its supervisor starts it again, but nobody wants it back yet.
+    // A supervisor restarts it, but it has not been readmitted yet.
     let name = leaver.name.clone();
     drop(leaver);
     let leaver = Node::start(&name, 0, |setup| setup.join = vec![fourth.address()]);
@@ -554,13 +563,13 @@ fn a_node_leaves() {
     assert!(lock(&leaver.shards.seen).cluster.is_none());
     let started = Instant::now();
     while let Err(reason) = fourth.operate(Operation::Stay { node: name.clone() }) {
-        // The one that has left may have been the leader.
+        // The node that left may have been the leader.
         assert!(started.elapsed() < DEADLINE, "{reason}");
     }
     leaver.wait_cluster("cluster of four", is_whole);
 }
 
-/// Three nodes that keep their part of the cluster's log in these folders.
+/// Three nodes that persist their Raft logs in these directories.
 fn trio_in(folders: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
     let all: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let start = |index: usize| {
@@ -573,8 +582,8 @@ fn trio_in(folders: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
 }
 
 #[test]
-fn a_cluster_finds_itself_after_all_addresses_have_changed() {
-    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a folder"));
+fn cluster_reforms_after_all_addresses_change() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let start_all = || trio_in(&folders, free_ports());
     let is_whole = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
     let nodes = start_all();
@@ -593,8 +602,8 @@ fn a_cluster_finds_itself_after_all_addresses_have_changed() {
 }
 
 #[test]
-fn a_directory_of_another_cluster_is_refused() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn data_directory_of_another_cluster_is_rejected() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let start = |join: Vec<String>| {
         Node::start("a", 0, |setup| {
             setup.data_dir = Some(folder.path().to_owned());
@@ -605,12 +614,12 @@ fn a_directory_of_another_cluster_is_refused() {
     let other = Node::start("b", 0, |_| {});
     other.wait_cluster("another cluster", |cluster| is_served_by(cluster, 1));
     let lost = start(vec![other.address()]);
-    let reason = lost.wait("refusal", |seen| seen.parted.clone()?.err());
+    let reason = lost.wait("rejection", |seen| seen.parted.clone()?.err());
     assert!(reason.contains("choose an empty --data-dir"), "{reason}");
 }
 
 #[test]
-fn a_third_node_connects_two_that_do_not_hear_each_other() {
+fn third_node_relays_between_two_others() {
     let nodes = trio();
     let control = nodes[0].control.as_ref().expect("it runs");
     let (local, between) = (control.local.clone(), nodes[2].address());
@@ -618,16 +627,16 @@ fn a_third_node_connects_two_that_do_not_hear_each_other() {
         let stream = relay::ask(&local, &between, NodeId::of_name("b")).await?;
         greet(&local, stream, Purpose::Control).await
     };
-    let (_, hello) = control.runtime.block_on(meeting).expect("both hear the third");
+    let (_, hello) = control.runtime.block_on(meeting).expect("both can reach the relay");
     assert_eq!(hello.name, "b");
     let stranger = relay::ask(&local, &between, NodeId::of_name("x"));
     assert!(control.runtime.block_on(stranger).is_err(), "only members are connected");
 }
 
 #[test]
-fn a_cluster_with_data_directories_survives_a_stop_of_all_nodes() {
+fn cluster_with_data_directories_survives_a_full_restart() {
     let ports = free_ports::<3>();
-    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a folder"));
+    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let start_all = || trio_in(&folders, ports);
     let is_whole = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
     let nodes = start_all();

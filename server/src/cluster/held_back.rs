@@ -1,4 +1,5 @@
-//! Changes of transactions that are not over. Copies hear of them only when they are, so that they never have a part.
+//! Changes of open transactions. They are replicated only when the transaction ends, so that a
+//! replica never has part of one.
 
 use hashbrown::HashSet;
 use velodrome_ring::cluster::group_of;
@@ -9,7 +10,7 @@ use crate::mail::copies::Change;
 use crate::mail::parcel::TransactionId;
 use crate::transaction::undo::Undo;
 
-/// A change: its slot, and whether a request asked for it.
+/// A change with its slot, and whether a request caused it (as opposed to expiry or eviction).
 pub(crate) type Recorded = (u16, Change, bool);
 
 /// What one transaction has changed on a shard.
@@ -19,17 +20,17 @@ pub(crate) struct Unfinished {
     pub(crate) changes: Vec<Recorded>,
     slots: HashSet<u16>,
     groups: HashSet<u16>,
-    /// What was there before.
+    /// The previous values, for rollback.
     pub(crate) undo: Undo,
     /// Groups that it may not change, and why.
     refused: Vec<(u16, Obstacle)>,
-    /// Answers that leave once copies have all of it.
+    /// Deferred replies to release once the transaction's changes are replicated.
     pub(crate) answers: Vec<(u64, Level)>,
-    /// Another node has become primary of a part, so nobody knows what will last.
+    /// Another node has become primary of one of its groups, so its outcome is uncertain.
     pub(crate) is_torn: bool,
 }
 
-/// The transactions that have changed something on a shard and still hold its slots.
+/// The transactions that have written on a shard and still hold their slot locks.
 #[derive(Debug, Default)]
 pub(crate) struct HeldBack(Vec<Unfinished>);
 
@@ -59,7 +60,8 @@ impl HeldBack {
         &mut self.0[at]
     }
 
-    /// Whether a transaction may change a group. `None` if it has not tried yet.
+    /// The cached decision on whether a transaction may change a group. `None` before its first
+    /// attempt.
     pub(crate) fn may_change(
         &self,
         transaction: TransactionId,
@@ -77,8 +79,8 @@ impl HeldBack {
         self.entry(transaction).refused.push((group, why));
     }
 
-    /// Takes what a transaction has changed from `recorded`. What a shard does by itself stays, unless it comes after a
-    /// change of the same slot. Returns whether there was anything.
+    /// Moves the changes that the transaction requested out of `recorded`. Expiries and evictions
+    /// stay there; see `keep_order`. Returns whether anything was moved.
     pub(crate) fn set_aside(
         &mut self,
         transaction: TransactionId,
@@ -97,7 +99,8 @@ impl HeldBack {
         true
     }
 
-    /// Keeps the order of changes within each slot: what follows one of a transaction waits with it.
+    /// Preserves the order of changes within each slot: a change that follows an uncommitted one is
+    /// buffered with it.
     pub(crate) fn keep_order(&mut self, recorded: &mut Vec<Recorded>) {
         for unfinished in &mut self.0 {
             let later = recorded.extract_if(.., |(slot, ..)| unfinished.slots.contains(slot));
@@ -105,7 +108,7 @@ impl HeldBack {
         }
     }
 
-    /// The transaction is over.
+    /// Removes a transaction that has ended.
     pub(crate) fn take(&mut self, transaction: TransactionId) -> Option<Unfinished> {
         let at = self.0.iter().position(|it| it.transaction == transaction)?;
         Some(self.0.swap_remove(at))
@@ -115,13 +118,13 @@ impl HeldBack {
         self.0.iter().any(|unfinished| unfinished.groups.contains(&group))
     }
 
-    /// This node is no longer primary of a group, so transactions lose what they have changed there. Returns what was there
-    /// before.
+    /// Discards all uncommitted changes to a group of which this node is no longer the primary.
+    /// Returns the undo logs of the affected transactions.
     pub(crate) fn tear(&mut self, group: u16) -> impl Iterator<Item = &mut Undo> {
         let torn = self.0.iter_mut().filter(move |it| it.groups.contains(&group));
         torn.map(move |unfinished| {
             unfinished.is_torn = true;
-            // This node may become primary again.
+            // Keep the group closed to this transaction even if this node becomes primary again.
             unfinished.refused.push((group, Obstacle::Later));
             unfinished.groups.remove(&group);
             unfinished.slots.retain(|slot| group_of(*slot) != group);

@@ -1,19 +1,21 @@
-//! What is long travels to another node in pieces, so that nothing else waits for it.
+//! The bulk lane: large payloads cross a link in chunks, to avoid head-of-line blocking.
 //!
-//! A link has a lane beside its own frames. What is in the lane are frames as well; they leave piece by piece, each
-//! piece in a frame of the link:
+//! Each link has one lane, which is a queue of frames. They are sent chunk by chunk, each chunk
+//! wrapped in a link frame and interleaved with ordinary traffic:
 //!
 //! ```text
-//!   link  │ parcel │ piece │ parcel │ parcel │ piece │ parcel │ piece │
+//!   link  │ batch  │ chunk │ batch  │ batch  │ chunk │ batch  │ chunk │
 //!                      └────────┬────────────────┴────────────────┘
-//!   lane                  long parcel
+//!   lane                  large batch
 //! ```
 //!
-//! So what is short overtakes what is long. Where order matters, it is kept:
-//! - A client's next request waits for the answer to a long one ([`Postponed::Next`]).
-//! - Later mail to the copies of the same group follows into the lane, and so do messages for subscribers.
-//! - Answers fill numbered places, and a transaction waits for the answers to one note before it sends the next.
-//!   Only when a link ends it does not, so all links to that node end together ([`Shard::lost`]).
+//! Small messages therefore overtake large ones. Order is preserved where it matters:
+//! - A client's next request waits for the reply to a large one ([`Postponed::Next`]).
+//! - While the lane has replication messages of a group, later ones of that group also use the
+//!   lane. The same applies to pub/sub messages.
+//! - Replies carry their index, and a transaction awaits the replies to one message before sending
+//!   the next. The exception is a link failure, so all links to that node are closed together
+//!   ([`Shard::lost`]).
 //!
 //! [`Postponed::Next`]: crate::session::Postponed::Next
 //! [`Shard::lost`]: crate::shard::Shard::lost
@@ -29,42 +31,42 @@ use crate::mail::copies::{GroupMail, Slice};
 use crate::mail::parcel::{Batch, Crossing, Deed, Enter, Item, Note, Parcel, Ticket};
 use crate::session::wire::Wire;
 
-/// Stands in place of the receiving core where a frame holds a piece.
+/// The destination core in the header of a frame that carries a chunk.
 pub(crate) const PIECE: u16 = u16::MAX;
 
-/// What keeps its order: mail of this group, or messages for subscribers.
+/// An ordered stream: the replication messages of one group, or `None` for pub/sub.
 type Stream = Option<u16>;
 
 const MESSAGES: Stream = None;
 
-/// What is on its way to another node in pieces.
+/// The large payloads that are queued on one link.
 #[derive(Debug)]
 pub(crate) struct Lane {
-    /// From this length on, something is long. A piece has at most as many bytes.
+    /// The chunk size, which is also the threshold from which a payload is large.
     piece_bytes: usize,
-    /// The frames that have not left completely.
+    /// The frames that have not been sent completely.
     frames: VecDeque<Frame>,
-    /// How many bytes of them have not left.
+    /// Unsent bytes in `frames`.
     bytes: usize,
-    /// Bytes of the first of them that have left.
+    /// Bytes of the first frame that have been sent.
     left_bytes: usize,
-    /// How many frames have left.
+    /// The number of frames sent completely.
     left: u64,
-    /// The last frame with something of each stream.
+    /// The sequence number of the last frame of each stream.
     last_of: HashMap<Stream, u64>,
-    /// How many bytes the connection will have sent when it has sent the last piece.
+    /// The connection's total of sent bytes once the latest chunk has been sent.
     sent_at: u64,
 }
 
-/// A frame, and before it the long collections that it writes. Their pages are read when it is their turn, so they take
-/// neither time nor memory before.
+/// A frame, preceded by the large collections that it writes. Their pages are encoded lazily, so
+/// they cost neither time nor memory while queued.
 #[derive(Debug)]
 struct Frame {
     collections: VecDeque<Sliced>,
     bytes: Vec<u8>,
 }
 
-/// A collection on its way.
+/// A collection that is being sent in slices.
 #[derive(Debug)]
 struct Sliced {
     number: u64,
@@ -75,7 +77,7 @@ struct Sliced {
 }
 
 impl Frame {
-    /// Appends the next slice of a collection to `out`, in a frame of its own. Returns false if only the frame itself is
+    /// Appends the next collection slice to `out` in its own frame. Returns false if no slices are
     /// left.
     fn write_slice(&mut self, from: u16, piece_bytes: usize, out: &mut Vec<u8>) -> bool {
         while let Some(Sliced { number, to, tag, slices }) = self.collections.front_mut() {
@@ -106,13 +108,13 @@ impl Lane {
         self.frames.is_empty()
     }
 
-    /// Bytes that have not left.
+    /// Queued bytes that have not been sent.
     pub(crate) fn len_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Appends a frame with what [`Lane::part_of`] has returned. If the receiver knows slices, `numbers` counts the long
-    /// collections that were sent to it.
+    /// Queues a batch that [`BulkLane::split_off_large`] returned. If the receiver supports slices,
+    /// `numbers` is the counter for transfer numbers.
     pub(crate) fn push(&mut self, mut long: Parcel, cores: (u16, u16), numbers: Option<&mut u64>) {
         let mut collections = VecDeque::new();
         if let Some(number) = numbers {
@@ -129,7 +131,8 @@ impl Lane {
         self.frames.push_back(Frame { collections, bytes });
     }
 
-    /// Takes out of a parcel what has to go into the lane: the caller must push it. `None` if that is nothing.
+    /// Moves the entries that must use the lane out of `batch`, and returns them as a batch that
+    /// the caller must `push`. Returns `None` if there are none.
     pub(crate) fn part_of(&mut self, parcel: &mut Parcel) -> Option<Parcel> {
         if !self.concerns(parcel) {
             return None;
@@ -195,13 +198,13 @@ impl Lane {
             }
         }
         if !long.requests.is_empty() {
-            // What is long is not copied.
+            // Move the argument buffer instead of copying large arguments.
             long.args = all.args;
         }
         (!long.is_empty()).then_some(long)
     }
 
-    /// Whether something of the parcel has to go into the lane. Rarely says so in vain.
+    /// Whether any entry must use the lane. False positives are rare and harmless.
     fn concerns(&self, parcel: &Parcel) -> bool {
         let Parcel { args, replies, items, requests, answers, .. } = parcel;
         let (mut start, may_be_long) = (0, replies.len() >= self.piece_bytes);
@@ -228,7 +231,8 @@ impl Lane {
         message.bytes() >= self.piece_bytes || self.has(Some(*group))
     }
 
-    /// The same for any other note. Most have to keep their order, and are short.
+    /// Whether a message other than replication traffic must use the lane. Most kinds are small and
+    /// must stay in order.
     fn takes_note(&self, note: &Note) -> bool {
         let len = match note {
             Note::Enter(Enter { batch: Some(batch), .. }) | Note::Run { batch, .. } => {
@@ -242,19 +246,20 @@ impl Lane {
         len >= self.piece_bytes
     }
 
-    /// The groups whose mail is in the lane.
+    /// The groups that have replication messages in the lane.
     pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
         let waits = |(_, last): &(&Stream, &u64)| **last >= self.left;
         self.last_of.iter().filter(waits).filter_map(|(stream, _)| *stream)
     }
 
-    /// Whether something of this stream is in the lane.
+    /// Whether the lane contains a frame of this stream.
     fn has(&self, stream: Stream) -> bool {
         self.last_of.get(&stream).is_some_and(|last| *last >= self.left)
     }
 
-    /// Sends the next pieces, unless earlier ones still wait in the connection's output: what comes after them would
-    /// wait as well. Returns the length of the frames that have left completely.
+    /// Sends further chunks unless earlier ones are still in the connection's output buffer, where
+    /// they would delay everything behind them. Returns the total length of the frames that were
+    /// completed.
     pub(crate) fn send(&mut self, conn: ConnId, from: u16, wire: &mut impl Wire) -> usize {
         let sent = wire.sent_total(conn);
         let mut complete_bytes = 0;

@@ -1,15 +1,15 @@
-//! This shard's connections to other nodes, and the parcels that travel over them.
+//! Links: this shard's connections to other nodes.
 //!
-//! A link carries frames in both directions. Each holds one parcel, or nothing, which says that the
-//! sender is alive.
+//! A link carries frames in both directions. A frame contains one message batch, or is empty and
+//! serves as a heartbeat.
 //!
 //! ```text
-//!   len:4 │ to:2 │ from:2 │ parcel: `len` bytes
+//!   len:4 │ to:2 │ from:2 │ batch: `len` bytes
 //! ```
 //!
-//! `to` and `from` are cores of the two nodes. Any link of a pair of nodes takes parcels for any core;
-//! the shard at its end passes them on. What is long travels in pieces (`cluster/lane.rs`). When a link
-//! ends, or is silent for too long, every request that waits for that node gets an error at once.
+//! `to` and `from` are cores of the two nodes. Any link between two nodes can carry batches for any
+//! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
+//! When a link closes or times out, every request pending on that node fails immediately.
 
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
@@ -22,23 +22,23 @@ use crate::limits::PIECE_BYTES;
 use crate::mail::parcel::Parcel;
 
 pub(crate) const HEAD_LEN: usize = 8;
-const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped answering: the command may or \
-                          may not have run";
-const LOST_READ: &str = "TRYAGAIN The node that has this key stopped answering; try again";
+const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
+    may or may not have run";
+const LOST_READ: &str = "TRYAGAIN The node that has this key stopped responding; try again";
 
 /// The links that end at one shard.
 #[derive(Debug)]
 pub(crate) struct Links {
     pub(crate) all: Vec<Link>,
-    /// The nodes that are of an older release, as far as they were heard.
+    /// Peers known to run an older release.
     pub(crate) older: Vec<NodeId>,
-    /// When this shard last looked who is silent.
+    /// When this shard last checked the links for timeouts.
     pub(crate) checked_ms: u64,
-    /// What is at least this long travels in pieces of this length.
+    /// Payloads of at least this size are sent in chunks of this size.
     pub(crate) piece_bytes: usize,
-    /// Bytes that wait to go out in pieces.
+    /// Bytes queued in all bulk lanes.
     pub(crate) lanes_bytes: usize,
-    /// How many long collections were sent to other nodes.
+    /// The number of large collections sent to other nodes.
     pub(crate) sliced: u64,
 }
 
@@ -61,40 +61,42 @@ pub(crate) struct Link {
     pub(crate) peer: Member,
     pub(crate) features: Features,
     pub(crate) number: u16,
-    /// The beginning of a frame.
+    /// An incomplete received frame.
     pub(crate) received: Vec<u8>,
-    /// The beginning of a frame that comes in pieces.
+    /// An incomplete frame that is being reassembled from chunks.
     pub(crate) pieces: Vec<u8>,
-    /// What goes out in pieces.
+    /// Large outgoing payloads.
     pub(crate) lane: Lane,
     pub(crate) heard_ms: u64,
-    /// When the first bytes came.
+    /// When the first bytes arrived.
     pub(crate) began_ms: Option<u64>,
     pub(crate) sent_ms: u64,
-    /// When the other node was last told this one's time.
+    /// When this node last sent its clock to the peer.
     pub(crate) told_ms: u64,
-    /// By how much this node's time is ahead of the other's, once known. The release before does not tell.
+    /// How far this node's clock is ahead of the peer's, once known. The previous release does not
+    /// send its clock.
     pub(crate) ahead_ms: Option<i64>,
-    /// Until then the other node may be busy with long frames from here.
+    /// Until this time the peer may be busy processing large frames from this node.
     pub(crate) busy_until_ms: u64,
-    /// The other node does not read what was sent.
+    /// The peer is not reading, and the output buffer is full.
     pub(crate) is_full: bool,
 }
 
 impl Link {
-    /// Learns the other node's time. Each message was under way for a while, so the quickest one is right.
-    /// Later ones count a little more, as no two clocks run alike.
+    /// Updates the clock offset from a reading of the peer's clock. Every sample includes network
+    /// delay, so the smallest is the most accurate. The estimate may rise by 1 ms per sample to
+    /// follow clock drift.
     pub(crate) fn hear_clock(&mut self, now_ms: u64, peer_ms: u64) {
         let ahead_ms = |own_ms: u64| own_ms.wrapping_sub(peer_ms).cast_signed();
         self.ahead_ms = Some(match self.ahead_ms {
             Some(known_ms) => ahead_ms(now_ms).min(known_ms + 1),
-            // The first message may have waited until this shard knew the node.
+            // The first message may have been buffered until this shard learned of the peer.
             None => ahead_ms(self.began_ms.unwrap_or(now_ms)),
         });
     }
 
-    /// Writes a parcel, or puts it into the lane as far as it is long.
-    /// `sliced` counts long collections.
+    /// Writes a batch to `out`, diverting its large entries to the bulk lane. `sliced_count`
+    /// supplies transfer numbers for large collections.
     pub(crate) fn post(
         &mut self,
         parcel: &mut Parcel,
@@ -130,7 +132,7 @@ impl Links {
     }
 }
 
-/// The answer to a request that was sent to a node that is gone.
+/// The error reply to a request that was pending on a node that became unreachable.
 pub(crate) fn lost_answer(writes: bool, proto: Proto) -> Vec<u8> {
     let mut bytes = Vec::new();
     Encoder::new(&mut bytes, proto).error(if writes { LOST_WRITE } else { LOST_READ });

@@ -1,8 +1,8 @@
-//! Several nodes as one cache.
+//! The data plane of a cluster: replication state and links between nodes.
 //!
-//! The control thread, which is a crate of its own, tells the shards each new configuration and gives
-//! them each ready connection. Requests, effects and their answers travel from shard to shard over these
-//! connections, past the control thread.
+//! The control thread (a separate crate) sends the shards each new cluster state and each
+//! authenticated connection. Requests, replies and effects then travel directly from shard to shard
+//! and bypass the control thread.
 
 pub(crate) mod copies;
 pub(crate) mod held_back;

@@ -1,8 +1,9 @@
 //! The commands that older releases have, for rolling upgrades.
 //!
-//! A node without [`Features::ANY_COMMAND`] takes an unknown command for damage and ends the link, which fails the
-//! requests of all other clients on it. So it is sent only the commands in `old_commands.txt`, which never grows. The
-//! first paragraph there lists those of the first release, the second those that came with collections.
+//! A node without [`Features::ANY_COMMAND`] treats an unknown command as corruption and closes the
+//! link, which fails the requests of all other clients on it. Such a node is therefore sent only
+//! the commands in `old_commands.txt`, which never grows. Its first paragraph lists the commands of
+//! the first release, its second those added with collections.
 
 use std::sync::LazyLock;
 
@@ -11,7 +12,7 @@ use velodrome_control::features::Features;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
 
-/// The features of the first release that has a command, by its full name.
+/// By full command name: the features of the first release that has the command.
 static SINCE: LazyLock<HashMap<&str, Features>> = LazyLock::new(|| {
     let paragraphs = include_str!("old_commands.txt").split("\n\n");
     let releases = paragraphs.zip([Features::default(), Features::COLLECTIONS]);
@@ -26,7 +27,7 @@ pub(crate) fn refusal(features: Features, args: Args<'_>) -> Option<String> {
         return None;
     }
     let name = Spec::of(args).ok()?.full_name;
-    // In a transaction an unknown option ends the link, too.
+    // In a transaction, an unknown option also closes the link.
     let has_new_option =
         name == "hscan" && args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"NOVALUES"));
     let since = if has_new_option { Some(&Features::COLLECTIONS) } else { SINCE.get(name) };
@@ -50,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_only_the_commands_of_its_release() {
+    fn node_is_sent_only_commands_of_its_release() {
         let releases = [Features::default(), Features::COLLECTIONS, Features::OWN];
         let sent_to = |request| releases.map(|features| is_sent(features, request));
         for request in ["SET k v", "mcget k get", "HSCAN k 0", "CLIENT LIST"] {

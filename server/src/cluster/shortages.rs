@@ -1,8 +1,9 @@
-//! Which replicas are short of memory, as a shard knows it in both of its roles.
+//! Tracks memory shortages on replicas, in both of a shard's roles: replica and primary.
 
 use velodrome_ring::replication::QUIET_BEAT_MS;
 
-/// How long a report counts. It is repeated with every acknowledgement; older releases never call it off.
+/// How long a report is valid. It is repeated with every acknowledgement; older releases never
+/// revoke it.
 const REPORT_MS: u64 = 3 * QUIET_BEAT_MS;
 
 /// Reports of memory shortage that a shard has sent and received.
@@ -10,14 +11,14 @@ const REPORT_MS: u64 = 3 * QUIET_BEAT_MS;
 pub(crate) struct Shortages {
     /// The primaries to which this shard has reported its shortage.
     notified: Vec<u16>,
-    /// The replicas that have reported one, and until when that counts.
+    /// The replicas that have reported a shortage, and when each report expires.
     reported: Vec<(u16, u64)>,
-    /// When the server log may next say that a replicated write was declined.
+    /// The earliest time for the next warning about a declined replicated write.
     next_warning_ms: u64,
 }
 
 impl Shortages {
-    /// This shard reports its shortage to the primary at `address`.
+    /// Records that this shard has reported its shortage to the primary at `address`.
     pub(crate) fn notify(&mut self, address: u16) {
         if !self.notified.contains(&address) {
             self.notified.push(address);
@@ -28,7 +29,7 @@ impl Shortages {
         !self.notified.is_empty()
     }
 
-    /// This shard's shortage is over. Returns the primaries that must learn of it.
+    /// Ends this shard's shortage. Returns the primaries that must be notified.
     pub(crate) fn end(&mut self) -> Vec<u16> {
         std::mem::take(&mut self.notified)
     }
@@ -41,13 +42,13 @@ impl Shortages {
         }
     }
 
-    /// The addresses of the replicas that are short.
+    /// The addresses of the replicas that are short of memory.
     #[inline]
     pub(crate) fn replicas(&self, now_ms: u64) -> impl Iterator<Item = u16> {
         self.reported.iter().filter(move |(_, until_ms)| now_ms < *until_ms).map(|(it, _)| *it)
     }
 
-    /// Whether to log a declined write: once a minute at most.
+    /// Rate-limits the warning about declined writes to one per minute.
     pub(crate) fn may_warn(&mut self, now_ms: u64) -> bool {
         let may_warn = now_ms >= self.next_warning_ms;
         if may_warn {

@@ -1,8 +1,8 @@
-//! Parcels as bytes, for shards of other nodes.
+//! Wire encoding of message batches for shards on other nodes.
 //!
-//! Another node may run another version, and its bytes may be damaged. So a parcel is checked as a
-//! whole when it arrives, and then treated like one of a sibling. A command that this release lacks is no damage: it gets
-//! an error when its turn comes.
+//! The sender may run another release, and its bytes may be corrupt. A batch is therefore validated
+//! as a whole on arrival and then handled like one from a local shard. A command that this release
+//! lacks does not invalidate the batch: it gets an error reply when it is executed.
 
 use postcard::ser_flavors::Flavor;
 use velodrome_engine::DATABASES_MAX;
@@ -13,25 +13,26 @@ use crate::mail::copies::Change;
 use crate::mail::parcel::{Batch, Caller, Deed, Enter, Item, NO_SLOT, Note, Parcel};
 use crate::tracking::Stale;
 
-/// Bits of a client's id that tell clients of other nodes from own ones.
+/// The low bits of a client id. The bits above them are 0 for local clients and contain the
+/// sender's address for remote ones.
 const CLIENT_BITS: u32 = 48;
 
 impl Parcel {
-    /// Appends the parcel to `out`.
+    /// Appends the encoded batch to `out`.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         postcard::serialize_with_flavor(self, Appended(out))
-            .expect("what goes abroad has no parts that only one process understands");
+            .expect("remote batches contain no process-local data");
     }
 
-    /// Reads the parcel that the shard at `from` sent to the own shard `to`. `None` if it makes no
-    /// sense.
+    /// Decodes a batch that the remote shard at address `from` sent to local shard `to`. Returns
+    /// `None` if it is malformed.
     pub(crate) fn read(bytes: &[u8], from: u16, to: u16) -> Option<Self> {
         let mut parcel: Self = postcard::from_bytes(bytes).ok()?;
         parcel.settle(from, to).then_some(parcel)
     }
 
-    /// Checks everything that other code relies on, and fills in what was not sent. Returns whether
-    /// all is well.
+    /// Checks every invariant that the receiver relies on, and restores the fields that are not
+    /// transmitted. Returns whether the batch is valid.
     fn settle(&mut self, from: u16, to: u16) -> bool {
         let (mut requests, mut answers, mut answered) = (0, 0, 0);
         let mut sound = self.args.is_sound();
@@ -74,7 +75,7 @@ impl Parcel {
 }
 
 impl Parcel {
-    /// Takes out the time that a parcel begins with, if it does.
+    /// Removes and returns the sender's clock reading, if the batch starts with one.
     pub(crate) fn take_clock(&mut self) -> Option<u64> {
         let Some(Item::Note(note)) = self.items.front() else { return None };
         let Note::Clock { now_ms } = **note else { return None };
@@ -82,7 +83,7 @@ impl Parcel {
         Some(now_ms)
     }
 
-    /// The changes that copies are told.
+    /// All replicated changes in the batch.
     pub(crate) fn changes_mut(&mut self) -> impl Iterator<Item = &mut Change> {
         let mails = self.items.iter_mut().filter_map(|item| match item {
             Item::Note(note) => match &mut **note {
@@ -94,7 +95,7 @@ impl Parcel {
         mails.flatten().flat_map(|(_, message)| message.changes_mut())
     }
 
-    /// Translates all deadlines for a node whose own time is `by_ms` ahead.
+    /// Translates all expiry times to the clock of a node that is `offset_ms` ahead.
     pub(crate) fn shift_deadlines(&mut self, by_ms: i64) {
         self.changes_mut().for_each(|change| change.shift_deadline(by_ms));
         for item in &mut self.items {
@@ -114,8 +115,8 @@ impl Parcel {
     }
 }
 
-/// Both nodes number their shards differently, so each transaction gets the address of its
-/// coordinator as the receiver sees it.
+/// Shard addresses are local to a node, so transaction and client ids are rewritten to the
+/// receiver's addresses. Returns whether the message is valid.
 fn settle_note(note: &mut Note, from: u16, to: u16) -> bool {
     match note {
         Note::Enter(enter) => {
@@ -175,7 +176,7 @@ fn settle_batch(batch: &mut Batch, from: u16) -> bool {
         })
 }
 
-/// The slot by which the sender has routed a request. `None` if it has no key, or invalid arguments.
+/// The slot by which the sender routed a request. `None` if it has no key or invalid arguments.
 #[inline]
 fn slot_of(spec: &Spec, args: Args<'_>) -> Option<u16> {
     if let Some(key) = spec.only_key(args) {
@@ -194,17 +195,17 @@ fn settle_caller(caller: &mut Caller, from: u16) -> bool {
     usize::from(caller.db) < DATABASES_MAX
 }
 
-/// The id of another node's client, which differs from those of own clients.
+/// Maps the id of a remote client into a range that cannot collide with local ids.
 fn client_of(client: u64, from: u16) -> u64 {
     client & ((1 << CLIENT_BITS) - 1) | u64::from(from) << CLIENT_BITS
 }
 
-/// Whether the id is that of a client of this node.
+/// Whether the id belongs to a client of this node.
 pub(crate) fn is_own_client(client: u64) -> bool {
     client >> CLIENT_BITS == 0
 }
 
-/// Appends to a buffer in large pieces.
+/// A postcard flavour that appends whole slices to an existing buffer.
 struct Appended<'a>(&'a mut Vec<u8>);
 
 impl Flavor for Appended<'_> {

@@ -1,7 +1,7 @@
-//! Arguments that outlive the buffer in which they arrived.
+//! Owned storage for arguments that outlive the receive buffer.
 //!
-//! Commands in a MULTI queue, waiting for a slot or on their way to another shard are stored in one
-//! buffer of bytes and one of spans, so that storing a command needs no allocation of its own.
+//! Commands that are queued by MULTI, blocked on a slot lock or forwarded to another shard share
+//! one byte buffer and one span buffer, so storing a command needs no allocation of its own.
 
 use serde::{Deserialize, Serialize};
 use velodrome_protocol::resp::{Args, Span};
@@ -29,12 +29,12 @@ impl ArgumentBuffer {
         buffer
     }
 
-    /// The arguments of all commands. It is meant for buffers of a single one.
+    /// The arguments of all commands. Intended for buffers that contain a single command.
     pub(crate) fn all(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans)
     }
 
-    /// Makes room for more arguments, with so many bytes together.
+    /// Reserves capacity for `count` more arguments of `bytes` in total.
     pub(crate) fn reserve(&mut self, count: usize, bytes: usize) {
         self.spans.reserve(count);
         self.bytes.reserve(bytes);
@@ -59,7 +59,8 @@ impl ArgumentBuffer {
         ArgumentRange { first, count: args.len() as u32 }
     }
 
-    /// Records where a command's arguments lie in `bytes`; `None` if some lie elsewhere.
+    /// Records the offsets of a command's arguments in `bytes` without copying them. Returns `None`
+    /// if an argument is outside `bytes`.
     pub(crate) fn push_within(&mut self, args: Args<'_>, bytes: &[u8]) -> Option<ArgumentRange> {
         let first = self.spans.len();
         for arg in args.iter() {
@@ -85,8 +86,8 @@ impl ArgumentBuffer {
         self.get_within(range, &self.bytes)
     }
 
-    /// Whether every argument lies in the buffer. Arguments from another node are checked once, so
-    /// that `get` can rely on it.
+    /// Whether every span is within the buffer. Checked once for arguments from another node, so
+    /// that `get` cannot panic.
     pub(crate) fn is_sound(&self) -> bool {
         let within = |span: &Span| {
             (span.start as usize)
@@ -96,7 +97,7 @@ impl ArgumentBuffer {
         self.spans.iter().all(within)
     }
 
-    /// The command's arguments, if it has any and they are in the buffer.
+    /// The command's arguments, or `None` if the range is empty or out of bounds.
     pub(crate) fn try_get(&self, range: ArgumentRange) -> Option<Args<'_>> {
         let end = (range.first as usize).checked_add(range.count as usize)?;
         (range.count > 0 && end <= self.spans.len()).then(|| self.get(range))
@@ -106,7 +107,7 @@ impl ArgumentBuffer {
         self.bytes.len()
     }
 
-    /// Bytes of memory that the buffers hold.
+    /// Allocated capacity in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
@@ -125,19 +126,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_in_other_bytes_is_kept_as_it_lies_there() {
+    fn push_within_references_arguments_without_copying() {
         let bytes = b"SET k value";
         let spans = [(0, 3), (4, 1), (6, 5)].map(|(start, len)| Span::of_request(start, len));
         let mut buffer = ArgumentBuffer::default();
         buffer.push([&b"GET"[..], b"j"].into_iter());
         let args = Args::new(bytes, &spans);
-        let range = buffer.push_within(args, bytes).expect("it lies there");
+        let range = buffer.push_within(args, bytes).expect("the arguments are within `bytes`");
         assert_eq!(buffer.len_bytes(), 4, "nothing was copied");
         assert!(buffer.get_within(range, bytes).iter().eq(args.iter()));
         for elsewhere in [&bytes[1..], &bytes[..8], &b"SET k value"[..0]] {
             assert!(buffer.push_within(args, elsewhere).is_none());
         }
         let again = buffer.push_received(args);
-        assert!(buffer.get(again).iter().eq(args.iter()), "nothing was left behind");
+        assert!(buffer.get(again).iter().eq(args.iter()), "failed pushes left no spans behind");
     }
 }

@@ -1,4 +1,4 @@
-//! What the copies of a group of slots tell each other.
+//! Payloads of the replication messages between the replicas of a group.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,15 +10,17 @@ use velodrome_ring::replication::{Message, Weight};
 
 use crate::limits::LONG_COLLECTION_BYTES;
 
-/// What stands before several effects. No effect begins like this.
+/// Prefix of a compound change. No encoded effect starts with these bytes.
 const TOGETHER: [u8; 4] = (1u32 << 23).to_le_bytes();
-/// What stands before the write of a collection whose slices have come earlier, and their number.
+/// Prefix of a collection write whose slices were sent ahead. The transfer number follows it.
 const SLICED: [u8; 4] = (1u32 << 23 | 1).to_le_bytes();
 
-/// What was changed. All copies that lag share it.
+/// One entry of a group's replication stream. Clones share the payload, so lagging replicas need no
+/// duplicates.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// An encoded effect, or several that are repeated together: [`TOGETHER`], then the length and the bytes of each.
+    /// One encoded effect, or several that are applied atomically: [`COMPOUND`], then the length
+    /// and bytes of each.
     Bytes(Arc<[u8]>),
     Long(Arc<LongWrite>),
 }
@@ -33,7 +35,7 @@ impl Change {
         Self::Bytes(scratch[..].into())
     }
 
-    /// Joins changes, none of which is joined already.
+    /// Combines changes into one. None of them may be compound itself.
     pub(crate) fn together<'a>(changes: impl Iterator<Item = &'a Change>) -> Self {
         let mut bytes = TOGETHER.to_vec();
         for change in changes {
@@ -55,7 +57,7 @@ impl Change {
         }
     }
 
-    /// Its effects. What makes no sense is left out.
+    /// The decoded effects. Malformed ones are skipped.
     pub(crate) fn effects(&self) -> impl Iterator<Item = Effect<'_>> {
         let (bytes, long) = match self {
             Self::Bytes(bytes) => (&bytes[..], None),
@@ -73,9 +75,9 @@ impl Change {
         long.into_iter().chain(alone.into_iter().chain(several).filter_map(Effect::decode))
     }
 
-    /// Translates the deadlines for a node whose own time is `by_ms` ahead.
+    /// Translates expiry times to the clock of a node that is `offset_ms` ahead.
     pub(crate) fn shift_deadline(&mut self, by_ms: i64) {
-        // What has just arrived is nothing but bytes.
+        // A change that has just been received is always `Bytes`.
         let Self::Bytes(bytes) = self else { return };
         let bytes = Arc::make_mut(bytes);
         if bytes.starts_with(&SLICED) {
@@ -97,7 +99,8 @@ impl Change {
         }
     }
 
-    /// Leaves only the number of its slices and the rest of the write, if there are slices. Returns what they are made of.
+    /// Replaces a large collection write by its header and the transfer `number`, and returns the
+    /// write so that it can be sent in slices. Returns `None` for other changes.
     pub(crate) fn cut(&mut self, number: u64) -> Option<Arc<LongWrite>> {
         let Self::Long(write) = self else { return None };
         let mut bytes = [&SLICED[..], &number.to_le_bytes()].concat();
@@ -108,7 +111,7 @@ impl Change {
         }
     }
 
-    /// Makes the change whole again whose slices have arrived. Returns false if some are missing.
+    /// Reassembles a sliced collection write. Returns false if its slices are missing.
     pub(crate) fn join(&mut self, mut arrived: impl FnMut(u64) -> Option<Builder>) -> bool {
         let Self::Bytes(bytes) = self else { return true };
         let Some(rest) = bytes.strip_prefix(&SLICED) else { return true };
@@ -119,10 +122,10 @@ impl Change {
     }
 }
 
-/// Bytes before the write of a collection in slices.
+/// Length of the prefix and transfer number of a sliced collection write.
 const SLICED_HEAD_LEN: usize = SLICED.len() + 8;
 
-/// A node that does not know slices gets all bytes.
+/// A node without `Features::SLICES` receives a large write fully encoded.
 impl Serialize for Change {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(&self.as_bytes())
@@ -145,10 +148,10 @@ impl Weight for Change {
     }
 }
 
-/// Some pages of a long collection. The message that writes it comes after the last ones.
+/// Some pages of a large collection. The message that writes the collection follows the last slice.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Slice {
-    /// The same for all slices of the collection.
+    /// Transfer number, shared by all slices of the collection.
     pub(crate) number: u64,
     /// Type tag of the collection.
     pub(crate) tag: u8,
@@ -157,7 +160,7 @@ pub(crate) struct Slice {
     pub(crate) rows: Arc<[u8]>,
 }
 
-/// What the copies of a group tell each other.
+/// A replication message and the group that it belongs to.
 pub(crate) type GroupMail = (u16, Message<Change>);
 
 #[cfg(test)]
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_changes_are_read_one_by_one() {
+    fn compound_change_yields_its_effects_in_order() {
         let written = |key, deadline_ms: u64| Effect {
             slot: 1,
             db: 0,
@@ -187,7 +190,7 @@ mod tests {
             [written(b"a", 0), written(b"b", 500)].map(|it| Change::of(&it, &mut Vec::new()));
         let mut joined = Change::together(changes.iter());
         let bytes = joined.as_bytes().into_owned();
-        assert!(bytes.starts_with(b"\0\0\x80\0\x10\0\0\0\x01\0\0\0"), "other nodes read this");
+        assert!(bytes.starts_with(b"\0\0\x80\0\x10\0\0\0\x01\0\0\0"), "the wire format changed");
         joined.shift_deadline(20);
         assert_eq!(joined.effects().collect::<Vec<_>>(), [written(b"a", 0), written(b"b", 520)]);
         assert_eq!(changes[0].effects().collect::<Vec<_>>(), [written(b"a", 0)]);
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_collection_is_cut_and_joined() {
+    fn large_collection_survives_slicing_and_reassembly() {
         let rows: Vec<u8> = (0..LONG_COLLECTION_BYTES as u32).flat_map(u32::to_le_bytes).collect();
         let flat = flat(Kind::List, rows.chunks(4).map(Row::named));
         let collection = Arc::new(Collection::read(Kind::List, 1, &flat));
@@ -214,9 +217,9 @@ mod tests {
         };
         let mut change = Change::of(&effect, &mut Vec::new());
         let whole = change.as_bytes().into_owned();
-        let write = change.cut(9).expect("it is long");
+        let write = change.cut(9).expect("the collection is large");
         let cut = b"\x01\0\x80\0\x09\0\0\0\0\0\0\0\x01\0\x20\x04\x07";
-        assert!(change.as_bytes().starts_with(cut), "other nodes read this");
+        assert!(change.as_bytes().starts_with(cut), "the wire format changed");
         assert_eq!(change.effects().count(), 0);
         let (mut slices, mut pages) = (write.slices(), Builder::new(Kind::List, 1));
         let mut part = Vec::new();

@@ -1,8 +1,9 @@
-//! Where a client came in.
+//! The kind of listener that accepted a connection.
 
 use crate::mail::parcel::Scope;
 
-/// Where a client came in. It decides what it speaks, and how much of a cluster it sees.
+/// The kind of listener that accepted a connection. It determines the client's protocol and how
+/// much of the cluster the client sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entrance {
     pub(crate) serves: Serves,
@@ -23,7 +24,7 @@ impl Entrance {
         Serves::Memcached,
     ];
 
-    /// The number of its listeners.
+    /// The listener id under which the driver reports connections of this kind.
     pub(crate) fn number(self) -> u16 {
         let at = Self::SERVES.iter().position(|it| *it == self.serves);
         at.expect("all are listed") as u16 * 2 + u16::from(self.is_encrypted)

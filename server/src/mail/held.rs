@@ -1,4 +1,4 @@
-//! Answers that wait until the log or other copies have what their requests did.
+//! Replies that are deferred until the write has reached the append-only log or enough replicas.
 
 use std::collections::VecDeque;
 
@@ -9,44 +9,45 @@ use velodrome_ring::replication::Outcome;
 
 use crate::mail::parcel::Ticket;
 
-/// The answers that one shard holds back.
+/// The deferred replies of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct HeldAnswers {
-    /// By number.
+    /// Indexed by reply id.
     places: Vec<Option<HeldAnswer>>,
-    /// Used again in the order in which they became free, so that numbers mostly rise.
+    /// Free ids, reused in FIFO order so that ids mostly ascend.
     free: VecDeque<u32>,
     own: usize,
 }
 
-/// An answer, and what it waits for.
+/// A reply and the acknowledgements that it waits for.
 #[derive(Debug)]
 pub(crate) struct HeldAnswer {
-    /// The shard that wants it.
+    /// Address of the requesting shard.
     pub(crate) to: u16,
     pub(crate) ticket: Ticket,
     pub(crate) proto: Proto,
     pub(crate) bytes: SmallVec<[u8; 16]>,
     pub(crate) tail: Option<Tail>,
-    /// How many have not confirmed it yet: groups, and the log.
+    /// Outstanding acknowledgements: one per group, plus one for the append-only log.
     pub(crate) left: u32,
-    /// One of them never will.
+    /// At least one acknowledgement will never arrive.
     pub(crate) uncertain: bool,
-    /// What the client is told then.
+    /// The error that replaces the reply if the outcome is uncertain.
     pub(crate) doubt: &'static str,
-    /// WAIT: the answer is the number of copies that have everything.
+    /// For WAIT: the reply is the number of replicas that are in sync.
     pub(crate) counts: bool,
-    /// It is the whole answer for one of the shard's own clients.
+    /// This is the complete reply to a client of this shard.
     pub(crate) is_own: bool,
 }
 
 impl HeldAnswers {
-    /// How many are for the shard's own clients. They do not count as work that siblings have still to do.
+    /// The number of replies for this shard's own clients. They do not count as work outstanding on
+    /// other shards.
     pub(crate) fn own(&self) -> usize {
         self.own
     }
 
-    /// Holds an answer back and returns its number.
+    /// Defers a reply and returns its id.
     #[inline]
     pub(crate) fn hold(&mut self, answer: HeldAnswer) -> u64 {
         self.own += usize::from(answer.is_own);
@@ -62,7 +63,7 @@ impl HeldAnswers {
         self.places.get_mut(number as usize)?.as_mut()
     }
 
-    /// Somebody has confirmed an answer, or never will. Returns it if nobody else is missing.
+    /// Records one acknowledgement, or its failure. Returns the reply once none is outstanding.
     #[inline]
     pub(crate) fn confirmed(&mut self, number: u64, outcome: Outcome) -> Option<HeldAnswer> {
         let answer = self.get_mut(number)?;
@@ -75,14 +76,14 @@ impl HeldAnswers {
         self.own -= usize::from(answer.is_own);
         self.free.push_back(number as u32);
         if self.free.len() == self.places.len() {
-            // The first places are the likeliest to be in the processor's cache.
+            // Restart at index 0: the first entries are the most likely to be in the CPU cache.
             self.free.clear();
             self.places.clear();
         }
         Some(answer)
     }
 
-    /// The numbers of all.
+    /// The ids of all deferred replies.
     pub(crate) fn numbers(&self) -> Vec<u64> {
         (0..).zip(&self.places).filter(|(_, place)| place.is_some()).map(|(at, _)| at).collect()
     }

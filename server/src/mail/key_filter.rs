@@ -1,16 +1,17 @@
-//! The keys of a long MGET, MSET or DEL, in a form that is quick to ask.
+//! A Bloom filter over the keys of a large MGET, MSET or DEL.
 //!
-//! Such a command holds nearly all slots, and for many turns. Commands on other keys of these slots need not wait for it.
+//! Such a command locks nearly all slots for many turns. The filter lets commands on other keys in
+//! those slots run meanwhile.
 
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 
-/// Bits that stand for a key. With a word for each key, one other key in 20,000 is mistaken for one of them.
+/// Bits set per key. With one word per key, the false-positive rate is 1 in 20,000.
 const BITS_PER_KEY: u32 = 6;
 
-/// A Bloom filter of a command's keys, in which all bits of a key lie in one word.
+/// A blocked Bloom filter of a command's keys: all bits of a key are in one word.
 #[derive(Debug)]
 pub(crate) struct KeyFilter {
     words: Vec<u64>,
@@ -29,12 +30,12 @@ impl KeyFilter {
         Some(filter)
     }
 
-    /// Whether another command may run while the filter's own is under way.
+    /// Whether `command` may run while the filter's command holds its locks.
     pub(crate) fn spares(&self, spec: &Spec, command: &Command<'_>) -> bool {
         let shares_reads = self.only_reads && spec.flags.contains(flags::READONLY);
         let is_spared = |key| shares_reads || !self.may_have(key);
         match (command.route(), plain_keys(command)) {
-            // A script may use keys that it does not name.
+            // A script may access undeclared keys.
             _ if matches!(command, Command::Evaluate { .. }) => false,
             (Route::Key(key), _) => is_spared(key),
             (_, Some((keys, _))) => keys.iter().all(|(key, _)| is_spared(key)),
@@ -48,7 +49,7 @@ impl KeyFilter {
     }
 
     fn place_of(&self, key: &[u8]) -> (usize, u64) {
-        // The hash needs no secret: a key that is mistaken for another only waits.
+        // The hash needs no secret seed: a false positive only delays a command.
         let hash = FixedState::default().hash_one(key);
         let bits = (0..BITS_PER_KEY).fold(0, |bits, at| bits | 1 << (hash >> (6 * at) & 63));
         let word = (u128::from(hash) * self.words.len() as u128) >> u64::BITS;
@@ -56,7 +57,7 @@ impl KeyFilter {
     }
 }
 
-/// The keys of a command that does the same to each, and whether it only reads them.
+/// The keys of a command that treats each key independently, and whether it is read-only.
 fn plain_keys<'a>(command: &Command<'a>) -> Option<(Keys<'a>, bool)> {
     match *command {
         Command::MGet { keys } | Command::Exists { keys } | Command::Touch { keys } => {
@@ -73,7 +74,7 @@ mod tests {
     use crate::mail::argument_buffer::ArgumentBuffer;
 
     #[test]
-    fn it_has_all_its_keys_and_hardly_any_other() {
+    fn has_no_false_negatives_and_few_false_positives() {
         let names: Vec<String> = (0..200_000).map(|number| format!("key:{number}")).collect();
         let (own, others) = names.split_at(10_000);
         let mut request = ArgumentBuffer::default();

@@ -1,6 +1,6 @@
-//! The mailboxes between shards: one bounded queue of parcels for each pair and direction.
+//! Mailboxes between shards: one bounded queue of message batches per pair and direction.
 //!
-//! A parcel that does not fit stays with its sender, so nothing is lost and no queue grows.
+//! If a queue is full, the sender keeps the batch, so nothing is lost and no queue grows.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,10 +18,10 @@ pub(crate) struct Mailboxes {
     /// `queues[to * count + from]`, so the queues of one receiver are adjacent.
     queues: Vec<CachePadded<ArrayQueue<Parcel>>>,
     wakers: Vec<OnceLock<Waker>>,
-    /// What the control thread tells each shard.
+    /// Events from other threads, by shard.
     news: Vec<ArrayQueue<News>>,
     stopping: AtomicBool,
-    /// How many shards of a stopping node have no more clients.
+    /// During shutdown: the number of shards that have no clients left.
     drained: AtomicUsize,
 }
 
@@ -30,7 +30,7 @@ impl Mailboxes {
         Self::with_room(count, PARCELS_PER_PAIR_MAX)
     }
 
-    /// Mailboxes with room for `parcels_max` parcels from each sender.
+    /// Creates mailboxes with a capacity of `batches_max` batches per sender.
     pub(crate) fn with_room(count: usize, parcels_max: usize) -> Self {
         let queue = || CachePadded::new(ArrayQueue::new(parcels_max));
         Self {
@@ -43,7 +43,7 @@ impl Mailboxes {
         }
     }
 
-    /// Sets how a shard is woken, once its driver exists.
+    /// Registers a shard's waker, once its driver exists.
     pub(crate) fn set_waker(&self, shard: u16, waker: Waker) {
         let set = self.wakers[usize::from(shard)].set(waker);
         assert!(set.is_ok(), "the waker is set once");
@@ -54,43 +54,44 @@ impl Mailboxes {
         self.wakers[usize::from(shard)].get()
     }
 
-    /// Puts a parcel into a mailbox, or returns it if the mailbox is full.
+    /// Enqueues a batch, or returns it if the mailbox is full.
     pub(crate) fn post(&self, from: u16, to: u16, parcel: Parcel) -> Result<(), Box<Parcel>> {
         self.queue(from, to).push(parcel).map_err(Box::new)
     }
 
-    /// Takes the next parcel from `from` to `to`.
+    /// Dequeues the next batch from `from` to `to`.
     pub(crate) fn take(&self, from: u16, to: u16) -> Option<Parcel> {
         self.queue(from, to).pop()
     }
 
-    /// Whether `to` is slow to take the parcels of `from`. If that is mutual neither lags, or each would wait for the other.
+    /// Whether `to` is falling behind on the batches from `from`. If both directions are backed up,
+    /// neither shard counts as lagging, or each would wait for the other.
     pub(crate) fn lags(&self, from: u16, to: u16) -> bool {
         let is_backed_up = |from, to| self.queue(from, to).len() >= LAGGING_PARCELS_MIN;
         is_backed_up(from, to) && !is_backed_up(to, from)
     }
 
-    /// Whether any parcel waits for this shard.
+    /// Whether a batch or an event is queued for this shard.
     pub(crate) fn any(&self, to: u16) -> bool {
         let first = usize::from(to) * self.count;
         self.queues[first..first + self.count].iter().any(|queue| !queue.is_empty())
             || !self.news[usize::from(to)].is_empty()
     }
 
-    /// Tells a shard something and wakes it. Returns what does not fit, because the shard has not run
-    /// for long.
+    /// Sends an event to a shard and wakes it. Returns the event if the queue is full because the
+    /// shard has stalled.
     pub(crate) fn tell(&self, shard: u16, news: News) -> Result<(), News> {
         self.news[usize::from(shard)].push(news)?;
         self.waker(shard).into_iter().for_each(Waker::wake);
         Ok(())
     }
 
-    /// Takes the next news for a shard.
+    /// Dequeues the next event for a shard.
     pub(crate) fn next_news(&self, shard: u16) -> Option<News> {
         self.news[usize::from(shard)].pop()
     }
 
-    /// Tells every shard to drain and stop.
+    /// Signals every shard to drain and stop.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         self.wake_all();
@@ -105,14 +106,14 @@ impl Mailboxes {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// A shard of a stopping node tells once that it has no more clients.
+    /// Called once by each shard during shutdown, when it has no clients left.
     pub(crate) fn drained(&self) {
         if self.drained.fetch_add(1, Ordering::AcqRel) + 1 == self.count {
             self.wake_all();
         }
     }
 
-    /// Whether no shard of a stopping node has clients any more.
+    /// Whether every shard has drained its clients.
     pub(crate) fn all_drained(&self) -> bool {
         self.drained.load(Ordering::Acquire) == self.count
     }
@@ -122,11 +123,11 @@ impl Mailboxes {
     }
 }
 
-/// The outgoing parcels of one shard.
+/// The sending side of one shard's mailboxes.
 #[derive(Debug)]
 pub(crate) struct Post {
     from: u16,
-    /// Parcels that did not fit into a mailbox, by receiver.
+    /// Batches that found the mailbox full, by receiver.
     unposted: Vec<Option<Box<Parcel>>>,
 }
 
@@ -135,13 +136,13 @@ impl Post {
         Self { from, unposted: (0..shards).map(|_| None).collect() }
     }
 
-    /// Whether no parcel waits for room.
+    /// Whether no batch is waiting for mailbox capacity.
     pub(crate) fn is_done(&self) -> bool {
         self.unposted.iter().all(Option::is_none)
     }
 
-    /// Sends the waiting parcels and then those that `take` returns. Calls `woken` for each shard
-    /// that received one.
+    /// Sends each other shard at most one batch: the unsent one if there is one, otherwise the one
+    /// that `take` returns. Calls `woken` for each receiver, even if its mailbox was full.
     pub(crate) fn send(
         &mut self,
         mailboxes: &Mailboxes,
@@ -165,7 +166,7 @@ mod tests {
     use crate::limits::PARCELS_PER_PAIR_MAX;
 
     #[test]
-    fn a_full_mailbox_gives_the_parcel_back() {
+    fn full_mailbox_returns_the_batch() {
         let mailboxes = Mailboxes::new(2);
         for _ in 0..PARCELS_PER_PAIR_MAX {
             mailboxes.post(0, 1, Parcel::default()).unwrap();
@@ -176,7 +177,7 @@ mod tests {
         mailboxes.post(0, 1, Parcel::default()).unwrap();
     }
 
-    /// Sends one parcel to shard `to` and returns the shards that are woken.
+    /// Sends one batch to shard `to` and returns the shards that were woken.
     fn send(post: &mut Post, mailboxes: &Mailboxes, to: u16) -> Vec<u16> {
         let mut woken = Vec::new();
         let take = |shard| (shard == to).then(Parcel::default);
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_got_mail_is_woken() {
+    fn receivers_are_woken() {
         let (mailboxes, mut post) = (Mailboxes::new(3), Post::new(1, 3));
         assert!(send(&mut post, &mailboxes, 1).is_empty(), "a shard has no mailbox for itself");
         assert_eq!(send(&mut post, &mailboxes, 2), [2]);
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parcel_that_does_not_fit_goes_first_next_time() {
+    fn unsent_batch_goes_first_next_time() {
         let (mailboxes, mut post) = (Mailboxes::new(2), Post::new(0, 2));
         for _ in 0..PARCELS_PER_PAIR_MAX {
             assert_eq!(send(&mut post, &mailboxes, 1), [1]);
@@ -204,9 +205,9 @@ mod tests {
         let mut last = Some(last);
         post.send(&mailboxes, |_| last.take(), |_| {});
         assert!(!post.is_done() && mailboxes.take(0, 1).is_some());
-        post.send(&mailboxes, |_| unreachable!("the earlier one goes first"), |_| {});
+        post.send(&mailboxes, |_| unreachable!("the unsent batch goes first"), |_| {});
         let last = (0..PARCELS_PER_PAIR_MAX).filter_map(|_| mailboxes.take(0, 1)).last();
-        assert_eq!(last.expect("all are there").replies, b"last");
+        assert_eq!(last.expect("all are there").replies, b"all batches arrived");
         assert!(post.is_done());
     }
 }

@@ -1,5 +1,5 @@
-//! What shards tell each other: each turn sends at most one parcel to every other shard. What other threads tell them,
-//! and they other threads, is news.
+//! Message passing between shards. In each turn a shard sends at most one `MessageBatch` to every
+//! other shard. Other threads notify shards with `ShardEvent`s.
 
 pub(crate) mod abroad;
 pub(crate) mod argument_buffer;
@@ -21,21 +21,22 @@ use crate::allocator::RemoteFrees;
 use crate::mail::parcel::Parcel;
 use crate::mail::pool::ParcelPool;
 
-/// One shard's parcels.
+/// One shard's messaging state.
 #[derive(Debug)]
 pub(crate) struct Mail {
-    /// What this turn will send, by receiver. The parcel to the shard itself is processed in the
-    /// same turn.
+    /// The batches that this turn will send, by receiver address. The batch addressed to this shard
+    /// is processed in the same turn.
     pub(crate) outbox: Vec<Parcel>,
-    /// Empty parcels whose buffers will be reused.
+    /// Empty batches whose buffers are reused.
     pub(crate) pool: ParcelPool,
-    /// Buffers of replies that are too long for that, and are freed by their receivers.
+    /// Reply buffers that are too large to pool and are freed by their receivers.
     pub(crate) remote_frees: RemoteFrees,
-    /// A shard that has not caught up with long replies, and until when its requests may wait for that.
+    /// A shard that has fallen behind on large replies, and the deadline until which its requests
+    /// may be delayed.
     pub(crate) lagging: Option<(u16, u64)>,
-    /// Parcels from other shards that did not fit into this turn, oldest first.
+    /// Received batches that did not fit into this turn, oldest first.
     pub(crate) undelivered: VecDeque<(u16, Parcel)>,
-    /// Requests sent to other shards and not answered yet.
+    /// Requests forwarded to local shards that have no reply yet.
     pub(crate) unanswered: usize,
 }
 
@@ -51,14 +52,15 @@ impl Mail {
         }
     }
 
-    /// Makes sure that there is a parcel for this address. A sibling may know it earlier than this
-    /// shard.
+    /// Grows the outbox to cover `address`. Another local shard may learn of a new address before
+    /// this one does.
     pub(crate) fn reach(&mut self, address: u16) {
         let len = self.outbox.len().max(usize::from(address) + 1);
         self.outbox.resize_with(len, Parcel::default);
     }
 
-    /// Counts answers. Other nodes' are not counted, since none of them may slow this one down.
+    /// Accounts for received replies. Remote requests are not counted, so that a slow node cannot
+    /// apply backpressure to this one.
     pub(crate) fn answered(&mut self, by_sibling: bool, count: u32) {
         self.unanswered -= if by_sibling { count as usize } else { 0 };
     }

@@ -1,4 +1,4 @@
-//! What other threads tell a shard.
+//! Events that other threads send to a shard.
 
 use std::os::fd::OwnedFd;
 
@@ -6,13 +6,13 @@ use velodrome_protocol::resp::Done;
 
 use crate::mail::parcel::Ticket;
 
-/// What other threads tell a shard.
+/// An event from another thread.
 #[derive(Debug)]
 pub(crate) enum News {
     /// From the control thread.
     Control(velodrome_control::News),
-    /// The HTTP thread has a new connection, and speaks RESP on it.
+    /// A new connection from the HTTP thread, which speaks RESP on it.
     Client(OwnedFd),
-    /// What a client asked for was done, or why not, which says what to do.
+    /// The result of an operation that a client requested. An error explains how to fix the cause.
     Answer { ticket: Ticket, outcome: Result<Done, String> },
 }

@@ -1,7 +1,8 @@
-//! A parcel: the requests, answers and notes that one shard sends another in a turn.
+//! The message batch: all requests, replies and messages that one shard sends to another in a turn.
 //!
-//! One parcel per turn and receiver batches the traffic. The receiver sends empty parcels back with
-//! its own, so their buffers are reused. Items are processed in the order in which they were added.
+//! One batch per turn and receiver amortises the cost of crossing cores. The receiver returns empty
+//! batches along with its own, so their buffers are reused. Entries are processed in insertion
+//! order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -27,7 +28,7 @@ use crate::pubsub::Message;
 use crate::tracking::waiting::Wanted;
 use crate::tracking::{Shared, Stale};
 
-/// The slot of a request that has no key. Nothing may be decided by it.
+/// Placeholder slot of a request without a key. No decision may depend on it.
 pub(crate) const NO_SLOT: u16 = 0;
 
 /// Identifies a transaction within the node.
@@ -50,7 +51,7 @@ pub(crate) enum SlotSet {
     Many(Vec<u16>),
     /// Every slot of the shard: FLUSHALL, DBSIZE and KEYS inside a transaction.
     All,
-    /// These slots, and others that a script takes as it goes on. Only within one node.
+    /// These slots, plus those that a script locks while it runs. Never sent to another node.
     Growing(Vec<u16>),
 }
 
@@ -63,7 +64,7 @@ impl SlotSet {
         Self::Many(slots)
     }
 
-    /// The slots that are named; none if it is all of them.
+    /// The explicitly listed slots; empty for `All`.
     pub(crate) fn named(&self) -> &[u16] {
         match self {
             Self::One(slot) => std::slice::from_ref(slot),
@@ -73,20 +74,20 @@ impl SlotSet {
     }
 }
 
-/// Where the asking shard needs an answer.
+/// Tells the requesting shard where a reply belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ticket {
-    /// In a connection's queue of replies.
+    /// An entry in a connection's reply queue.
     Reply { conn: ConnId, place: u32 },
-    /// As one part of a command that was split over several shards.
+    /// One partial result of a command that was split across shards.
     Part { transaction: TransactionId, part: u32 },
-    /// As `count` parts of an MGET, one for each value. Only within one node.
+    /// `count` partial results of an MGET, one per value. Never sent to another node.
     #[serde(skip)]
     Values { transaction: TransactionId, first: u32, count: u16 },
 }
 
 impl Ticket {
-    /// The transaction that wants the answer, and which of its parts that is.
+    /// The transaction that awaits the reply, and the indices of the partial results that it fills.
     pub(crate) fn parts(self) -> Option<(TransactionId, Range<u32>)> {
         let (transaction, first, count) = match self {
             Self::Reply { .. } => return None,
@@ -97,7 +98,7 @@ impl Ticket {
     }
 }
 
-/// What another shard needs to know about the client whose command it runs.
+/// The client state that another shard needs to execute the client's command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Caller {
     /// The client's id, unique within the node.
@@ -106,35 +107,36 @@ pub(crate) struct Caller {
     pub(crate) db: u8,
     /// CLIENT NO-TOUCH: reads do not update the recency of keys.
     pub(crate) no_touch: bool,
-    /// CLIENT CONSISTENCY: how many copies must agree with what is read or written. Without it, writes
-    /// follow the node's setting, and the primary alone answers reads.
+    /// CLIENT CONSISTENCY: how many replicas must confirm a read or write. If unset, writes use the
+    /// node's setting and reads are served by the primary without contacting replicas.
     pub(crate) consistency: Option<Consistency>,
-    /// Whose keys KEYS, SCAN, DBSIZE and their like concern.
+    /// The part of the keyspace that KEYS, SCAN, DBSIZE and similar commands cover.
     pub(crate) scope: Scope,
-    /// CLIENT COST: the client wants to know how long its commands take.
+    /// CLIENT COST: measure the execution time of the client's commands.
     pub(crate) curious: bool,
-    /// CLIENT TRACKING: the client hears when a key changes that it reads.
+    /// CLIENT TRACKING: send the client invalidations for keys that it has read.
     pub(crate) tracks: bool,
-    /// The client does not want to hear of what it changes itself.
+    /// NOLOOP: no invalidations for the client's own writes.
     pub(crate) no_loop: bool,
 }
 
 impl Caller {
-    /// The client's id, if it wants to know what its commands cost.
+    /// The client's id, if it has enabled CLIENT COST.
     pub(crate) fn if_curious(&self) -> Option<u64> {
         self.curious.then_some(self.client)
     }
 }
 
-/// How much of a cluster a client sees at once. Cluster clients ask each node, or each core, themselves.
+/// How much of the keyspace a client sees. Cluster clients query each node, or each core,
+/// themselves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Scope {
     /// All nodes.
     #[default]
     Cluster,
-    /// The node that it is connected to.
+    /// The node that the client is connected to.
     Node,
-    /// The core that it is connected to.
+    /// The shard that the client is connected to.
     Core,
 }
 
@@ -148,17 +150,18 @@ pub(crate) struct Request {
     pub(crate) args: ArgumentRange,
 }
 
-/// Everything that one transaction does on one shard.
+/// The operations that one transaction executes on one shard.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// How many shards the log must have together, if the transaction changes several.
+    /// If the transaction writes on several shards: how many shards' records the append-only log
+    /// must commit atomically.
     pub(crate) shares: u16,
     pub(crate) args: ArgumentBuffer,
     pub(crate) pieces: Vec<Piece>,
 }
 
 impl Batch {
-    /// Replaces a piece that reads several values by one piece for each.
+    /// Replaces an operation that reads several values by one operation per value.
     pub(crate) fn split_values(&mut self, at: usize) {
         let whole = self.pieces[at].request;
         let Some((transaction, parts)) = whole.ticket.parts() else { return };
@@ -184,112 +187,115 @@ pub(crate) struct Piece {
 pub(crate) enum Deed {
     /// Run the arguments as a command.
     Run,
-    /// Fetch the item of the key, which is the only argument. The key keeps its item.
+    /// Read the item of the key, which is the only argument, without removing it.
     Fetch,
-    /// Store an item under that key. The second argument is the command that wants it.
+    /// Store an item under the key. The second argument is the originating command.
     Put(Carried),
-    /// Remove the item of that key, which has been stored under another one.
+    /// Delete the key, whose item has been stored under another key.
     Remove,
     /// Fail unless the shard is the primary of exactly these groups, in these epochs.
     CheckPrimary(Vec<(u16, u32)>),
 }
 
 impl Deed {
-    /// Whether the piece is a command.
+    /// Whether the operation executes a command.
     pub(crate) fn runs(&self) -> bool {
         matches!(self, Self::Run)
     }
 }
 
-/// Asks for the slots that a transaction needs.
+/// Requests the slot locks that a transaction needs on one shard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Enter {
     pub(crate) transaction: TransactionId,
     pub(crate) slots: SlotSet,
     /// The client whose watched keys must be unchanged.
     pub(crate) watcher: Option<u64>,
-    /// What to run at once if this is the last shard that is asked. The slots are released
-    /// afterwards, unless `keep` is set.
+    /// Operations to run as soon as the locks are granted, if this is the last shard to be locked.
+    /// The locks are released afterwards unless `keep_locks` is set.
     pub(crate) batch: Option<Batch>,
-    /// Keep the slots after the batch, because another one follows.
+    /// Keep the locks after the batch, because another round follows.
     pub(crate) keep: bool,
-    /// Which keys of the slots are meant, if they are many. Other nodes are never told.
+    /// Narrows the locks to the keys of a large multi-key command. Never sent to another node.
     #[serde(skip)]
     pub(crate) filter: Option<Arc<KeyFilter>>,
 }
 
-/// A part of a shard's quota of items on its way to another shard.
+/// A portion of the item quota in transit between two shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Quota {
     pub(crate) items: u64,
-    /// How often the node's limit had changed when this part was taken. One from an older limit must be
-    /// scaled.
+    /// How often the node's limit had changed when this portion was taken. A portion from an older
+    /// generation must be rescaled.
     pub(crate) generation: u32,
 }
 
-/// The less frequent messages: transactions, connections and control.
+/// Everything other than forwarded requests and their replies: transactions, replication, pub/sub,
+/// client tracking and control.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
-    /// Asks for slots, optionally with a batch to run.
+    /// Requests slot locks, optionally with a batch to run.
     Enter(Enter),
-    /// Answers [`Note::Enter`]: the slots are held. If `clean` is false, a watched key has changed,
-    /// nothing is held and nothing was run.
+    /// Reply to [`Message::Lock`]: the locks are held. If `watch_ok` is false, a watched key has
+    /// changed, no lock is held and nothing was run.
     Entered { transaction: TransactionId, clean: bool },
-    /// Answers [`Note::Enter`]: too much work waits for held slots on the asked shard.
+    /// Reply to [`Message::Lock`]: the receiver's lock wait queue is full.
     Crowded { transaction: TransactionId },
-    /// Runs a batch under slots that are already held, then releases them unless `keep` is set.
+    /// Runs a batch under locks that are already held, then releases them unless `keep_locks` is
+    /// set.
     Run { transaction: TransactionId, batch: Batch, keep: bool },
     /// The item that a transaction has fetched; `None` if the key does not exist.
     Fetched { transaction: TransactionId, part: u32, item: Option<Carried> },
-    /// Releases the slots that the transaction holds or waits for. `shares` is that of its batches, or 0
-    /// if it has not run.
+    /// Releases the locks that the transaction holds or waits for. `aof_shards` is the value from
+    /// its batches, or 0 if it has not run.
     Leave { transaction: TransactionId, shares: u16 },
     /// Removes all keys that a client watches.
     Unwatch { watcher: u64 },
-    /// What copies of groups tell each other.
+    /// Replication traffic, by group.
     Copies(Vec<GroupMail>),
-    /// The sending shard has little memory left for copies of what the receiving one is primary of: it lacks so many
-    /// bytes. 0 says that the shortage is over.
+    /// The sender is running out of memory for its replicas of the receiver's groups and lacks
+    /// `bytes`. 0 ends the shortage.
     Short { bytes: u64 },
-    /// A message for subscribers. `count` is set if the sending shard counts the receivers.
+    /// A pub/sub message. `count` is set if the sender is counting receivers.
     Message {
         message: Message,
         #[serde(skip)]
         count: Option<u32>,
     },
-    /// What clients of the receiving shard must no longer use.
+    /// Client-side caching invalidations for clients of the receiving shard.
     Stale(Vec<Stale>),
-    /// A client that has read keys has disconnected.
+    /// A tracking client has disconnected.
     Unread { client: u64 },
-    /// Clients of the sending shard want to hear of all keys with these prefixes.
+    /// The prefixes that clients of the sending shard track in broadcast mode.
     Prefixes(Vec<Shared>),
-    /// The own time of the sending node, which comes before all deadlines.
+    /// The sending node's clock. It precedes any expiry time on the link.
     Clock { now_ms: u64 },
-    /// A primary wants to answer reads without asking the receiving shard, which has copies.
+    /// A primary requests a read lease from a shard that replicates its groups.
     LeaseWanted { asked_ms: u64 },
-    /// Answers [`Note::LeaseWanted`].
+    /// Reply to [`Message::LeaseRequest`].
     LeaseGiven(Promise),
-    /// A client waits for elements of keys that the receiving shard has.
+    /// A client is blocked on keys of the receiving shard.
     Await(Wanted),
-    /// A client waits no more.
+    /// The client is no longer blocked.
     AwaitNoMore { client: u64 },
-    /// There may be something for a client that waits, at this key.
+    /// A key that the client is blocked on may be ready.
     Called { conn: ConnId, client: u64, key: Shared },
-    /// A part of what copies of a group will be told.
+    /// Part of a large collection, sent ahead of the replication message that writes it.
     Slice(Slice),
-    // New notes for other nodes go here (see `server/control-plane/src/features.rs`).
-    // From here on within one node only. Skipped variants must come last: serde numbers the others
-    // differently when it reads and when it writes.
-    /// Commands for the clients that run MONITOR.
+    // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
+    // The variants below never leave the node. Skipped variants must come last, because serde
+    // numbers the others differently when serialising and deserialising.
+    /// Output for clients that run MONITOR.
     #[serde(skip)]
     Shown(String),
-    /// Answers [`Note::Message`]: so many clients have got it.
+    /// Reply to [`Message::Publish`]: the number of subscribers that received it.
     #[serde(skip)]
     Received { number: u32, receivers: u32 },
-    /// Client `from` wants `to` to hear that a key has changed; `None` stands for all keys.
+    /// An invalidation that client `from` redirects to client `to`. A `key` of `None` invalidates
+    /// all keys.
     #[serde(skip)]
     Redirected { from: u64, to: u64, key: Option<Arc<[u8]>> },
-    /// Answers [`Note::Redirected`]: there is no such client.
+    /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
     #[serde(skip)]
     RedirectBroken { from: u64, to: u64 },
     /// An accepted socket that the receiving shard will serve.
@@ -299,45 +305,45 @@ pub(crate) enum Note {
     #[serde(skip)]
     #[cfg_attr(not(test), expect(dead_code, reason = "the simulation moves slots under load"))]
     Routes(Arc<Routes>),
-    /// What a shard of another node sent to the receiving shard, over a connection of the sending
-    /// one.
+    /// A batch from a remote shard that arrived on one of the sender's links but is addressed to
+    /// the receiver.
     #[serde(skip)]
     Abroad { from: u16, parcel: Box<Parcel> },
-    /// These shards of another node are gone.
+    /// The remote shards at these addresses have become unreachable.
     #[serde(skip)]
     Lost(Range<u16>),
-    /// Asks for a part of the receiving shard's quota.
+    /// Requests part of the receiver's item quota.
     #[serde(skip)]
     QuotaWanted(Quota),
-    /// Gives a part of the sending shard's quota away.
+    /// Transfers part of the sender's item quota.
     #[serde(skip)]
     QuotaGiven(Quota),
-    /// Wakes a shard that may have memory for the sending one, which calls for some.
+    /// Wakes a shard that may be able to give memory to the sender.
     #[serde(skip)]
     MemoryWanted,
 }
 
-/// A connection's request in a parcel.
+/// A client request that is forwarded to the shard that owns its key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Crossing {
-    /// The command's row in the table, which the sender has looked up. `None` if a later release has sent a
-    /// command that this one lacks.
+    /// The command's entry in the command table, as looked up by the sender. `None` if a newer
+    /// release sent a command that this one lacks.
     #[serde(skip)]
     pub(crate) spec: Option<&'static Spec>,
-    /// The place reserved for its reply.
+    /// The entry reserved for its reply in the connection's reply queue.
     pub(crate) place: u32,
     pub(crate) args: ArgumentRange,
     /// The slot of its key; unused for a command on the whole shard.
     #[serde(skip)]
     pub(crate) slot: u16,
-    /// The value may be so large that room must be made before it is written. For another node: it is so large that
-    /// it travels in pieces.
+    /// For a local shard: the value may be so large that memory must be freed before it is written.
+    /// For a remote shard: the request is sent in chunks.
     #[serde(skip)]
     pub(crate) heavy: bool,
 }
 
 impl Request {
-    /// A request that [`Request::becomes`] fills with each of these `Requests` in turn.
+    /// A template that [`Request::reuse_for`] fills in for each request of the run.
     pub(crate) fn by(run: &Requests) -> Self {
         let ticket = Ticket::Reply { conn: run.conn, place: 0 };
         Self { ticket, caller: run.caller, slot: 0, args: ArgumentRange::default() }
@@ -350,7 +356,7 @@ impl Request {
     }
 }
 
-/// Says that the next `count` requests of a parcel belong to one connection.
+/// Marks the next `count` requests of a batch as belonging to one connection.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Requests {
     pub(crate) conn: ConnId,
@@ -358,31 +364,32 @@ pub(crate) struct Requests {
     pub(crate) count: u32,
 }
 
-/// Requests of one connection that run together, and their positions in the parcel.
+/// Requests of one connection that execute together, and their indices in the batch.
 pub(crate) type Run = (Requests, Range<usize>);
 
-/// An answer to a connection's request.
+/// Locates the reply to a forwarded request.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) place: u32,
-    /// Where its bytes end in the parcel's `replies`.
+    /// End offset of the reply in the batch's `reply_bytes`.
     pub(crate) end: u32,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Item {
-    /// The next entries of the parcel's `requests`, all from one connection.
+    /// The next elements of the batch's `requests`, all from one connection.
     Requests(Requests),
-    /// The next `count` entries of the parcel's `answers`, all for one connection.
+    /// The next `count` elements of the batch's `reply_spans`, all for one connection.
     Answers { conn: ConnId, count: u32 },
-    /// An answer to a transaction, or one with a large value. Its part of `replies` ends at `end`.
+    /// A reply to a transaction, or one with a large value. It ends at offset `end` of
+    /// `reply_bytes`.
     Answer { ticket: Ticket, end: u32, tail: Option<Tail> },
-    /// A less frequent message.
+    /// Boxed, because messages are large and comparatively rare.
     Note(Box<Note>),
 }
 
 impl Item {
-    /// Whether the item only moves quota.
+    /// Whether the entry only rebalances quota or memory.
     pub(crate) fn is_quota(&self) -> bool {
         let Item::Note(note) = self else { return false };
         matches!(**note, Note::QuotaWanted(_) | Note::QuotaGiven(_) | Note::MemoryWanted)
@@ -393,29 +400,29 @@ impl Item {
 pub(crate) struct Parcel {
     /// The arguments of the requests.
     pub(crate) args: ArgumentBuffer,
-    /// The bytes of all answers.
+    /// The encoded replies, back to back.
     #[serde(with = "serde_bytes")]
     pub(crate) replies: Vec<u8>,
-    /// How many bytes of `replies` have been processed.
+    /// How many bytes of `reply_bytes` have been processed.
     #[serde(skip)]
     pub(crate) answered: usize,
     pub(crate) items: VecDeque<Item>,
-    /// Requests and answers are stored apart from `items`, so that a cache line on its way to
-    /// another core holds two requests or eight answers.
+    /// Requests and replies are stored outside `entries`, so that each cache line that crosses
+    /// cores carries two requests or eight replies.
     pub(crate) requests: Vec<Crossing>,
-    /// Large requests in the buffers that received them, so that their values are not copied. Each
-    /// has its position in `requests`, in ascending order.
+    /// The receive buffers of large requests, moved here to avoid copying their values. Each is
+    /// paired with its index in `requests`, in ascending order.
     #[serde(skip)]
     attached: VecDeque<(usize, Collected)>,
     pub(crate) answers: Vec<Answer>,
-    /// Empty parcels on their way back. Without them a shard that sends more than it receives would
-    /// run out.
+    /// Empty batches being returned to the receiver. Without them, a shard that sends more than it
+    /// receives would run out.
     #[serde(skip)]
     pub(crate) empties: Vec<Parcel>,
-    /// How many entries of `requests` and `answers` have been taken.
+    /// How many elements of `requests` have been taken.
     #[serde(skip)]
     requests_taken: usize,
-    /// Since when its requests have waited. Clocks of other nodes differ, so it is not sent there.
+    /// When the requests were queued. Not sent to other nodes, whose clocks differ.
     #[serde(skip)]
     pub(crate) since_ns: u64,
     #[serde(skip)]
@@ -437,8 +444,8 @@ impl Parcel {
         }
     }
 
-    /// Attaches the buffer that holds the arguments of the next request. Returns `None` if they do
-    /// not lie in `collected`.
+    /// Attaches the buffer that contains the arguments of the next request. Returns `None` if they
+    /// are not all within it.
     pub(crate) fn attach(&mut self, args: Args<'_>, collected: Collected) -> Option<ArgumentRange> {
         let range = self.args.push_within(args, collected.as_bytes())?;
         self.attached.push_back((self.requests.len(), collected));
@@ -452,7 +459,7 @@ impl Parcel {
         if self.requests[at].heavy { find() } else { None }
     }
 
-    /// The arguments of the request at this position.
+    /// The arguments of the request at index `at`.
     #[inline]
     pub(crate) fn args_of(&self, at: usize) -> Args<'_> {
         let range = self.requests[at].args;
@@ -468,7 +475,7 @@ impl Parcel {
         self.attached.pop_front_if(served).map(|it| it.1)
     }
 
-    /// Adds an answer. Its bytes are those appended to `replies` since the previous answer.
+    /// Adds a reply that consists of the bytes appended to `reply_bytes` since the previous one.
     #[inline]
     pub(crate) fn push_answer(&mut self, ticket: Ticket, tail: Option<Tail>) {
         let end = self.replies.len() as u32;
@@ -485,13 +492,13 @@ impl Parcel {
         }
     }
 
-    /// The arguments of the next request if it is a heavy one.
+    /// The arguments of the next request, if it is large.
     pub(crate) fn next_heavy(&self) -> Option<Args<'_>> {
         self.requests[self.requests_taken].heavy.then(|| self.args_of(self.requests_taken))
     }
 
     /// Takes up to `count_max` of the next requests and adds them to `taken`, grouped by
-    /// connection. A heavy request is only taken as the first one.
+    /// connection. A large request is taken only if it is the first.
     pub(crate) fn take_requests(&mut self, count_max: usize, taken: &mut Vec<Run>) {
         let first = self.requests_taken;
         while self.requests_taken - first < count_max
@@ -516,7 +523,7 @@ impl Parcel {
         }
     }
 
-    /// Puts back the requests that were taken last, from position `first` on.
+    /// Undoes `take_requests` for the requests from index `first` on.
     #[cold]
     pub(crate) fn put_back(&mut self, taken: &[Run], first: usize) {
         for (run, range) in taken.iter().rev().filter(|(_, range)| range.end > first) {
@@ -526,35 +533,35 @@ impl Parcel {
         self.requests_taken = first;
     }
 
-    /// Takes the next `count` answers.
+    /// Takes the next `count` replies and returns their indices.
     pub(crate) fn take_answers(&mut self, count: u32) -> Range<usize> {
         let start = self.answers_taken;
         self.answers_taken += count as usize;
         start..self.answers_taken
     }
 
-    /// The place and the bytes of an answer that was taken.
+    /// The reply index and the bytes of a reply that was taken.
     #[inline]
     pub(crate) fn answer(&mut self, at: usize) -> (u32, &[u8]) {
         let Answer { place, end } = self.answers[at];
         (place, self.next_answer(end))
     }
 
-    /// The bytes of the current answer, which end at `end`.
+    /// Consumes the bytes of the next reply, which ends at offset `end`.
     #[inline]
     pub(crate) fn next_answer(&mut self, end: u32) -> &[u8] {
         let start = std::mem::replace(&mut self.answered, end as usize);
         &self.replies[start..self.answered]
     }
 
-    /// Removes everything but answers.
+    /// Removes everything except replies.
     pub(crate) fn keep_answers(&mut self) {
         self.items.retain(|item| matches!(item, Item::Answers { .. } | Item::Answer { .. }));
         self.requests.clear();
         self.args.clear(PARCEL_CAPACITY_KEPT_BYTES);
     }
 
-    /// Empties the parcel for its next use.
+    /// Empties the batch for reuse.
     pub(crate) fn clear(&mut self) {
         self.args.clear(PARCEL_CAPACITY_KEPT_BYTES);
         self.replies.clear();

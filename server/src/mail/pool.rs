@@ -1,7 +1,7 @@
-//! Empty parcels, reused by the shard that filled them.
+//! A pool of empty message batches, each reused by the shard that allocated it.
 //!
-//! A shard may send more than it receives. If receivers kept the parcels that they emptied, the
-//! sender would have to allocate each parcel and the receiver to free it.
+//! A shard may send more than it receives. If receivers kept the batches that they drained, the
+//! sender would allocate every batch and the receiver would free it.
 
 use crate::limits::{HOMEWARD_EMPTIES_MAX, OWN_EMPTIES_EACH_MAX};
 use crate::mail::parcel::Parcel;
@@ -10,7 +10,7 @@ use crate::mail::parcel::Parcel;
 pub(crate) struct ParcelPool {
     id: u16,
     own: Vec<Parcel>,
-    /// Parcels to send back, by the shard that they came from.
+    /// Batches to return, by originating shard.
     homeward: Vec<Vec<Parcel>>,
 }
 
@@ -19,17 +19,18 @@ impl ParcelPool {
         Self { id, own: Vec::new(), homeward: (0..shards).map(|_| Vec::new()).collect() }
     }
 
-    /// Returns an empty parcel.
+    /// Returns an empty batch.
     pub(crate) fn take(&mut self) -> Parcel {
         self.own.pop().unwrap_or_default()
     }
 
-    /// Adds the empty parcels of shard `to` to a parcel that goes there.
+    /// Piggybacks the empty batches that belong to shard `to` on a batch addressed to it.
     pub(crate) fn load(&mut self, parcel: &mut Parcel, to: u16) {
         parcel.empties.append(&mut self.homeward[usize::from(to)]);
     }
 
-    /// Stores a processed parcel from shard `from`, and takes out the empty ones that it brought.
+    /// Recycles a processed batch from shard `from`, and reclaims the empty batches that it
+    /// carried.
     pub(crate) fn emptied(&mut self, from: u16, mut parcel: Parcel) {
         self.own.append(&mut parcel.empties);
         let own_max = OWN_EMPTIES_EACH_MAX * self.homeward.len();
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_parcels_go_home_in_the_next_and_few_are_kept() {
+    fn empty_batches_return_to_their_sender_and_the_pool_is_bounded() {
         let (mut asking, mut asked) = (ParcelPool::new(0, 2), ParcelPool::new(1, 2));
         for _ in 0..100 {
             asked.emptied(0, asking.take());

@@ -1,5 +1,6 @@
-//! What the shards of the release before send to other nodes, byte by byte. Nodes of both releases form one cluster,
-//! so none of this may change: `server/control-plane/src/features.rs` says how to add to it.
+//! Pins the wire format between shards of different nodes. Nodes of this release and the previous
+//! one share a cluster during a rolling upgrade, so it must not change.
+//! `server/control-plane/src/features.rs` explains how to extend it.
 
 #[path = "../../control-plane/src/released/check.rs"]
 mod check;
@@ -17,7 +18,7 @@ fn check<T: Serialize + for<'a> Deserialize<'a> + Debug>(name: &str) -> usize {
 }
 
 #[test]
-fn the_bytes_of_the_release_before_keep_their_meaning() {
+fn wire_format_of_the_previous_release_is_unchanged() {
     let checked = [
         check::<Item>("item"),
         check::<Note>("note"),

@@ -1,14 +1,14 @@
-//! Where each key is served, as seen from this node.
+//! The routing table: which shard serves each slot, as seen from this node.
 //!
-//! Every shard of every node has an address here: own shards come first, then those of other nodes.
+//! Every shard in the cluster has an address: local shards come first, then those of other nodes.
 //!
 //! ```text
 //!   address │ 0 │ 1 │ 2 │ 3 │ 4 │ 5 │ …
-//!   shard   │ own   │ node b│ node c│
+//!   shard   │ local │ node b│ node c│
 //! ```
 //!
-//! An address is never given to another shard. A node that lost its memory gets new addresses, so an
-//! answer to its former life reaches nobody.
+//! Addresses are never reused. Each incarnation of a node gets new ones, so a reply to an earlier
+//! incarnation is never delivered to its successor.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::Member;
 
-/// The address of a slot that nobody serves at the moment.
+/// The address of a slot that currently has no primary.
 pub(crate) const NOWHERE: u16 = u16::MAX;
 
-/// The addresses of all slots and shards. It never changes; a change of the cluster makes a new one.
+/// An immutable routing table. Each cluster change produces a new one.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
-    /// The configuration that it was made from; `None` for a node alone.
+    /// The cluster state that it was derived from; `None` on a standalone node.
     pub(crate) cluster: Option<Arc<Cluster>>,
-    /// Number of own shards.
+    /// Number of local shards.
     shards: u16,
     addresses: Box<[u16; SLOT_COUNT]>,
     peers: Vec<Peer>,
-    /// The own shards.
+    /// The addresses of the local shards.
     own: Vec<u16>,
-    /// The shards of all nodes, in an order on which the nodes agree.
+    /// The shards of all live nodes, in an order on which the nodes agree.
     everywhere: Vec<u16>,
 }
 
@@ -40,12 +40,12 @@ pub(crate) struct Routes {
 pub(crate) struct Peer {
     pub(crate) member: Member,
     pub(crate) addresses: Range<u16>,
-    /// By group: the address of the shard that has or learns it.
+    /// By group: the address of the peer's shard that is a replica or learner of it.
     copies: Box<[u16; GROUP_COUNT]>,
 }
 
 impl Routes {
-    /// The routes of a node alone: each shard serves an equal run of slots.
+    /// The routes of a standalone node: each shard serves an equal range of slots.
     pub(crate) fn alone(shards: u16) -> Self {
         let mut addresses = Box::new([0; SLOT_COUNT]);
         for (slot, address) in addresses.iter_mut().enumerate() {
@@ -58,7 +58,7 @@ impl Routes {
         }
     }
 
-    /// The routes of a node that has not joined its cluster yet: nobody serves any slot.
+    /// The routes of a node that has not joined its cluster yet: no slot is served.
     pub(crate) fn unserved(shards: u16) -> Self {
         let mut routes = Self::alone(shards);
         routes.addresses.fill(NOWHERE);
@@ -79,7 +79,10 @@ impl Routes {
                     addresses: first..end,
                     copies: Box::new([NOWHERE; GROUP_COUNT]),
                 }),
-                None => tracing::error!(node = node.name, "no address is left: restart this node"),
+                None => tracing::error!(
+                    node = node.name,
+                    "out of shard addresses for new peers: restart this node"
+                ),
             }
         }
         for Peer { member, addresses, copies } in &mut peers {
@@ -116,34 +119,34 @@ impl Routes {
         self.addresses[usize::from(slot)]
     }
 
-    /// The address of each group's primary, in the order of the groups. A primary that is down counts as none.
+    /// The address of each group's primary, in group order; `NO_ADDRESS` if it is down.
     pub(crate) fn primaries(&self) -> impl Iterator<Item = u16> {
         let addresses = self.addresses.iter().step_by(SLOTS_PER_GROUP);
         addresses.map(|address| if self.everywhere.contains(address) { *address } else { NOWHERE })
     }
 
-    /// Whether this node belongs to a cluster, or waits to join one.
+    /// Whether this node belongs to a cluster or is waiting to join one.
     pub(crate) fn is_clustered(&self) -> bool {
         self.cluster.is_some() || self.core(0) == NOWHERE
     }
 
-    /// Whether this is a node alone whose only shard has every key.
+    /// Whether this is a standalone node with a single shard.
     pub(crate) fn has_one_shard(&self) -> bool {
         self.cluster.is_none() && self.shards == 1 && self.core(0) != NOWHERE
     }
 
-    /// Whether the address is that of an own shard.
+    /// Whether the address belongs to a shard of this node.
     #[inline]
     pub(crate) fn is_own(&self, address: u16) -> bool {
         address < self.shards
     }
 
-    /// The shards of all nodes that are alive. A SCAN visits them in this order.
+    /// The shards of all live nodes, in the order in which SCAN visits them.
     pub(crate) fn everywhere(&self) -> &[u16] {
         &self.everywhere
     }
 
-    /// The own shards.
+    /// The addresses of the local shards.
     pub(crate) fn own(&self) -> &[u16] {
         &self.own
     }
@@ -156,17 +159,17 @@ impl Routes {
         }
     }
 
-    /// All other nodes that this one has known.
+    /// Every peer incarnation that this node has seen, including departed ones.
     pub(crate) fn peers(&self) -> &[Peer] {
         &self.peers
     }
 
-    /// The node that has this address.
+    /// The peer that owns this address.
     pub(crate) fn peer(&self, address: u16) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.addresses.contains(&address))
     }
 
-    /// The shard of another member that has or learns a group.
+    /// The address of the shard on `member` that is a replica or learner of `group`.
     pub(crate) fn copy(&self, group: u16, member: Member) -> Option<u16> {
         let peer = self.peers.iter().find(|peer| peer.member == member)?;
         Some(peer.copies[usize::from(group)]).filter(|address| *address != NOWHERE)
@@ -177,7 +180,7 @@ impl Routes {
         self.peers.last().map_or(self.shards, |last| last.addresses.end)
     }
 
-    /// The same routes with other addresses for these slots.
+    /// A clone in which these slots have other addresses.
     #[cfg(test)]
     pub(crate) fn with(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
         let mut next = self.clone();

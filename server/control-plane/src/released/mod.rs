@@ -1,5 +1,6 @@
-//! What the control threads of the release before send and store, byte by byte. Nodes of both releases form one
-//! cluster, so none of this may change: `features.rs` says how to add to it.
+//! Pins the formats that control threads send and store. Nodes of this release and the previous one
+//! share a cluster during a rolling upgrade, so they must not change. `features.rs` explains how to
+//! extend them.
 
 mod check;
 
@@ -22,7 +23,7 @@ fn check<T: Serialize + for<'a> Deserialize<'a> + Debug>(name: &str) -> usize {
 }
 
 #[test]
-fn the_bytes_of_the_release_before_keep_their_meaning() {
+fn formats_of_the_previous_release_are_unchanged() {
     let checked = [
         check::<Request>("request"),
         check::<Response>("response"),
