@@ -84,8 +84,8 @@ choice! {
     ClusterMode {
         /// CLUSTER commands are rejected.
         Off = "off",
-        /// Any node accepts any key and forwards the request. Only clients that have fetched the
-        /// slot map are redirected to the key's primary.
+        /// Any node accepts any key and forwards the request. Only connections to the cluster
+        /// port or a per-shard port are redirected with `MOVED`.
         Forward = "forward",
     }
 }
