@@ -8,35 +8,35 @@ use rand::{Rng, SeedableRng};
 use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use redis::{Connection, ConnectionLike, ProtocolVersion, Value};
 use velodrome_launcher::{
-    DEADLINE, Node, Shape, connect, info_number, on_every_shape, say, text_of,
+    DEADLINE, Node, Shape, connect, info_number, on_every_topology, say, text_of,
 };
 
 const KEY_LEN_MAX: usize = 65_535;
 
-on_every_shape! {
+on_every_topology! {
     plain_commands,
     an_expired_key_disappears,
-    expired_fields_are_told,
-    commands_about_the_connection,
-    commands_about_the_cluster,
+    field_expiry_sends_keyspace_notifications,
+    connection_commands,
+    cluster_commands,
     pipelines_agree_with_a_model,
     thousands_of_keys_keep_their_order,
     transactions,
-    transactions_of_two_clients_meet,
+    concurrent_transactions_are_isolated,
     a_cluster_client_reaches_every_slot,
-    databases_are_apart,
-    keys_are_any_bytes,
-    pages_and_lists_of_keys,
+    databases_are_isolated,
+    keys_are_binary_safe,
+    scan_and_keys_list_all_keys,
     two_hundred_connections,
-    subscribers_hear_messages,
-    slow_commands_are_found,
-    a_pause_removes_nothing,
+    subscribers_receive_messages,
+    slow_commands_are_logged,
+    write_pause_suspends_expiry,
 }
 
 fn thousands_of_keys_keep_their_order(shape: Shape) {
     let node = Node::start(shape, &[]);
     let (mut connection, mut rng) = (node.connect(), SmallRng::seed_from_u64(1));
-    // Some values are so large that a shard reads their piece key by key.
+    // Some values are so large that a shard reads its part of the request key by key.
     let len_of = |number: usize| if number % 1000 == 7 { 2 << 20 } else { number % 40 };
     let value_of = |number: usize| vec![b'a' + (number % 26) as u8; len_of(number)];
     let pairs: Vec<_> = (0..3000).map(|number| (number, value_of(number))).collect();
@@ -58,7 +58,7 @@ fn thousands_of_keys_keep_their_order(shape: Shape) {
     assert_eq!(redis::cmd("DEL").arg(twice).query(&mut connection), Ok(3001));
 }
 
-fn subscribers_hear_messages(shape: Shape) {
+fn subscribers_receive_messages(shape: Shape) {
     let node = Node::start(shape, &[]);
     let (mut listener, mut publisher) = (node.connect(), node.connect());
     let mut pubsub = listener.as_pubsub();
@@ -79,7 +79,7 @@ fn subscribers_hear_messages(shape: Shape) {
     assert_eq!(say(&mut listener, "GET k"), "nil", "the connection is an ordinary one again");
 }
 
-fn slow_commands_are_found(shape: Shape) {
+fn slow_commands_are_logged(shape: Shape) {
     let node = Node::start(shape, &["--slowlog-log-slower-than=0"]);
     let mut connection = node.connect();
     check(
@@ -99,8 +99,8 @@ fn slow_commands_are_found(shape: Shape) {
     }
 }
 
-/// What has expired stays in memory until the pause is over, even if a client asks for it.
-fn a_pause_removes_nothing(shape: Shape) {
+/// Expired keys stay in memory until the pause ends, even if a client reads them.
+fn write_pause_suspends_expiry(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut connection = node.connect();
     let set = "SET one v PX 100|SET other v PX 100|CLIENT PAUSE 600000 WRITE";
@@ -195,7 +195,7 @@ fn an_expired_key_disappears(shape: Shape) {
     check(&mut connection, &[("TTL brief", ":-2"), ("DBSIZE", ":0")]);
 }
 
-fn expired_fields_are_told(shape: Shape) {
+fn field_expiry_sends_keyspace_notifications(shape: Shape) {
     let node = Node::start(shape, &[]);
     let (mut listener, mut connection) = (node.connect(), node.connect());
     check(&mut connection, &[("CONFIG SET notify-keyspace-events KEA", "+OK")]);
@@ -209,7 +209,7 @@ fn expired_fields_are_told(shape: Shape) {
     check(&mut connection, &[("DBSIZE", ":0")]);
 }
 
-fn commands_about_the_connection(shape: Shape) {
+fn connection_commands(shape: Shape) {
     let node = Node::start(shape, &[]);
     let (mut two, mut three) = (node.connect(), node.connect_resp3());
     for connection in [&mut two, &mut three] {
@@ -251,7 +251,7 @@ fn commands_about_the_connection(shape: Shape) {
     assert_ne!(ids[0], ids[1]);
     assert_eq!(say(&mut two, "CONFIG GET databases"), "[\"databases\" \"16\"]");
     assert_eq!(say(&mut three, "CONFIG GET databases"), "{\"databases\" \"16\"}");
-    // The node decides then, but whoever has set 0 reads 0.
+    // With 0 the node chooses the limit, but CONFIG GET still returns 0.
     assert_eq!(say(&mut two, "CONFIG SET maxmemory 0"), "+OK");
     assert_eq!(say(&mut two, "CONFIG GET maxmemory"), "[\"maxmemory\" \"0\"]");
     assert!(info_number(&mut two, "maxmemory") > 0);
@@ -265,7 +265,7 @@ fn commands_about_the_connection(shape: Shape) {
     assert_eq!((&*fields["loading"], &*fields["connected_clients"]), ("0", "2"));
 }
 
-fn commands_about_the_cluster(shape: Shape) {
+fn cluster_commands(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut connection = node.connect();
     let slots = say(&mut connection, "CLUSTER SLOTS");
@@ -451,7 +451,7 @@ fn transactions(shape: Shape) {
 }
 
 /// Two clients move counts between keys many times, and no count is lost.
-fn transactions_of_two_clients_meet(shape: Shape) {
+fn concurrent_transactions_are_isolated(shape: Shape) {
     const MOVES: usize = 200;
     let node = Node::start(shape, &[]);
     let mut connection = node.connect();
@@ -503,7 +503,7 @@ fn a_cluster_client_reaches_every_slot(shape: Shape) {
             keys.iter().for_each(|key| {
                 pipe.cmd("SET").arg(key).arg(key).ignore();
             });
-            pipe.query::<()>(&mut cluster).expect("every key is taken");
+            pipe.query::<()>(&mut cluster).expect("every write succeeds");
             let found: Vec<String> = redis::cmd("MGET").arg(keys).query(&mut cluster).unwrap();
             assert_eq!(found, keys);
         }
@@ -512,7 +512,7 @@ fn a_cluster_client_reaches_every_slot(shape: Shape) {
     }
 }
 
-fn databases_are_apart(shape: Shape) {
+fn databases_are_isolated(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut zero = node.connect();
     let mut one = connect(&format!("redis://{}/1", node.address()));
@@ -532,7 +532,7 @@ fn databases_are_apart(shape: Shape) {
     check(&mut zero, &[("DBSIZE", ":0")]);
 }
 
-fn keys_are_any_bytes(shape: Shape) {
+fn keys_are_binary_safe(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut connection = node.connect_resp3();
     let all: Vec<u8> = (0..=255).collect();
@@ -553,7 +553,7 @@ fn keys_are_any_bytes(shape: Shape) {
     check(&mut connection, &[("PING", "+PONG"), ("DBSIZE", ":0")]);
 }
 
-fn pages_and_lists_of_keys(shape: Shape) {
+fn scan_and_keys_list_all_keys(shape: Shape) {
     const KEYS: usize = 3000;
     let node = Node::start(shape, &[]);
     let mut connection = node.connect();
@@ -572,7 +572,7 @@ fn pages_and_lists_of_keys(shape: Shape) {
             .unwrap();
         (cursor, pages) = (page.0, pages + 1);
         seen.extend(page.1);
-        assert!(pages <= KEYS, "SCAN has no end");
+        assert!(pages <= KEYS, "SCAN does not terminate");
         if cursor == 0 {
             break;
         }
@@ -621,7 +621,7 @@ fn two_hundred_connections(shape: Shape) {
     assert_eq!(info_number(&mut connections[0], "connected_clients"), CONNECTIONS as u64);
     let mut last = connections.pop().unwrap();
     drop(connections);
-    velodrome_launcher::eventually("closed connections are counted off", || {
+    velodrome_launcher::eventually("closed connections are no longer counted", || {
         info_number(&mut last, "connected_clients") == 1
     });
 }

@@ -1,6 +1,7 @@
 //! Tests the command line: help, version, the configuration check, and errors.
 //!
-//! Errors that prevent a start go to standard error, with their place and exit code 1.
+//! Errors that prevent startup go to standard error with their source location, and the exit code
+//! is 1.
 
 use std::path::Path;
 use std::process::Output;
@@ -17,7 +18,7 @@ fn printed(args: &[&str], env: &[(&str, &str)]) -> String {
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{args:?}: {:?} {errors}", output.status);
     assert_eq!(errors, "", "{args:?}");
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
 fn check_refused(args: &[&str], env: &[(&str, &str)], parts: &[&str]) {
@@ -48,8 +49,8 @@ fn help_and_version() {
 }
 
 #[test]
-fn the_check_shows_values_and_where_they_come_from() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn check_config_shows_values_and_their_sources() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let toml = file(folder.path(), "velodrome.toml", "# node\nmax_memory = '64mb'\nshards = 3\n");
     let json = file(folder.path(), "velodrome.json", "{\"max_memory\": \"64mb\",\n\"shards\": 3}");
     for path in [&toml, &json] {
@@ -68,8 +69,8 @@ fn the_check_shows_values_and_where_they_come_from() {
 }
 
 #[test]
-fn what_is_wrong_ends_the_start_with_one_line_each() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn invalid_settings_fail_startup_with_one_line_each() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let text = "shard = 2\nresp_port = 'many'\n";
     let path = file(folder.path(), "velodrome.toml", text);
     for check in [&["--check-config"][..], &[]] {

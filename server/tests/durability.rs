@@ -14,10 +14,10 @@ use redis::Commands;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use velodrome_launcher::{
-    Node, Shape, binary, eventually, free_port, info, info_number, on_every_shape, say,
+    Node, Shape, binary, eventually, free_port, info, info_number, on_every_topology, say,
 };
 
-/// How often a node under load is killed, in each shape. `VELODROME_KILLS` sets another number.
+/// Number of times a node is killed under load, per topology. `VELODROME_KILLS` overrides it.
 fn kills() -> u64 {
     let kills = std::env::var("VELODROME_KILLS").map(|text| text.parse().expect("a number"));
     kills.unwrap_or(5)
@@ -26,15 +26,15 @@ fn kills() -> u64 {
 const WRITERS: usize = 8;
 const KEYS_EACH: u64 = 50;
 
-on_every_shape! {
-    what_was_acknowledged_survives_being_killed,
-    transactions_survive_as_a_whole_or_not_at_all,
-    a_snapshot_replaces_the_log,
+on_every_topology! {
+    acknowledged_writes_survive_sigkill,
+    transactions_survive_atomically,
+    snapshot_replaces_the_aof,
 }
 
-/// The arguments for a node that keeps its data in `folder`.
+/// The arguments for a node with an append-only log in `dir`.
 fn durable<'a>(folder: &'a TempDir, more: &[&'a str]) -> Vec<&'a str> {
-    let path = folder.path().to_str().expect("text");
+    let path = folder.path().to_str().expect("valid UTF-8");
     [&["--appendonly", "--data-dir", path], more].concat()
 }
 
@@ -49,27 +49,28 @@ fn stop(mut node: Node) {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// Turns the log off and on, also while a snapshot is being written, and waits until it is complete.
+/// Turns the append-only log off and on, also during a snapshot, and waits for the rewrite to
+/// finish.
 fn switch_log(connection: &mut redis::Connection) {
     for _ in 0..5 {
         for state in ["no", "yes"] {
             assert_eq!(say(connection, &format!("CONFIG SET appendonly {state}")), "+OK");
         }
     }
-    eventually("a complete log", || {
+    eventually("the AOF rewrite finishes", || {
         info(connection, "persistence")["aof_rewrite_in_progress"] == "0"
     });
 }
 
-/// Each writer counts its keys up. After the node was killed, every key has the last value that was
-/// acknowledged, or the one that was under way.
-fn what_was_acknowledged_survives_being_killed(shape: Shape) {
-    let folder = tempfile::tempdir().expect("a folder");
+/// Each writer increments its keys. After a kill, every key has the last acknowledged value or the
+/// one that was in flight.
+fn acknowledged_writes_survive_sigkill(shape: Shape) {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &["--appendfsync", "always"]);
     let mut rng = SmallRng::seed_from_u64(7);
     let mut counts = [[0_u64; KEYS_EACH as usize]; WRITERS];
     for round in 0..kills() {
-        // Another number of shards each time.
+        // Use a different shard count in each round.
         let shards = 1 + (shape.shards + round as usize) % 3;
         let node = Node::start(Shape { shards, ..shape }, &args);
         let mut connection = node.connect();
@@ -104,7 +105,7 @@ fn what_was_acknowledged_survives_being_killed(shape: Shape) {
         }
         kill(node);
         for (counts, writer) in counts.iter_mut().zip(writers) {
-            *counts = writer.join().expect("a writer ends with its connection");
+            *counts = writer.join().expect("the writer exits on disconnect");
         }
     }
     let written: u64 = counts.iter().flatten().sum();
@@ -112,10 +113,10 @@ fn what_was_acknowledged_survives_being_killed(shape: Shape) {
     assert!(written > kills(), "nothing was written");
 }
 
-/// Each writer gives the same number to keys on all shards.
-fn transactions_survive_as_a_whole_or_not_at_all(shape: Shape) {
+/// Each writer sets keys on all shards to the same number.
+fn transactions_survive_atomically(shape: Shape) {
     const KEYS: usize = 6;
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let mut rng = SmallRng::seed_from_u64(8);
     let mut counts = [0_u64; WRITERS];
     for round in 0..kills() {
@@ -153,18 +154,19 @@ fn transactions_survive_as_a_whole_or_not_at_all(shape: Shape) {
             .collect();
         thread::sleep(Duration::from_millis(rng.random_range(5..200)));
         kill(node);
-        let reached = writers.into_iter().map(|it| it.join().expect("it ends with its connection"));
+        let reached =
+            writers.into_iter().map(|it| it.join().expect("the writer exits on disconnect"));
         for (count, reached) in counts.iter_mut().zip(reached) {
-            // The others may have lost the last moments.
+            // With `everysec` the most recent writes may be lost.
             *count = if sync == "always" { reached } else { 0 };
         }
     }
 }
 
-/// Their first steps must not wait until the last ones are durable.
+/// The early steps of a command must not wait for the later ones to become durable.
 #[test]
-fn commands_of_several_steps_end_and_last() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn multi_step_commands_complete_and_are_durable() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &["--appendfsync", "always"]);
     let node = Node::start(Shape { shards: 3, ..Shape::PLAIN }, &args);
     let mut connection = node.connect();
@@ -181,8 +183,8 @@ fn commands_of_several_steps_end_and_last() {
             assert_eq!(say(&mut connection, &words), reply, "{words}");
         }
     }
-    // One that changes nothing leaves the log alone, and one whose last step changes nothing waits for the
-    // steps before.
+    // A transaction without changes appends nothing. One whose last step changes nothing still
+    // waits for its earlier steps.
     for n in 0..20 {
         for words in ["WATCH a b c", "MULTI", "SET a 1 BOGUS", "EXEC"] {
             say(&mut connection, words);
@@ -191,7 +193,7 @@ fn commands_of_several_steps_end_and_last() {
             say(&mut connection, &words.replace("{n}", &n.to_string()));
         }
     }
-    // EXEC runs so many commands in several steps.
+    // EXEC needs several steps for this many commands.
     let mut pipe = redis::pipe();
     pipe.atomic();
     for n in 0..600 {
@@ -206,9 +208,9 @@ fn commands_of_several_steps_end_and_last() {
 }
 
 #[test]
-fn a_last_snapshot_is_enough_without_a_log() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().to_str().expect("text");
+fn shutdown_snapshot_restores_data_without_an_aof() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let path = folder.path().to_str().expect("valid UTF-8");
     let args = ["--data-dir", path, "--save", "3600 1"];
     let shape = |shards| Shape { shards, ..Shape::PLAIN };
     let node = Node::start(shape(2), &args);
@@ -229,7 +231,7 @@ fn a_last_snapshot_is_enough_without_a_log() {
     let mut connection = node.connect();
     assert_eq!(say(&mut connection, "EXISTS saved 4321"), ":2");
     assert_eq!(say(&mut connection, "EXISTS lost"), ":0");
-    // SHUTDOWN has the last word.
+    // SHUTDOWN NOSAVE overrides `--save`.
     assert_eq!(say(&mut connection, "SET lost 1"), "+OK");
     let _ = say(&mut connection, "SHUTDOWN NOSAVE");
     let mut node = node;
@@ -237,8 +239,8 @@ fn a_last_snapshot_is_enough_without_a_log() {
     assert_eq!(say(&mut Node::start(shape(1), &args).connect(), "EXISTS lost"), ":0");
 }
 
-fn a_snapshot_replaces_the_log(shape: Shape) {
-    let folder = tempfile::tempdir().expect("a folder");
+fn snapshot_replaces_the_aof(shape: Shape) {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
     let node = Node::start(shape, &args);
     let mut connection = node.connect();
@@ -247,9 +249,9 @@ fn a_snapshot_replaces_the_log(shape: Shape) {
         connection.set::<_, _, ()>(n % 10, format!("{n}{value}")).expect("SET");
     }
     assert_eq!(say(&mut connection, "CONFIG SET appendfsync always"), "+OK");
-    // The answer comes when the log has everything before it.
+    // This reply implies that all earlier writes are in the append-only log.
     assert_eq!(say(&mut connection, "SET last 0"), "+OK");
-    // The log has become so long that one may be under way by itself.
+    // The append-only log has grown enough that an automatic rewrite may be in progress.
     eventually("a snapshot begins", || {
         say(&mut connection, "BGREWRITEAOF") == "+Background append only file rewriting started"
     });
@@ -258,7 +260,7 @@ fn a_snapshot_replaces_the_log(shape: Shape) {
     });
     assert_eq!(say(&mut connection, "SET last 1"), "+OK");
     let bytes: u64 = fs::read_dir(folder.path())
-        .expect("a folder")
+        .expect("a directory")
         .map(|entry| entry.expect("a file").metadata().expect("its length").len())
         .sum();
     assert!(bytes < 70 << 20, "{bytes} bytes for 1 MB of data");
@@ -271,9 +273,9 @@ fn a_snapshot_replaces_the_log(shape: Shape) {
 }
 
 #[test]
-fn a_log_is_turned_on_and_off() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let args = ["--data-dir", folder.path().to_str().expect("text")];
+fn aof_is_turned_on_and_off_at_runtime() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let args = ["--data-dir", folder.path().to_str().expect("valid UTF-8")];
     let node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &args);
     let mut connection = node.connect();
     let saved = |connection: &mut _| {
@@ -292,7 +294,7 @@ fn a_log_is_turned_on_and_off() {
     let mut connection = node.connect();
     let all = "MGET a b c d e";
     assert_eq!(say(&mut connection, all), r#"["2" "1" "1" "1" "2"]"#);
-    // Without the log, only a snapshot brings changes back.
+    // Without the append-only log, only a snapshot persists changes.
     set(&mut connection, "SET a 3");
     set(&mut connection, "CONFIG SET appendonly yes appendfsync always");
     saved(&mut connection);
@@ -304,7 +306,7 @@ fn a_log_is_turned_on_and_off() {
     let mut connection = node.connect();
     assert_eq!(say(&mut connection, all), r#"["3" "3" "1" "1" "2"]"#);
     assert_eq!(say(&mut connection, "CONFIG GET appendonly"), r#"["appendonly" "no"]"#);
-    // A node that stops in peace finishes the snapshot.
+    // A clean shutdown finishes the snapshot.
     set(&mut connection, "SET d 4");
     set(&mut connection, "CONFIG SET appendonly yes");
     stop(node);
@@ -314,13 +316,13 @@ fn a_log_is_turned_on_and_off() {
     assert!(say(&mut alone.connect(), "CONFIG SET appendonly yes").contains("--data-dir"));
 }
 
-/// A file system with little space, unmounted in the end.
+/// A small tmpfs, unmounted on drop.
 struct Small(TempDir);
 
 impl Small {
     /// `None` if this process may not mount anything.
     fn mount() -> Option<Small> {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(folder.path());
         let is_mounted = mount.status().is_ok_and(|status| status.success());
@@ -335,15 +337,15 @@ impl Drop for Small {
 }
 
 #[test]
-fn a_snapshot_that_finds_no_space_says_so() {
-    // Only then are snapshots written past the page cache.
+fn snapshot_on_a_full_disk_reports_enospc() {
+    // Snapshots bypass the page cache only with io_uring.
     if !velodrome_launcher::io_uring_allowed() {
         return;
     }
     let Some(small) = Small::mount() else {
         return println!("skipped: this process may not mount a file system");
     };
-    let args = ["--data-dir", small.0.path().to_str().expect("text")];
+    let args = ["--data-dir", small.0.path().to_str().expect("valid UTF-8")];
     let node = Node::start(Shape { shards: 1, driver: "io_uring" }, &args);
     let mut connection = node.connect();
     for key in 0..60 {
@@ -382,7 +384,7 @@ fn a_full_disk_stops_only_writes_and_only_while_it_is_full() {
     assert!(say(&mut connection, "SET more 1").starts_with("-MISCONF"));
     assert_eq!(say(&mut connection, "GET first"), "\"1\"");
     assert_eq!(say(&mut connection, "CONFIG SET maxclients 100"), "+OK");
-    fs::remove_file(&ballast).expect("it is there");
+    fs::remove_file(&ballast).expect("it exists");
     eventually("writes are accepted", || say(&mut connection, "SET second 1") == "+OK");
     kill(node);
     assert!(written > 0);
@@ -393,8 +395,8 @@ fn a_full_disk_stops_only_writes_and_only_while_it_is_full() {
 }
 
 #[test]
-fn everything_comes_back_with_any_number_of_shards() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn all_data_is_recovered_with_any_shard_count() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
     let node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &args);
     let mut connection = node.connect();
@@ -422,7 +424,7 @@ fn everything_comes_back_with_any_number_of_shards() {
         let node = Node::start(Shape { shards, ..Shape::PLAIN }, &args);
         let mut connection = node.connect();
         for n in (0..500).filter(|n| ![7, 9].contains(n)) {
-            let found: u64 = connection.get(format!("key:{n}")).expect("it is there");
+            let found: u64 = connection.get(format!("key:{n}")).expect("it exists");
             assert_eq!(found, n);
         }
         let ttl: i64 = connection.ttl("mortal").expect("TTL");
@@ -444,10 +446,11 @@ fn everything_comes_back_with_any_number_of_shards() {
     }
 }
 
-/// What was evicted and then deleted must not come back: DEL has told a client that it is gone.
+/// An evicted key must not reappear after a restart: DEL may have told a client that it does not
+/// exist.
 #[test]
-fn evicted_keys_stay_away() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn evicted_keys_are_not_recovered() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &["--max-items", "100"]);
     let node = Node::start(Shape::PLAIN, &args);
     let mut connection = node.connect();
@@ -464,10 +467,10 @@ fn evicted_keys_stay_away() {
     }
 }
 
-/// What is evicted while a log is loaded may have a later value in it.
+/// A key evicted during replay may have a newer value later in the append-only log.
 #[test]
-fn evictions_during_a_start_remove_nothing_newer() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn evictions_during_replay_remove_nothing_newer() {
+    let folder = tempfile::tempdir().expect("a directory");
     let node = Node::start(Shape::PLAIN, &durable(&folder, &[]));
     let mut connection = node.connect();
     for value in 1..=2 {
@@ -491,8 +494,8 @@ fn evictions_during_a_start_remove_nothing_newer() {
 }
 
 #[test]
-fn clients_are_told_that_the_node_is_loading() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn clients_get_loading_errors_during_replay() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
     let node = Node::start(Shape::PLAIN, &args);
     let mut connection = node.connect();
@@ -501,7 +504,7 @@ fn clients_are_told_that_the_node_is_loading() {
         connection.mset::<_, _, ()>(&pairs).expect("MSET");
     }
     stop(node);
-    // On a busy machine, it may have loaded everything before it is asked.
+    // On a busy machine, the node may finish loading before the first request arrives.
     let mut tries = (0..20).filter_map(|_| {
         let node = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
         eventually("it listens", || TcpStream::connect(node.address()).is_ok());
@@ -524,8 +527,8 @@ fn clients_are_told_that_the_node_is_loading() {
 }
 
 #[test]
-fn two_nodes_never_use_one_folder() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn two_nodes_never_share_a_data_directory() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
     let _node = Node::start(Shape::PLAIN, &args);
     let mut second = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
@@ -533,7 +536,8 @@ fn two_nodes_never_use_one_folder() {
 }
 
 fn logs(folder: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("a file").path());
+    let files =
+        fs::read_dir(folder).expect("a directory").map(|entry| entry.expect("a file").path());
     let mut logs: Vec<_> =
         files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
     logs.sort();
@@ -541,8 +545,8 @@ fn logs(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_damaged_log_is_left_to_the_operator() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn corrupt_aof_needs_operator_action() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &["--appendfsync", "always"]);
     let node = Node::start(Shape::PLAIN, &args);
     let mut connection = node.connect();
@@ -550,14 +554,14 @@ fn a_damaged_log_is_left_to_the_operator() {
         connection.set::<_, _, ()>(key, "a long value that is easy to hit").expect("SET");
     }
     stop(node);
-    let log = logs(folder.path()).pop().expect("a log");
-    let bytes = fs::read(&log).expect("the log");
+    let log = logs(folder.path()).pop().expect("an AOF file");
+    let bytes = fs::read(&log).expect("the AOF file");
     let second = bytes.windows(4).enumerate().filter(|(_, it)| it == b"easy").nth(1);
-    let file = File::options().write(true).open(&log).expect("the log");
+    let file = File::options().write(true).open(&log).expect("the AOF file");
     file.write_all_at(b"EASY", second.expect("three values").0 as u64).expect("a write");
     let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
     refused.ended().check_failed(4, &["damaged", "--recover truncate", "backup"]);
-    let path = folder.path().to_str().expect("text");
+    let path = folder.path().to_str().expect("valid UTF-8");
     let data = |task: &str| Node::bare(&["data", task, path]).ended();
     assert_eq!(data("verify").code, Some(4));
     let dumped = data("dump");
@@ -566,11 +570,12 @@ fn a_damaged_log_is_left_to_the_operator() {
     assert_eq!(data("verify").code, Some(3), "a node uses it");
     assert_eq!(say(&mut node.connect(), "EXISTS a"), ":1");
     assert_eq!(say(&mut node.connect(), "EXISTS b c"), ":0");
-    // It has begun to write a snapshot by itself.
+    // The node has started a snapshot on its own, so SAVE may fail at first.
     eventually("a snapshot", || say(&mut node.connect(), "SAVE") == "+OK");
     stop(node);
     assert_eq!(data("verify").code, Some(0));
-    let files = fs::read_dir(folder.path()).expect("a folder").map(|it| it.expect("a file").path());
+    let files =
+        fs::read_dir(folder.path()).expect("a directory").map(|it| it.expect("a file").path());
     let mut snapshots = files.filter(|it| it.extension().is_some_and(|it| it == "snapshot"));
     let snapshot = snapshots.next().expect("a snapshot");
     let bytes = fs::read(&snapshot).expect("the snapshot");
@@ -587,16 +592,16 @@ fn a_damaged_log_is_left_to_the_operator() {
     stop(Node::start(Shape::PLAIN, &args));
 }
 
-/// Changes a byte in the first log file.
+/// Corrupts a byte in the first append-only log file.
 fn damage(folder: &Path, at: u64) {
-    let file = File::options().write(true).open(&logs(folder)[0]).expect("the log");
+    let file = File::options().write(true).open(&logs(folder)[0]).expect("the AOF file");
     file.write_all_at(b"\xff", at).expect("a write");
 }
 
 #[test]
-fn what_a_snapshot_has_replaced_may_be_damaged() {
+fn corruption_in_aof_covered_by_a_snapshot_is_ignored() {
     for last in ["SAVE", "SET b 1"] {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let args = durable(&folder, &["--appendfsync", "always"]);
         let node = Node::start(Shape::PLAIN, &args);
         for request in ["SET a 1", "SAVE", last] {
@@ -605,7 +610,7 @@ fn what_a_snapshot_has_replaced_may_be_damaged() {
         stop(node);
         damage(folder.path(), 70);
         let verified =
-            Node::bare(&["data", "verify", folder.path().to_str().expect("text")]).ended();
+            Node::bare(&["data", "verify", folder.path().to_str().expect("valid UTF-8")]).ended();
         assert_eq!(verified.code, Some(0), "{verified:?}");
         let node = Node::start(Shape::PLAIN, &args);
         let expected = if last == "SAVE" { ":1" } else { ":2" };
@@ -614,19 +619,20 @@ fn what_a_snapshot_has_replaced_may_be_damaged() {
 }
 
 #[test]
-fn an_end_that_the_disk_has_lost_is_noticed() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn truncated_aof_is_detected() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
-    let data =
-        |task: &str| Node::bare(&["data", task, folder.path().to_str().expect("text")]).ended();
+    let data = |task: &str| {
+        Node::bare(&["data", task, folder.path().to_str().expect("valid UTF-8")]).ended()
+    };
     assert!(data("verify").stdout.contains("no data"));
     let node = Node::start(Shape::PLAIN, &args);
     for n in 0..100 {
         node.connect().set::<_, _, ()>(n, "value").expect("SET");
     }
     stop(node);
-    let log = File::options().write(true).open(&logs(folder.path())[0]).expect("the log");
-    log.set_len(log.metadata().expect("its length").len() / 2).expect("it gets shorter");
+    let log = File::options().write(true).open(&logs(folder.path())[0]).expect("the AOF file");
+    log.set_len(log.metadata().expect("its length").len() / 2).expect("the file is truncated");
     let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
     refused.ended().check_failed(4, &["--recover truncate"]);
     assert_eq!((data("verify").code, data("repair").code), (Some(4), Some(0)));
@@ -637,22 +643,22 @@ fn an_end_that_the_disk_has_lost_is_noticed() {
 }
 
 #[test]
-fn a_log_that_lost_what_its_snapshot_has_seen_is_damaged() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn aof_that_ends_before_its_snapshot_is_corrupt() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &["--appendfsync", "always"]);
     let node = Node::start(Shape::PLAIN, &args);
     for request in ["SET old 1", "SAVE", "SET new 1"] {
         assert_eq!(say(&mut node.connect(), request), "+OK");
     }
     stop(node);
-    fs::write(logs(folder.path()).pop().expect("a log"), "").expect("a write");
+    fs::write(logs(folder.path()).pop().expect("an AOF file"), "").expect("a write");
     let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
     refused.ended().check_failed(4, &["--recover truncate"]);
 }
 
 #[test]
-fn a_log_that_does_not_fit_is_not_thrown_away() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn aof_that_exceeds_the_limits_is_not_discarded() {
+    let folder = tempfile::tempdir().expect("a directory");
     let args = durable(&folder, &[]);
     let node = Node::start(Shape::PLAIN, &args);
     node.connect().set::<_, _, ()>("key", "v".repeat(300_000)).expect("SET");

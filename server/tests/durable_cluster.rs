@@ -1,4 +1,4 @@
-//! Tests what a cluster of three real nodes keeps when they are killed and started again.
+//! Tests what a cluster of three real nodes recovers after they are killed and restarted.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -30,7 +30,7 @@ struct Trio {
 impl Trio {
     fn start(args: &'static [&'static str]) -> Trio {
         let mut trio = Trio {
-            folders: std::array::from_fn(|_| tempfile::tempdir().expect("a folder")),
+            folders: std::array::from_fn(|_| tempfile::tempdir().expect("a directory")),
             peer_ports: std::array::from_fn(|_| free_port()),
             http_ports: std::array::from_fn(|_| free_port()),
             args,
@@ -48,10 +48,10 @@ impl Trio {
     fn start_node(&mut self, at: usize) {
         let peers = self.peer_ports.map(|port| format!("127.0.0.1:{port}")).join(",");
         let (peer_port, name) = (self.peer_ports[at].to_string(), format!("node-{at}"));
-        let folder = self.folders[at].path().to_str().expect("text");
+        let folder = self.folders[at].path().to_str().expect("valid UTF-8");
         let own = ["--bind", "127.0.0.1", "--peers", &peers, "--peer-port", &peer_port];
         let more = ["--node-id", &name, "--data-dir", folder, "--cluster-port", "0"];
-        // Another number of shards for each node.
+        // Vary the shard count between nodes.
         let shape = Shape { shards: 1 + at % 2, ..Shape::PLAIN };
         let secret_file = secret_in(&self.folders[at]);
         let secret = ["--cluster-secret-file", &secret_file];
@@ -61,19 +61,19 @@ impl Trio {
     }
 
     fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
+        self.nodes[at].as_ref().expect("the process runs")
     }
 
-    /// Waits until a node has all its copies.
+    /// Waits until a node has synchronised all its replicas.
     fn settle(&self, at: usize) {
-        eventually("the node has its copies", || {
+        eventually("the node is ready", || {
             let mut http = TcpStream::connect(("127.0.0.1", self.http_ports[at])).expect("HTTP");
             http.write_all(b"GET /ready HTTP/1.0\r\nHost: localhost\r\n\r\n").expect("a request");
             let mut answer = String::new();
-            http.read_to_string(&mut answer).expect("an answer");
+            http.read_to_string(&mut answer).expect("a response");
             let is_ready = answer.contains(" 200 ");
             if !is_ready {
-                // Asked without a pause, the nodes would have no time for each other.
+                // Polling without a pause would starve the nodes of CPU.
                 thread::sleep(Duration::from_millis(50));
             }
             is_ready
@@ -81,15 +81,17 @@ impl Trio {
     }
 
     fn kill(&mut self, at: usize) {
-        let mut node = self.nodes[at].take().expect("it runs");
+        let mut node = self.nodes[at].take().expect("the process runs");
         node.signal(Signal::KILL);
         assert_eq!(node.killed_by(), Some(9));
     }
 
-    /// Kills all at about the same time.
+    /// Kills all nodes at about the same time.
     fn kill_all(&mut self) {
         self.nodes.iter().flatten().for_each(|node| node.signal(Signal::KILL));
-        self.nodes.iter_mut().for_each(|node| _ = node.take().expect("it runs").killed_by());
+        self.nodes
+            .iter_mut()
+            .for_each(|node| _ = node.take().expect("the process runs").killed_by());
     }
 }
 
@@ -97,18 +99,18 @@ impl Trio {
 fn secret_in(folder: &TempDir) -> String {
     let path = folder.path().join("secret");
     fs::write(&path, "a secret that only tests know").expect("a file");
-    path.to_str().expect("text").to_owned()
+    path.to_str().expect("valid UTF-8").to_owned()
 }
 
-/// Sets a key, and waits while nobody serves it.
+/// Sets a key, retrying while its group has no primary.
 fn set(connection: &mut Connection, key: &str, value: u64) {
     eventually("SET", || say(connection, &format!("SET {key} {value}")) == "+OK");
 }
 
-/// What each writer knows of its keys: the last value that was acknowledged, and the last one tried.
+/// For each of a writer's keys, the last acknowledged value and the last attempted one.
 type Counts = [(u64, u64); KEYS_EACH as usize];
 
-/// Counts keys up until the node is gone, and in `all` what was acknowledged.
+/// Increments keys until the node dies. `acknowledged_total` counts the acknowledged writes.
 fn write(
     mut connection: Connection,
     writer: usize,
@@ -126,7 +128,7 @@ fn write(
                     all.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) if error.is_io_error() => break,
-                // Perhaps it was written nevertheless.
+                // The write may have been applied despite the error.
                 Err(_) => {}
             }
         }
@@ -149,14 +151,14 @@ fn check(connection: &mut Connection, counts: &mut [Counts; WRITERS]) {
 }
 
 #[test]
-fn a_read_that_too_few_copies_confirm_can_be_repeated() {
+fn read_without_quorum_is_retryable() {
     let mut trio = Trio::start(&[]);
     let mut connection = trio.node(0).connect();
     set(&mut connection, "k", 1);
     assert_eq!(say(&mut connection, "CLIENT CONSISTENCY ALL"), "+OK");
     trio.kill(2);
     let mut answer = String::new();
-    eventually("a copy is missing", || {
+    eventually("a replica is missing", || {
         answer = say(&mut connection, "GET k");
         answer.contains("Too few copies")
     });
@@ -164,7 +166,7 @@ fn a_read_that_too_few_copies_confirm_can_be_repeated() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_all_nodes_being_killed_together() {
+fn acknowledged_writes_survive_killing_all_nodes() {
     let mut trio = Trio::start(&["--appendonly", "--appendfsync", "always"]);
     let mut counts = [[(0, 0); KEYS_EACH as usize]; WRITERS];
     for round in 0..KILLS {
@@ -178,7 +180,7 @@ fn what_was_acknowledged_survives_all_nodes_being_killed_together() {
         eventually("some writes", || all.load(Ordering::Relaxed) >= enough);
         trio.kill_all();
         for (counts, writer) in counts.iter_mut().zip(writers) {
-            *counts = writer.join().expect("a writer ends with its connection");
+            *counts = writer.join().expect("the writer exits on disconnect");
         }
         trio.start_all();
         check(&mut trio.node(round % NODES).connect(), &mut counts);
@@ -186,7 +188,7 @@ fn what_was_acknowledged_survives_all_nodes_being_killed_together() {
 }
 
 #[test]
-fn a_node_that_was_killed_comes_back_and_receives_what_it_missed() {
+fn killed_node_catches_up_after_a_restart() {
     let mut trio = Trio::start(&["--appendonly"]);
     let mut connection = trio.node(0).connect();
     (0..500).for_each(|key| set(&mut connection, &format!("old:{key}"), key));
@@ -198,13 +200,13 @@ fn a_node_that_was_killed_comes_back_and_receives_what_it_missed() {
     }
     trio.start_node(2);
     trio.settle(2);
-    // Now it is the only one that remembers anything.
+    // Wipe the other nodes, so that only this one has the data.
     trio.kill_all();
     for folder in &trio.folders[..2] {
-        for file in fs::read_dir(folder.path()).expect("a folder") {
+        for file in fs::read_dir(folder.path()).expect("a directory") {
             let path = file.expect("a file").path();
             if path.file_name().is_some_and(|name| name != "cluster.log") {
-                fs::remove_file(path).expect("it is there");
+                fs::remove_file(path).expect("it exists");
             }
         }
     }
@@ -223,13 +225,13 @@ fn a_node_that_was_killed_comes_back_and_receives_what_it_missed() {
 }
 
 #[test]
-fn a_cluster_comes_back_after_it_was_stopped() {
+fn cluster_recovers_after_a_clean_shutdown() {
     for args in [&["--appendonly"][..], &["--save", "3600 1"]] {
         let mut trio = Trio::start(args);
         let mut connection = trio.node(1).connect();
         (0..300).for_each(|key| set(&mut connection, &format!("key:{key}"), key));
         for at in 0..NODES {
-            let mut node = trio.nodes[at].take().expect("it runs");
+            let mut node = trio.nodes[at].take().expect("the process runs");
             node.signal(Signal::TERM);
             assert_eq!(node.ended().code, Some(0));
         }
@@ -243,9 +245,9 @@ fn a_cluster_comes_back_after_it_was_stopped() {
 }
 
 #[test]
-fn the_data_of_a_node_alone_is_not_thrown_away() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let args = ["--appendonly", "--data-dir", folder.path().to_str().expect("text")];
+fn standalone_data_is_not_discarded_on_joining_a_cluster() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let args = ["--appendonly", "--data-dir", folder.path().to_str().expect("valid UTF-8")];
     let mut node = Node::start(Shape::PLAIN, &args);
     assert_eq!(say(&mut node.connect(), "SET key 1"), "+OK");
     node.signal(Signal::TERM);

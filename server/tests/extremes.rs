@@ -1,9 +1,9 @@
-//! Calls every command of the command table with extreme numbers, lengths and repetitions, on keys of every type: bare,
-//! in a transaction and in a script.
+//! Calls every command in the command table with extreme numbers, lengths and repetitions, on keys
+//! of every type: directly, in a transaction and in a script.
 //!
-//! The node must answer in time and in valid RESP, and stay within [`RESIDENT_BYTES_MAX`]. Test builds check for
-//! overflow, so arithmetic that would wrap in a release fails here. `VELODROME_SEEDS=100` runs longer, and
-//! `VELODROME_SEED=n` repeats one seed.
+//! The node must reply in time with valid RESP, and stay within [`RESIDENT_BYTES_MAX`]. Test builds
+//! check for overflow, so arithmetic that would wrap in a release build fails here.
+//! `VELODROME_SEEDS=100` runs longer, and `VELODROME_SEED=n` repeats one seed.
 
 mod seeds;
 
@@ -19,17 +19,17 @@ use velodrome_launcher::{DEADLINE, Node, Shape, binary_after};
 use velodrome_protocol::command::{Arg, COMMANDS, Spec, flags};
 use velodrome_protocol::resp::{ReplyParser, Value};
 
-/// Requests for each seed and command on keys. Other commands get a quarter.
+/// Requests per seed for each command with keys. Other commands get a quarter as many.
 const REQUESTS_PER_COMMAND: usize = 48;
-/// The keys are written anew after so many requests that may have changed them.
+/// The keys are reset after this many requests that may have changed them.
 const WRITES_PER_FILL: usize = 8;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
-/// For 32 MiB of data, a result of 16 MiB and its copies, and what the allocator keeps.
+/// Allows for 32 MiB of data, a 16 MiB result and its copies, and memory retained by the allocator.
 const RESIDENT_BYTES_MAX: usize = 256 << 20;
-/// A node that goes far beyond that aborts, and does not exhaust the machine.
+/// Makes a runaway node abort before it exhausts the machine's memory.
 const ALLOCATION_CAP: &str = "ulimit -d 4000000";
 
-/// These end or pause the node by design, or would connect to an address. They are only decoded.
+/// These stop or pause the node by design, or would connect to an address. They are only parsed.
 const NEVER_RUN: [&str; 3] = ["shutdown", "client|pause", "cluster|join"];
 
 const INTEGERS: &str = "0 -1 255 256 65535 65536 1000000 -1000000 -100000 67108863 536870911 2147483647 \
@@ -50,9 +50,10 @@ type Words = Vec<Vec<u8>>;
 /// How the end of the replies is found.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
-    /// By the reply to a last request.
+    /// By the reply to a final ECHO.
     Marker,
-    /// The client stops sending, and the node closes. That also ends commands that block or silence the connection.
+    /// The client half-closes and the node closes the connection. This also works for commands that
+    /// block or turn replies off.
     Close,
 }
 
@@ -67,7 +68,7 @@ fn on_three_shards() {
 }
 
 #[test]
-fn every_setting_takes_or_refuses_extreme_numbers() {
+fn every_setting_accepts_or_rejects_extreme_numbers() {
     let node = start(2);
     let mut connection = node.connect();
     let settings: Vec<(String, String)> =
@@ -115,7 +116,7 @@ fn call_every_command(shards: usize) {
             writes += if spec.flags.contains(flags::WRITE) { WRITES_PER_FILL } else { 0 };
         }
         println!(
-            "{} MiB at most; always refused: {never_accepted:?}",
+            "{} MiB at most; always rejected: {never_accepted:?}",
             node.memory_bytes("VmHWM") >> 20
         );
         assert!(never_accepted.len() < 25, "the requests no longer get past the decoders");
@@ -131,7 +132,7 @@ fn start(shards: usize) -> Node {
     node
 }
 
-/// Copies the keys from a database that no request names, which is quicker than writing them.
+/// Copies the keys from a database that no request selects, which is faster than writing them.
 fn reset_keys(node: &Node) {
     let keys = TYPES.iter().flat_map(|kind| ["", "1", "2"].map(|suffix| format!("{kind}{suffix}")));
     let copies: String = keys.map(|key| format!("COPY {key} {key} DB 0\r\n")).collect();
@@ -144,7 +145,8 @@ fn reset_keys(node: &Node) {
     }
 }
 
-/// Requests that leave three keys of each type: a small one, one with a long element (1), and one with many (2).
+/// Requests that create three keys of each type: a small one, one with a large element (suffix 1),
+/// and one with many elements (suffix 2).
 fn fill() -> Vec<u8> {
     let mut lines = vec!["FLUSHALL".to_owned(), "SELECT 7".to_owned()];
     let long = "x".repeat(200_000);
@@ -172,7 +174,7 @@ fn fill() -> Vec<u8> {
     lines.iter().flat_map(encode).collect()
 }
 
-/// Sends one random request. Returns whether its reply is no error.
+/// Sends one random request. Returns whether it succeeded.
 fn call(node: &Node, spec: &Spec, random: &mut SmallRng) -> bool {
     let words = Generator::new(spec, random).request();
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -205,7 +207,8 @@ fn call(node: &Node, spec: &Spec, random: &mut SmallRng) -> bool {
     how != "in MULTI" && errors.get(1) == Some(&false)
 }
 
-/// Sends requests on a connection of their own, and returns all replies. Checks that the node has survived them.
+/// Sends requests on a new connection and returns all replies. Checks that the node has survived
+/// them.
 fn exchange(node: &Node, requests: &[u8], end: End, what: &str) -> Vec<u8> {
     let replies = send(node, requests, end).unwrap_or_else(|error| panic!("{what}: {error}"));
     if end == End::Close {
@@ -256,13 +259,14 @@ fn errors_among(mut replies: &[u8], what: &str) -> Vec<bool> {
     errors
 }
 
-/// Makes one request from a command's description of its arguments.
+/// Generates one request from a command's argument specification.
 struct Generator<'a> {
     spec: &'a Spec,
     random: &'a mut SmallRng,
     /// How often each repeatable argument is given.
     repeats: usize,
-    /// How likely an argument is extreme. With few extremes, a request gets past the checks of the others.
+    /// The probability that an argument is extreme. With few extremes, the other arguments pass
+    /// validation.
     extreme_share: f64,
 }
 
@@ -287,7 +291,7 @@ impl<'a> Generator<'a> {
         let mut once = Words::new();
         let mut len: usize = words.iter().map(Vec::len).sum();
         for at in 0..repeats {
-            // Many repetitions are all the same, which is what multiplies stored data.
+            // Large repeat counts reuse the same argument, which amplifies stored data the most.
             if at == 0 || repeats <= 3 {
                 once = self.once(arg);
             }

@@ -7,14 +7,14 @@ use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 
 use velodrome_launcher::raw::{Peer, request};
-use velodrome_launcher::{Node, Shape, binary_after, on_every_shape};
+use velodrome_launcher::{Node, Shape, binary_after, on_every_topology};
 
-on_every_shape! {
-    strangers_that_never_read,
+on_every_topology! {
+    unauthenticated_clients_that_never_read,
     a_transaction_of_large_values,
-    many_names_to_describe,
+    command_docs_with_many_names,
     many_watched_keys,
-    long_names,
+    long_client_names,
     a_pipeline_of_long_replies,
     a_transaction_of_long_replies,
     a_script_that_repeats_a_large_value,
@@ -64,7 +64,7 @@ fn abused(shape: Shape, count: usize, knows_password: bool, requests: &[u8]) {
     assert!(most <= CLIENT_MEMORY_MAX + SLACK, "clients took {most} bytes");
 }
 
-fn strangers_that_never_read(shape: Shape) {
+fn unauthenticated_clients_that_never_read(shape: Shape) {
     abused(shape, 200, false, &request(&[b"PING"]).repeat(500_000));
 }
 
@@ -73,7 +73,7 @@ fn a_transaction_of_large_values(shape: Shape) {
     abused(shape, 2, true, &[b"MULTI\r\n", &gets[..], b"EXEC\r\n"].concat());
 }
 
-fn many_names_to_describe(shape: Shape) {
+fn command_docs_with_many_names(shape: Shape) {
     let mut words: Vec<&[u8]> = vec![b"get"; 80_002];
     (words[0], words[1]) = (b"COMMAND", b"DOCS");
     abused(shape, 2, true, &request(&words));
@@ -85,16 +85,17 @@ fn many_watched_keys(shape: Shape) {
     abused(shape, 2, true, &requests);
 }
 
-fn long_names(shape: Shape) {
+fn long_client_names(shape: Shape) {
     let name = vec![b'n'; 16 * MEBIBYTE];
     abused(shape, 12, true, &request(&[b"CLIENT", b"SETNAME", &name]));
 }
 
-/// Each shard has one of these keys, and one is not that of the client.
+/// On two shards, one of these hash tags is local to the client's shard and the other is not.
 const TAGS: [&str; 2] = ["a", "b"];
 
-/// Sends requests that would take gigabytes, reads nothing until the node has answered another client many times, and
-/// checks the node's memory. For each tag there is a list and a string of 4 MiB. The limit on a result is 16 MiB.
+/// Sends requests whose replies would take gigabytes, leaves them unread while the node serves
+/// another client, and checks the node's memory. Each tag has a 4 MiB list and a 4 MiB string.
+/// Results are limited to 16 MiB.
 fn multiplied(shape: Shape, requests: impl Fn(&str) -> Vec<u8>) {
     let args = ["--max-memory=32mb", "--client-memory-max=16mb"];
     let node = Node::start_as(&|| binary_after("ulimit -d 4000000"), shape, &args);

@@ -1,4 +1,4 @@
-//! Tests HTTP from outside: what it answers, whom it refuses, and that nobody can harm the node with it.
+//! End-to-end tests of the HTTP API: responses, authorisation, and robustness against bad requests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ struct Web {
     port: u16,
 }
 
-/// An answer. Its body is JSON unless it is text.
+/// An HTTP response.
 struct Answer {
     status: u16,
     head: String,
@@ -22,7 +22,7 @@ struct Answer {
 
 impl Answer {
     fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("no JSON: {}", self.body))
+        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("invalid JSON: {}", self.body))
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -51,7 +51,7 @@ impl Web {
         stream
     }
 
-    /// Sends a request with these lines of headers.
+    /// Sends a request with these header lines.
     fn ask_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
         let mut stream = self.connect();
         let mut request = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
@@ -60,12 +60,12 @@ impl Web {
         }
         headers.iter().for_each(|header| request += &format!("{header}\r\n"));
         request += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
-        // The node may refuse before it has read everything.
+        // The node may reject the request before it has read all of it.
         let _ = stream.write_all(request.as_bytes());
         let mut bytes = Vec::new();
         let _ = stream.read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
-        let (head, body) = text.split_once("\r\n\r\n").expect("an answer");
+        let (head, body) = text.split_once("\r\n\r\n").expect("a response");
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
         Answer { status: status.expect("a status"), head: head.to_owned(), body: body.to_owned() }
     }
@@ -108,7 +108,7 @@ fn keys_are_the_same_over_both_protocols() {
 }
 
 #[test]
-fn keys_are_listed_in_pages_that_are_never_longer_than_asked() {
+fn key_pages_respect_the_limit() {
     let web = Web::start(&[]);
     let mut redis = web.node.connect();
     let mut pipeline = redis::pipe();
@@ -135,7 +135,7 @@ fn keys_are_listed_in_pages_that_are_never_longer_than_asked() {
 }
 
 #[test]
-fn snapshots_with_names_are_kept_and_loaded() {
+fn named_snapshots_are_saved_and_loaded() {
     let folder = tempfile::tempdir().unwrap();
     let web = Web::start(&["--data-dir", folder.path().to_str().unwrap()]);
     let status = |path: &str| web.ask("GET", path, "").status;
@@ -151,7 +151,7 @@ fn snapshots_with_names_are_kept_and_loaded() {
     say(&mut redis, "FLUSHALL");
     say(&mut redis, "SELECT 0");
     say(&mut redis, "MSET a changed later 6");
-    // It replaces the file from which the name was taken.
+    // This replaces the snapshot file from which the named one was made.
     assert_eq!(status("/save"), 200);
     let listed = web.ask("GET", "/snapshots", "").json();
     let listed = listed.as_array().expect("a list");
@@ -163,7 +163,7 @@ fn snapshots_with_names_are_kept_and_loaded() {
     let loaded = web.ask("POST", "/load?file=monday", "");
     assert_eq!(loaded.json()["message"], "4 keys loaded");
     let [a, b, ttl, hash, later] = all.map(|command| say(&mut redis, command));
-    assert_eq!([&*a, &b, &later], ["\"1\"", "\"2\"", "\"6\""], "what the file has not stays");
+    assert_eq!([&*a, &b, &later], ["\"1\"", "\"2\"", "\"6\""], "keys not in the file are kept");
     assert!(hash == r#"["f" "3" "g" "4"]"# && ttl.starts_with(":99"), "{hash} {ttl}");
     say(&mut redis, "SELECT 3");
     assert_eq!(say(&mut redis, "GET c"), "\"5\"");
@@ -185,7 +185,7 @@ fn a_node_without_flags_saves_and_loads() {
     }
     let saved = web.ask("GET", "/save?file=cache.json", "").json();
     let path = std::path::PathBuf::from(saved["file"].as_str().expect("a path"));
-    let folder = path.parent().and_then(|it| it.parent()).expect("a folder").to_owned();
+    let folder = path.parent().and_then(|it| it.parent()).expect("a directory").to_owned();
     say(&mut redis, "FLUSHALL");
     assert_eq!(web.ask("GET", "/load?file=cache.json", "").json()["message"], "4 keys loaded");
     let [a, bin, hash, ttl] = all.map(|command| say(&mut redis, command));
@@ -200,11 +200,11 @@ fn a_node_without_flags_saves_and_loads() {
     assert_eq!(web.ask("GET", "/cache/old", "").json()["value"], json!({ "n": 1 }));
     std::fs::write(&path, "hello").expect("a file");
     assert_eq!(web.ask("GET", "/load?file=cache.json", "").status, 422);
-    std::fs::remove_dir_all(folder).expect("the folder can be removed");
+    std::fs::remove_dir_all(folder).expect("the directory can be removed");
 }
 
 #[test]
-fn an_item_changes_only_if_nobody_else_has_changed_it() {
+fn conditional_requests_and_compare_and_set() {
     let web = Web::start(&[]);
     let write = |headers: &[&str]| web.ask_with("PUT", "/cache/k", headers, r#"{"value": 1}"#);
     let first = write(&["If-None-Match: *"]);
@@ -225,13 +225,13 @@ fn an_item_changes_only_if_nobody_else_has_changed_it() {
     assert_eq!(cas(r#"{"expected": 2, "value": 3}"#), 409);
     assert_eq!(cas(r#"{"expected": 1, "value": 3}"#), 200);
     let left_s = web.ask("GET", "/cache/k/ttl", "").json()["ttl"].as_i64();
-    assert!(left_s > Some(3000), "cas keeps the time to live: {left_s:?}");
+    assert!(left_s > Some(3000), "cas keeps the TTL: {left_s:?}");
     assert_eq!(web.status("DELETE", "/cache/k", &[]), 200);
     assert_eq!(web.status("DELETE", "/cache/k", &[]), 404);
 }
 
 #[test]
-fn keys_open_what_their_role_allows() {
+fn api_keys_grant_what_their_role_allows() {
     let web = Web::start(&["--requirepass=secret"]);
     let roles = ["read", "write", "admin"];
     let keys = roles.map(|role| web.new_key(role, role));
@@ -281,7 +281,7 @@ fn keys_open_what_their_role_allows() {
     }
     let deed = web.node.wait_for_log("\"user\":\"admin\"");
     assert!(deed.contains("client|kill") && deed.contains("127.0.0.1"), "{deed}");
-    // They are the passwords of users, wherever these log in.
+    // An API key is its user's password in every protocol.
     let address = web.node.address();
     assert_eq!(
         say(
@@ -295,7 +295,7 @@ fn keys_open_what_their_role_allows() {
 }
 
 #[test]
-fn who_may_no_longer_log_in_is_gone_at_once() {
+fn revoked_credentials_take_effect_immediately() {
     let web = Web::start(&["--requirepass=secret"]);
     let key = format!("X-API-Key: {}", web.new_key("grafana", "read"));
     let mut page = web.connect();
@@ -308,15 +308,15 @@ fn who_may_no_longer_log_in_is_gone_at_once() {
         velodrome_launcher::connect(&format!("redis://:secret@{}/", web.node.address()));
     assert_eq!(say(&mut redis, "ACL DELUSER grafana"), ":1");
     assert_eq!(web.status("GET", "/stats", &[&key]), 401);
-    page.read_to_end(&mut Vec::new()).expect("the page ends");
-    assert_eq!(web.status("GET", "/settings", &[&cookie]), 200, "others stay");
+    page.read_to_end(&mut Vec::new()).expect("the event stream ends");
+    assert_eq!(web.status("GET", "/settings", &[&cookie]), 200, "other sessions stay valid");
     assert_eq!(say(&mut redis, "CONFIG SET requirepass other"), "+OK");
     assert_eq!(web.status("GET", "/settings", &[&cookie]), 401);
     assert_eq!(web.status("GET", "/stats", &["Authorization: Bearer secret"]), 401);
 }
 
 #[test]
-fn other_websites_and_foreign_names_are_refused() {
+fn cross_origin_requests_and_foreign_hosts_are_rejected() {
     let web = Web::start(&["--cors-origins=https://app.example"]);
     let path = "/set?key=k&value=v";
     for (headers, status) in [
@@ -342,7 +342,7 @@ fn other_websites_and_foreign_names_are_refused() {
 }
 
 #[test]
-fn bad_requests_get_an_answer_and_harm_nobody() {
+fn bad_requests_get_an_error_response() {
     let web = Web::start(&["--http-body-max=1mb"]);
     let deep = format!(r#"{{"value": {}1{}}}"#, "[".repeat(50_000), "]".repeat(50_000));
     let long = format!(r#"{{"value": "{}"}}"#, "x".repeat(2 << 20));
@@ -398,7 +398,7 @@ fn errors_name_the_field_and_what_it_must_be() {
 }
 
 #[test]
-fn the_documentation_has_fields_and_the_readers_address() {
+fn documentation_lists_fields_and_uses_the_request_host() {
     let web = Web::start(&[]);
     for (headers, part) in [
         (&[][..], "<dt>delta</dt><dd><i>integer</i> 1 if it is missing.</dd>"),
@@ -412,7 +412,7 @@ fn the_documentation_has_fields_and_the_readers_address() {
 }
 
 #[test]
-fn metrics_are_compressed_for_those_who_accept_it() {
+fn metrics_are_compressed_if_the_client_accepts_gzip() {
     let web = Web::start(&[]);
     for (headers, encoding) in [
         (&[][..], None),
@@ -424,7 +424,7 @@ fn metrics_are_compressed_for_those_who_accept_it() {
         assert_eq!((answer.status, answer.header("content-encoding")), (200, encoding));
         assert_eq!(answer.body.contains("# HELP velodrome_items"), encoding.is_none());
     }
-    // Compression would hold events back.
+    // Compression would buffer the events.
     let mut page = web.connect();
     page.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n")
         .unwrap();
@@ -432,25 +432,25 @@ fn metrics_are_compressed_for_those_who_accept_it() {
 }
 
 #[test]
-fn who_never_finishes_a_request_is_disconnected() {
+fn incomplete_request_times_out() {
     let web = Web::start(&[]);
     let mut slow = web.connect();
     slow.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\n").unwrap();
-    // Ends without an answer, or with 408.
+    // The connection closes without a response, or with 408.
     let mut rest = String::new();
     slow.read_to_string(&mut rest).expect("the node closes the connection in time");
     assert!(!rest.contains(" 200 "), "{rest}");
 }
 
 #[test]
-fn too_many_requests_have_to_wait() {
+fn rate_limit_returns_429() {
     let web = Web::start(&["--http-rate-max=5"]);
     let refused = (0..50).map(|_| web.ask("GET", "/health", "")).find(|it| it.status == 429);
-    assert_eq!(refused.expect("a refusal").header("retry-after"), Some("1"));
+    assert_eq!(refused.expect("a rejection").header("retry-after"), Some("1"));
 }
 
 #[test]
-fn a_node_that_stops_ends_open_pages() {
+fn shutdown_closes_open_event_streams() {
     let mut web = Web::start(&[]);
     let mut page = web.connect();
     page.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();

@@ -15,7 +15,7 @@ fn import(from: &str, to: &Node, flags: &[&str]) -> Output {
 }
 
 #[test]
-fn keys_arrive_with_their_values_and_times_to_live() {
+fn import_keeps_values_and_ttls() {
     let (from, to) = (Node::start(Shape::PLAIN, &[]), Node::start(Shape::PLAIN, &[]));
     let (mut source, mut target) = (from.connect(), to.connect());
     let long = "x".repeat(3 << 20);
@@ -53,7 +53,7 @@ fn keys_arrive_with_their_values_and_times_to_live() {
 }
 
 #[test]
-fn keys_of_a_memcached_whose_clock_is_wrong_keep_their_time_to_live() {
+fn import_from_memcached_with_a_wrong_clock_keeps_ttls() {
     let memcached = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("memcached://{}", memcached.local_addr().expect("an address"));
     thread::spawn(move || {
@@ -81,10 +81,10 @@ fn keys_of_a_memcached_whose_clock_is_wrong_keep_their_time_to_live() {
 }
 
 #[test]
-fn an_import_that_cannot_work_says_what_to_do() {
+fn failed_import_reports_the_fix() {
     let to = Node::start(Shape::PLAIN, &[]);
     let closed = format!("redis://127.0.0.1:{}", velodrome_launcher::free_port());
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let foreign = folder.path().join("note");
     std::fs::write(&foreign, "{}").expect("a file");
     let foreign = foreign.to_str().expect("a path");

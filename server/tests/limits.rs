@@ -1,6 +1,7 @@
 //! Tests limits on connections: passwords, `maxclients`, timeouts and file descriptors.
 //!
-//! A client that is refused is told why, and new clients are served as soon as there is room again.
+//! A rejected client gets the reason, and new clients are served as soon as there is capacity
+//! again.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -8,33 +9,33 @@ use std::os::unix::net::UnixStream;
 
 use velodrome_launcher::raw::Peer;
 use velodrome_launcher::{
-    DEADLINE, Node, Shape, binary_without, connect, eventually, info, info_number, on_every_shape,
-    say,
+    DEADLINE, Node, Shape, binary_without, connect, eventually, info, info_number,
+    on_every_topology, say,
 };
 
-on_every_shape! {
-    a_client_too_many_is_told,
-    a_password_is_asked_for,
+on_every_topology! {
+    client_over_maxclients_gets_an_error,
+    password_is_required,
     idle_clients_are_closed,
     clients_are_killed,
-    running_out_of_descriptors_is_survived,
+    node_survives_file_descriptor_exhaustion,
     connections_leak_no_descriptor,
 }
 
 const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
 
 #[test]
-fn connections_are_shared_out_with_io_uring() {
-    velodrome_launcher::on("io_uring", 16, connections_are_shared_out);
+fn connections_are_balanced_with_io_uring() {
+    velodrome_launcher::run_on("io_uring", 16, connections_are_balanced);
 }
 
 #[test]
-fn connections_are_shared_out_with_epoll() {
-    velodrome_launcher::on("epoll", 16, connections_are_shared_out);
+fn connections_are_balanced_with_epoll() {
+    velodrome_launcher::run_on("epoll", 16, connections_are_balanced);
 }
 
 /// Opens fifty connections on sixteen shards a hundred times. Each shard must get two to five.
-fn connections_are_shared_out(shape: Shape) {
+fn connections_are_balanced(shape: Shape) {
     let node = Node::start(shape, &["--max-memory=256mb"]);
     let mut observer = node.connect();
     for trial in 0..100 {
@@ -61,7 +62,7 @@ fn connections_of_shards(observer: &mut redis::Connection) -> Vec<u64> {
     shards.map(|line| connections(line)).collect()
 }
 
-fn a_client_too_many_is_told(shape: Shape) {
+fn client_over_maxclients_gets_an_error(shape: Shape) {
     let node = Node::start(shape, &["--maxclients=5"]);
     let mut observer = node.connect();
     let mut peers: Vec<Peer> = (1..5).map(|_| Peer::connect(node.address())).collect();
@@ -74,13 +75,13 @@ fn a_client_too_many_is_told(shape: Shape) {
         let mut local = UnixStream::connect(node.unix_socket()).expect("the node listens");
         local.set_read_timeout(Some(DEADLINE)).unwrap();
         let mut found = Vec::new();
-        local.read_to_end(&mut found).expect("a refusal");
+        local.read_to_end(&mut found).expect("a rejection");
         assert_eq!(found, REFUSAL);
     }
     assert_eq!(info_number(&mut observer, "connected_clients"), 5);
     assert_eq!(info_number(&mut observer, "rejected_connections"), 6);
     peers.pop();
-    eventually("there is room again", || {
+    eventually("a new client is accepted", || {
         let mut peer = Peer::connect(node.address());
         peer.try_send(b"PING\r\n").is_ok() && peer.line() == "+PONG"
     });
@@ -93,7 +94,7 @@ fn a_client_too_many_is_told(shape: Shape) {
     }
 }
 
-fn a_password_is_asked_for(shape: Shape) {
+fn password_is_required(shape: Shape) {
     let node = Node::start(shape, &["--requirepass=secret"]);
     let mut peer = Peer::connect(node.address());
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
@@ -181,7 +182,7 @@ fn clients_are_killed(shape: Shape) {
     assert_eq!(say(&mut killer, "MGET a b"), "[nil nil]");
     eventually("only the killer is left", || info_number(&mut killer, "connected_clients") == 1);
     assert_eq!(info_number(&mut killer, "watching_clients"), 0);
-    // CLIENT KILL spares the caller unless told otherwise.
+    // CLIENT KILL skips the caller unless SKIPME is no.
     let _other = node.connect();
     assert_eq!(say(&mut killer, "CLIENT KILL TYPE normal"), ":1");
     assert_eq!(say(&mut killer, "PING"), "+PONG");
@@ -191,9 +192,9 @@ fn clients_are_killed(shape: Shape) {
     last.expect_last(b"");
 }
 
-/// When all descriptors are in use, new clients are refused or wait. They are served once some are
-/// free.
-fn running_out_of_descriptors_is_survived(shape: Shape) {
+/// When all file descriptors are in use, new clients are rejected or wait. They are served once
+/// some are free.
+fn node_survives_file_descriptor_exhaustion(shape: Shape) {
     // As root the node could raise its own limit, so it also loses that capability.
     let command = || binary_without("sys_resource", "ulimit -n 64");
     let node = Node::start_as(&command, shape, &[]);

@@ -1,5 +1,5 @@
-//! `velodrome local` and the sub-commands that ask a node, as an operator uses them, and redis-rs'
-//! cluster client on the nodes that `local` starts.
+//! Tests `velodrome local` and the subcommands that query a node, and the redis-rs cluster client
+//! against the nodes that `local` starts.
 
 use std::process::Output;
 
@@ -23,12 +23,12 @@ fn answers(port: u16) -> bool {
 }
 
 #[test]
-fn a_node_is_asked_and_ends_with_its_parent() {
+fn subcommands_query_a_node_that_exits_with_its_parent() {
     let (mut local, ports) = start(1, &[]);
     let address = format!("127.0.0.1:{}", ports[0]);
     let check = |words: &[&str], code: i32, part: &str| {
         let output = velodrome(&[words, &["--connect", &address]].concat());
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("valid UTF-8");
         assert_eq!(output.status.code(), Some(code), "{words:?}: {text}");
         assert!(text.contains(part), "{part} is not in {text}");
     };
@@ -46,24 +46,24 @@ fn a_node_is_asked_and_ends_with_its_parent() {
     check(&["keys"], 2, "--big|--hot|--tree");
     check(&["top", "--once", "--json"], 0, "\"items\":3,");
     velodrome_launcher::say(&mut client, "ACL SETUSER ops on >secret ~* +@all -gauges");
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("password");
     std::fs::write(&file, "secret\n").expect("a file");
-    let ops = ["--user", "ops", "--password-file", file.to_str().expect("text")];
+    let ops = ["--user", "ops", "--password-file", file.to_str().expect("valid UTF-8")];
     check(&[&["keys", "--tree"], &ops[..]].concat(), 0, "  user:\n");
     check(&[&["top", "--once"], &ops[..]].concat(), 1, "no permissions to run the 'gauges'");
     check(&["keys", "--tree", "--user", "bob", ops[2], ops[3]], 1, "refuses this user or password");
     local.signal(Signal::INT);
     assert_eq!(local.ended().code, Some(0));
-    assert!(!answers(ports[0]), "a node stays behind");
+    assert!(!answers(ports[0]), "a node outlived its parent");
     let output = velodrome(&["cluster", "--connect", &address, "status"]);
     assert_eq!(output.status.code(), Some(2));
 
-    // However the parent ends, its nodes do.
+    // The nodes exit even if the parent is killed.
     let (mut local, ports) = start(1, &["--requirepass", "secret"]);
     local.signal(Signal::KILL);
     local.killed_by();
-    eventually("the node ends with its parent", || !answers(ports[0]));
+    eventually("the node exits with its parent", || !answers(ports[0]));
 }
 
 fn kill(port: u16) {
@@ -73,15 +73,15 @@ fn kill(port: u16) {
 }
 
 #[test]
-fn the_last_of_three_nodes_says_so_answers_reads_and_goes_on() {
+fn last_of_three_nodes_reports_failure_serves_reads_and_recovers() {
     let (mut local, ports) = start(3, &[]);
     let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
     let keys = || (0..20).map(|number| format!("k{number}"));
     keys().for_each(|key| {
         assert_eq!(velodrome_launcher::say(&mut client, &format!("SET {key} 1")), "+OK")
     });
-    // Two of three copies are enough for a write, and the third may be the one that is left.
-    eventually("all copies have it", || {
+    // A write needs only two of three replicas, and the survivor may be the third.
+    eventually("all replicas have the writes", || {
         velodrome_launcher::say(&mut client, "WAIT 2 1000") == ":2"
     });
     let moved = ports.iter().filter(|port| {
@@ -109,7 +109,7 @@ fn the_last_of_three_nodes_says_so_answers_reads_and_goes_on() {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
     }
     assert_eq!(velodrome_launcher::say(&mut client, "CLIENT CONSISTENCY DEFAULT"), "+OK");
-    eventually("the last node goes on alone", || {
+    eventually("the last node accepts writes", || {
         keys().all(|key| velodrome_launcher::say(&mut client, &format!("SET {key} 2")) == "+OK")
     });
     local.signal(Signal::INT);
@@ -121,8 +121,8 @@ fn a_cluster_client_works_while_a_node_dies() {
     let (mut local, ports) = start(3, &[]);
     let urls = ports.iter().map(|port| format!("redis://127.0.0.1:{port}/"));
     let client = ClusterClient::builder(urls).max_retry_wait(200).build().expect("addresses");
-    // redis-rs' blocking client does not ask for the slots again when a node is gone: that takes a new
-    // connection.
+    // The blocking client of redis-rs does not refresh its slot map when a node dies, so each round
+    // opens a new connection.
     let work = |round: usize| -> redis::RedisResult<()> {
         let mut cluster = client.get_connection()?;
         for i in 0..500 {

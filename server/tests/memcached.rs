@@ -1,26 +1,26 @@
-//! Tests the port for memcached's clients from outside, in all three protocols.
+//! End-to-end tests of the memcached port, in the text, meta and binary protocols.
 
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use velodrome_launcher::raw::Peer;
-use velodrome_launcher::{DEADLINE, Node, Shape, free_port, on_every_shape, say};
+use velodrome_launcher::{DEADLINE, Node, Shape, free_port, on_every_topology, say};
 
-on_every_shape! {
-    keys_of_all_shards_in_one_line,
+on_every_topology! {
+    multi_get_spans_all_shards,
     pipelines_are_answered_in_order,
-    frames_and_lines_on_one_connection,
-    large_values_come_back_and_too_large_ones_are_refused,
-    figures_add_up_over_shards,
-    everything_goes_at_once_or_later,
-    a_password_is_asked_for,
-    redis_clients_cannot_speak_for_them,
+    binary_and_text_share_a_connection,
+    large_values_round_trip_and_oversized_ones_are_rejected,
+    stats_are_summed_over_shards,
+    flush_all_is_immediate_or_delayed,
+    password_is_required,
+    redis_clients_cannot_call_memcached_commands,
     websites_cannot_write,
 }
 
 const MEBIBYTE: usize = 1 << 20;
 
-/// Starts a node that serves memcached's clients, too.
+/// Starts a node with a memcached port.
 fn start(shape: Shape, args: &[&str]) -> (Node, SocketAddr) {
     let port = free_port();
     let flag = format!("--memcached-port={port}");
@@ -28,7 +28,7 @@ fn start(shape: Shape, args: &[&str]) -> (Node, SocketAddr) {
     (node, SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
-/// Sends lines and compares the answers, both with `|` for line ends.
+/// Sends requests and compares the replies, both with `|` for CRLF.
 #[track_caller]
 fn check(peer: &mut Peer, exchanges: &[(&str, &str)]) {
     for (request, expected) in exchanges {
@@ -37,7 +37,7 @@ fn check(peer: &mut Peer, exchanges: &[(&str, &str)]) {
     }
 }
 
-/// A browser sends a form of any website to this port, whose fields would be commands.
+/// Any website can make a browser post a form to this port, and its body would parse as commands.
 fn websites_cannot_write(shape: Shape) {
     let (node, address) = start(shape, &[]);
     for head in ["POST / HTTP/1.1|Content-Length: 22", "PUT /x HTTP/1.1|Host: localhost"] {
@@ -48,7 +48,7 @@ fn websites_cannot_write(shape: Shape) {
     assert_eq!(say(&mut node.connect(), "EXISTS k"), ":0");
 }
 
-fn keys_of_all_shards_in_one_line(shape: Shape) {
+fn multi_get_spans_all_shards(shape: Shape) {
     let (node, address) = start(shape, &[]);
     let (mut peer, mut redis) = (Peer::connect(address), node.connect());
     let (mut line, mut expected) = ("get".to_owned(), String::new());
@@ -87,7 +87,7 @@ fn pipelines_are_answered_in_order(shape: Shape) {
     peer.expect_last(expected.as_bytes());
 }
 
-/// A request of the binary protocol; `extras` come before the key.
+/// Encodes a binary protocol request; `extras` precede the key.
 fn frame(opcode: u8, opaque: u8, extras: &[u8], key: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0x80, opcode, 0, key.len() as u8, extras.len() as u8, 0, 0, 0];
     bytes.extend_from_slice(&((extras.len() + key.len() + value.len()) as u32).to_be_bytes());
@@ -95,7 +95,7 @@ fn frame(opcode: u8, opaque: u8, extras: &[u8], key: &str, value: &[u8]) -> Vec<
     [&bytes, extras, key.as_bytes(), value].concat()
 }
 
-/// The next answer: its opcode, status and opaque, and everything behind the header.
+/// Reads a binary response: its opcode, status, opaque and body.
 fn answer(peer: &mut Peer) -> (u8, u8, u8, Vec<u8>) {
     let header = peer.take(24);
     assert_eq!((header.len(), header[0]), (24, 0x81));
@@ -103,7 +103,7 @@ fn answer(peer: &mut Peer) -> (u8, u8, u8, Vec<u8>) {
     (header[1], header[7], header[15], peer.take(len as usize))
 }
 
-fn frames_and_lines_on_one_connection(shape: Shape) {
+fn binary_and_text_share_a_connection(shape: Shape) {
     let (_node, address) = start(shape, &[]);
     let mut peer = Peer::connect(address);
     let flags = [0, 0, 0, 9, 0, 0, 0, 0];
@@ -130,7 +130,7 @@ fn frames_and_lines_on_one_connection(shape: Shape) {
     peer.expect_last(b"");
 }
 
-fn large_values_come_back_and_too_large_ones_are_refused(shape: Shape) {
+fn large_values_round_trip_and_oversized_ones_are_rejected(shape: Shape) {
     let (_node, address) = start(shape, &["--value-len-max=4mb"]);
     let mut peer = Peer::connect(address);
     for len in [100_000, MEBIBYTE, 4 * MEBIBYTE] {
@@ -158,7 +158,7 @@ fn large_values_come_back_and_too_large_ones_are_refused(shape: Shape) {
     check(&mut peer, &[("mg k", "EN")]);
 }
 
-/// The figures that a node tells, by their names.
+/// The output of `stats`, by name.
 fn stats(peer: &mut Peer, group: &str) -> std::collections::HashMap<String, String> {
     peer.send(format!("stats{group}\r\n").as_bytes());
     let lines = std::iter::from_fn(|| Some(peer.line()).filter(|line| line != "END"));
@@ -166,7 +166,7 @@ fn stats(peer: &mut Peer, group: &str) -> std::collections::HashMap<String, Stri
     words.map(|words| (words[1].clone(), words.get(2).cloned().unwrap_or_default())).collect()
 }
 
-fn figures_add_up_over_shards(shape: Shape) {
+fn stats_are_summed_over_shards(shape: Shape) {
     let (_node, address) = start(shape, &[]);
     let mut peer = Peer::connect(address);
     for number in 0..100 {
@@ -207,7 +207,7 @@ fn figures_add_up_over_shards(shape: Shape) {
     assert_eq!(stats(&mut peer, "")["cmd_get"], "0");
 }
 
-fn everything_goes_at_once_or_later(shape: Shape) {
+fn flush_all_is_immediate_or_delayed(shape: Shape) {
     let (_node, address) = start(shape, &[]);
     let mut peer = Peer::connect(address);
     let fill = |peer: &mut Peer| {
@@ -219,14 +219,14 @@ fn everything_goes_at_once_or_later(shape: Shape) {
     check(&mut peer, &[("flush_all 1", "OK"), ("get k1", "VALUE k1 0 1|x|END")]);
     let begun = Instant::now();
     while stats(&mut peer, "")["curr_items"] != "0" {
-        assert!(begun.elapsed() < DEADLINE, "items outlive their end");
+        assert!(begun.elapsed() < DEADLINE, "items survived the delayed flush");
     }
     check(&mut peer, &[("set k 0 0 1|x", "STORED"), ("get k", "VALUE k 0 1|x|END")]);
-    // Seconds since 1970 that are over.
+    // A Unix timestamp in the past.
     check(&mut peer, &[("flush_all 1700000000", "OK"), ("get k", "END")]);
 }
 
-fn a_password_is_asked_for(shape: Shape) {
+fn password_is_required(shape: Shape) {
     let (_node, address) = start(shape, &["--requirepass=secret"]);
     let mut peer = Peer::connect(address);
     check(
@@ -251,7 +251,7 @@ fn a_password_is_asked_for(shape: Shape) {
     assert_eq!(answer(&mut peer), (0, 1, 5, b"Not found".to_vec()));
 }
 
-fn redis_clients_cannot_speak_for_them(shape: Shape) {
+fn redis_clients_cannot_call_memcached_commands(shape: Shape) {
     let (node, _) = start(shape, &[]);
     let mut redis = node.connect();
     say(&mut redis, "SET k v");

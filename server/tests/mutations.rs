@@ -17,7 +17,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// Lengths, counts and numbers at their limits, as RDB and listpacks write them.
+/// Boundary values of lengths, counts and integers, in RDB and listpack encoding.
 const BINARY_TOKENS: &[&[u8]] = &[
     b"\0",
     b"\x7f\xff",

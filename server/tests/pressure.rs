@@ -10,16 +10,16 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use socket2::{Domain, SockAddr, Socket, Type};
 use velodrome_launcher::raw::{Peer, bulk, request};
-use velodrome_launcher::{Node, Shape, eventually, info, info_number, on_every_shape, say};
+use velodrome_launcher::{Node, Shape, eventually, info, info_number, on_every_topology, say};
 
-on_every_shape! {
+on_every_topology! {
     slow_readers_are_bounded,
-    a_slow_reader_that_reads_on_gets_everything,
-    who_reads_after_the_last_request_gets_everything,
+    slow_reader_eventually_gets_all_replies,
+    client_that_reads_only_after_sending_gets_all_replies,
     items_are_limited,
     memory_is_limited,
     the_limit_shrinks_while_running,
-    what_dying_senders_leave_is_given_back,
+    memory_of_abandoned_requests_is_released,
     many_long_requests_share_the_buffers,
 }
 
@@ -57,7 +57,7 @@ fn slow_readers_are_bounded(shape: Shape) {
     let mut slow = Vec::new();
     for number in 0..SLOW_READERS {
         let mut stream = narrow(&node);
-        // The node closes a client that asks for too much with a reset.
+        // The node resets the connection of a client that requests too much.
         let _ = stream.write_all(&gets[number % 2]);
         slow.push(stream);
         if number % 50 == 0 {
@@ -90,8 +90,8 @@ fn slow_readers_are_bounded(shape: Shape) {
     });
 }
 
-/// A client that asks for more than can be sent at once and reads it later gets everything.
-fn a_slow_reader_that_reads_on_gets_everything(shape: Shape) {
+/// A client that requests more than can be sent at once, and reads it later, gets every reply.
+fn slow_reader_eventually_gets_all_replies(shape: Shape) {
     const ASKED: usize = 200;
     const PINGS: usize = 4000;
     let node = Node::start(shape, &["--client-memory-max=32mb"]);
@@ -109,7 +109,7 @@ fn a_slow_reader_that_reads_on_gets_everything(shape: Shape) {
     // More commands than a connection may run in one turn, so the SET after them must wait.
     pipeline.extend(b"PING\r\n".repeat(PINGS));
     pipeline.extend(b"SET last 1\r\n");
-    stream.write_all(&pipeline).expect("the node takes requests");
+    stream.write_all(&pipeline).expect("the node accepts requests");
     // The node stops running commands whose replies cannot be sent.
     for _ in 0..100 {
         other.send(b"EXISTS last\r\n");
@@ -127,16 +127,17 @@ fn a_slow_reader_that_reads_on_gets_everything(shape: Shape) {
     other.expect(b":2\r\n");
 }
 
-/// While there is room for the replies, a client may send all requests before it reads any.
-fn who_reads_after_the_last_request_gets_everything(shape: Shape) {
+/// As long as the replies fit in the buffers, a client may send all its requests before it reads
+/// any.
+fn client_that_reads_only_after_sending_gets_all_replies(shape: Shape) {
     const ASKED: usize = 50_000;
     let node = Node::start(shape, &["--client-memory-max=256mb"]);
     let value = [b'v'; 250];
     let mut stream = narrow(&node);
     stream.set_write_timeout(Some(std::time::Duration::from_secs(30))).expect("a socket option");
-    stream.write_all(&request(&[b"SET", b"value", &value])).expect("the node takes requests");
+    stream.write_all(&request(&[b"SET", b"value", &value])).expect("the node accepts requests");
     let pipeline = request(&[b"GET", b"value"]).repeat(ASKED);
-    stream.write_all(&pipeline).expect("the node takes requests although nobody reads");
+    stream.write_all(&pipeline).expect("the node accepts requests while the client does not read");
     let mut slow = Peer::of(stream);
     slow.expect(b"+OK\r\n");
     slow.expect(&bulk(&value).repeat(ASKED));
@@ -158,12 +159,12 @@ fn items_are_limited(shape: Shape) {
     let size = say(&mut connection, "DBSIZE");
     let evicted = info_number(&mut connection, "evicted_keys");
     assert_eq!(format!(":{}", 20_000 - evicted), size);
-    // Keys are spread unevenly over the shards, but each shard may hold its half.
+    // Keys are spread unevenly over the shards, but each shard may store its half.
     assert!(20_000 - evicted >= ITEMS_MAX * 9 / 10, "{size} items are left");
     assert_eq!(say(&mut connection, "GET 39:499"), "\"39\"");
     assert_eq!(say(&mut connection, "GET 0:0"), "nil");
     assert_eq!(say(&mut connection, "CONFIG SET max-items 200"), "+OK");
-    eventually("items go when their limit shrinks", || {
+    eventually("items are evicted when their limit shrinks", || {
         let size = say(&mut connection, "DBSIZE");
         size.trim_start_matches(':').parse::<u64>().expect("a number") <= 200
     });
@@ -184,7 +185,7 @@ fn flood(node: &Node, limit: u64, len: usize, random: &mut SmallRng) {
             pipe.set(format!("flood:{number}"), vec![b'f'; value_len]).ignore();
             (written, number) = (written + value_len, number + 1);
         }
-        pipe.query::<()>(&mut connection).expect("every write is taken");
+        pipe.query::<()>(&mut connection).expect("every write succeeds");
         let accounted = accounted_bytes(&mut connection);
         assert!(accounted <= limit, "{accounted} bytes after {written}");
         let memory = info(&mut connection, "memory");
@@ -239,7 +240,7 @@ fn the_limit_shrinks_while_running(shape: Shape) {
     assert_eq!(say(&mut connection, "CONFIG GET maxmemory"), "[\"maxmemory\" \"134217728\"]");
     assert_eq!(say(&mut connection, "CONFIG SET maxmemory 64mb"), "+OK");
     eventually("the data shrinks", || accounted_bytes(&mut connection) <= after);
-    eventually("the memory is given back", || node.memory_bytes("VmRSS") <= resident_max(after));
+    eventually("the memory is released", || node.memory_bytes("VmRSS") <= resident_max(after));
     assert_eq!(info_number(&mut connection, "maxmemory"), after);
     flood(&node, after, 20 * MEBIBYTE, &mut random);
     assert_eq!(say(&mut connection, "CONFIG SET maxmemory 128mb"), "+OK");
@@ -247,7 +248,7 @@ fn the_limit_shrinks_while_running(shape: Shape) {
 }
 
 /// Clients that are killed, disconnect or stall halfway through a value of 64 MiB.
-fn what_dying_senders_leave_is_given_back(shape: Shape) {
+fn memory_of_abandoned_requests_is_released(shape: Shape) {
     const SENT: usize = 32 * MEBIBYTE;
     let node = Node::start(shape, &["--max-memory=256mb"]);
     let mut observer = node.connect();
@@ -258,8 +259,11 @@ fn what_dying_senders_leave_is_given_back(shape: Shape) {
     for end in ["hangs up", "is killed", "is silent"] {
         let mut stream = TcpStream::connect(node.address()).expect("the node listens");
         stream.write_all(&half).expect("the node reads");
-        eventually("what has come counts", || held(&mut observer) >= SENT as u64);
-        assert!(accounted_bytes(&mut observer) < MEBIBYTE as u64, "it is no data yet");
+        eventually("the received bytes are accounted", || held(&mut observer) >= SENT as u64);
+        assert!(
+            accounted_bytes(&mut observer) < MEBIBYTE as u64,
+            "a partial request counts as stored data"
+        );
         match end {
             "is killed" => {
                 let address = stream.local_addr().expect("a bound socket");
@@ -268,18 +272,18 @@ fn what_dying_senders_leave_is_given_back(shape: Shape) {
             "is silent" => assert_eq!(say(&mut observer, "CONFIG SET timeout 1"), "+OK"),
             _ => drop(stream),
         }
-        // The receive buffers of each shard do count.
-        eventually("no more counts", || held(&mut observer) <= SENT as u64 / 2);
+        // Each shard's receive buffers are still accounted.
+        eventually("the request is no longer accounted", || held(&mut observer) <= SENT as u64 / 2);
         let slack = 16 * MEBIBYTE;
         eventually("memory is freed", || node.memory_bytes("VmRSS") <= before + slack);
-        assert_eq!(info_number(&mut observer, "connected_clients"), 1, "one that {end}");
+        assert_eq!(info_number(&mut observer, "connected_clients"), 1, "after a client that {end}");
     }
     let longest = info(&mut observer, "everything")["longest_step_bytes"].parse::<u64>();
     assert!(longest.expect("a number") <= 64 << 10);
     assert_eq!(say(&mut observer, "EXISTS k"), ":0");
 }
 
-/// More large values at the same time than the buffers can hold: all are accepted, a few at a time.
+/// More concurrent large values than fit in the buffers: all are accepted, a few at a time.
 fn many_long_requests_share_the_buffers(shape: Shape) {
     const CLIENTS: usize = 24;
     const VALUE_LEN: usize = 16 * MEBIBYTE;
@@ -298,7 +302,7 @@ fn many_long_requests_share_the_buffers(shape: Shape) {
     });
     let most = node.memory_bytes("VmHWM") - before;
     println!("{} MiB more at most", most / MEBIBYTE);
-    // One request per shard may exceed its share, and of each request what a turn receives.
+    // One request per shard may exceed its share, and every request by what one turn receives.
     assert!(most <= (96 + 64 + 2 * 16 + 64) * MEBIBYTE, "{most} bytes");
     assert_eq!(say(&mut observer, "STRLEN k"), format!(":{VALUE_LEN}"));
     assert_eq!(info_number(&mut observer, "connected_clients"), 1);

@@ -7,11 +7,12 @@ use velodrome_launcher::{Node, Shape, eventually, info_number, say};
 
 const MEBIBYTE: usize = 1 << 20;
 const LIMIT: usize = 64 * MEBIBYTE;
-/// Receive buffers, requests on their way to other shards, and the code and tables that an idle node has not touched.
+/// Allows for receive buffers, requests in flight to other shards, and code and tables that an idle
+/// node has not paged in.
 const BUFFER_BYTES: usize = 16 * MEBIBYTE;
 const ROW_LEN: usize = 1000;
 const ROWS: usize = 8;
-/// So many collections fill the node.
+/// This many collections fill the node.
 const KEYS: usize = LIMIT / (ROWS * ROW_LEN);
 
 struct Cache {
@@ -35,11 +36,12 @@ impl Cache {
         for first in numbers.clone().step_by(25) {
             let mut pipe = redis::pipe();
             (first..numbers.end.min(first + 25)).for_each(|number| command(&mut pipe, number));
-            pipe.exec(&mut self.connection).expect("every write is taken");
+            pipe.exec(&mut self.connection).expect("every write succeeds");
         }
     }
 
-    /// Fills the node with collections of all kinds, in two rounds, so that the pages of each lie apart.
+    /// Fills the node with collections of every type, in two passes, so that each is scattered
+    /// across the heap.
     fn write_collections(&mut self) {
         for rows in [0..ROWS / 2, ROWS / 2..ROWS] {
             self.for_each(0..KEYS, |pipe, number| {

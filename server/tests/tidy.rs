@@ -1,5 +1,5 @@
-//! Checks the structure of the workspace: which crate and which room of the server may use which, what
-//! the crates without I/O must not name, and that every file is compiled.
+//! Checks the structure of the workspace: the allowed dependencies between crates, the layering of
+//! the server's modules, that sans-I/O crates use no I/O or clock, and that every file is compiled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,11 +41,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 const SANS_IO: [&str; 6] =
     ["engine", "engine/collections", "protocol", "ring", "server/commands", "server/lua"];
 
-/// What those crates must not name.
+/// Paths that the sans-I/O crates must not use.
 const OUTSIDE_WORLD: [&str; 5] = ["std::fs", "std::net", "std::thread", "SystemTime", "Instant"];
 
-/// The rooms of the server, from the lowest to the highest. Each may use those before it. `shard` and the rooms
-/// after it are one type seen from several sides: they add methods to `Shard`, which may call each other.
+/// The server's modules, from the lowest layer to the highest. Each may use those before it.
+/// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
 const ROOMS: [&str; 14] = [
     "limits",
     "allocator",
@@ -63,17 +63,17 @@ const ROOMS: [&str; 14] = [
     "simulation",
 ];
 
-/// Most files of the server that use each other in a circle.
+/// Maximum number of server files in one import cycle.
 const CIRCLE_FILES_MAX: usize = 10;
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// Finds all Rust files below a folder.
+/// Collects all Rust files under a directory.
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the folder is there") {
-        let path = entry.expect("the folder can be read").path();
+    for entry in fs::read_dir(folder).expect("the directory exists") {
+        let path = entry.expect("the directory can be read").path();
         if path.is_dir() {
             sources(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -83,7 +83,7 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn crates_are_walls() {
+fn crates_use_only_allowed_dependencies() {
     for (folder, allowed) in ALLOWED_DEPENDENCIES {
         let manifest = fs::read_to_string(workspace().join(folder).join("Cargo.toml"));
         let manifest: toml::Table = manifest.expect("a manifest").parse().expect("TOML");
@@ -99,14 +99,15 @@ fn crates_are_walls() {
     }
 }
 
-/// The modules of the server's files, each with the modules that it names, all from the crate's root.
+/// Maps each of the server's modules to the modules that it imports, all as paths from the crate
+/// root.
 type Modules = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
 
 fn modules() -> Modules {
     let (mut files, root) = (Vec::new(), workspace().join("server/src"));
     sources(&root, &mut files);
     let module = |file: &PathBuf| {
-        let path = file.strip_prefix(&root).expect("it lies there").with_extension("");
+        let path = file.strip_prefix(&root).expect("the file is under the root").with_extension("");
         let names = path.iter().map(|name| name.to_str().expect("a name").to_owned());
         names.filter(|name| !matches!(&**name, "mod" | "lib")).collect::<Vec<_>>()
     };
@@ -114,7 +115,7 @@ fn modules() -> Modules {
     let named = |file: &PathBuf| {
         let me = module(file);
         let mut named = paths(&shipped(file), &me);
-        // A path ends in an item, whose module is the longest beginning that is a file.
+        // A path ends in an item, whose module is the longest prefix that is a file.
         named.iter_mut().for_each(|path| while !all.contains(path) && path.pop().is_some() {});
         named.into_iter().filter(|other| *other != me && !other.is_empty()).collect()
     };
@@ -129,7 +130,8 @@ fn shipped(file: &Path) -> String {
     code.collect::<Vec<_>>().join("\n")
 }
 
-/// What a file names by `crate::`, `super::` and `self::`, with all groups in braces spread out.
+/// The paths in a file that start with `crate::`, `super::` or `self::`, with brace groups
+/// expanded.
 fn paths(text: &str, me: &[String]) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for (root, from) in
@@ -146,7 +148,7 @@ fn paths(text: &str, me: &[String]) -> Vec<Vec<String>> {
     found
 }
 
-/// Reads one path, or the rest of one after `before`.
+/// Parses one path or brace group, prepending `prefix`.
 fn spread(
     text: &mut std::iter::Peekable<std::str::Chars<'_>>,
     before: Vec<String>,
@@ -172,12 +174,12 @@ fn spread(
     }
     path.push(name);
     found.push(path);
-    // What is left of `this as that`.
+    // Skip the alias of `this as that`.
     while text.next_if(|next| !matches!(next, ',' | '}' | ';')).is_some() {}
 }
 
 #[test]
-fn rooms_use_only_lower_ones() {
+fn modules_use_only_lower_layers() {
     let place = |module: &[String]| {
         let room = module.first().map_or("", |room| room);
         ROOMS.iter().position(|known| *known == room)
@@ -186,15 +188,17 @@ fn rooms_use_only_lower_ones() {
         if module.is_empty() {
             continue;
         }
-        let own =
-            place(module).unwrap_or_else(|| panic!("{module:?}: give the room a place in ROOMS"));
+        let own = place(module).unwrap_or_else(|| panic!("{module:?}: add the module to LAYERS"));
         for other in named {
-            assert!(place(other) <= Some(own), "{module:?} uses {other:?}, which is a higher room");
+            assert!(
+                place(other) <= Some(own),
+                "{module:?} uses {other:?}, which is in a higher layer"
+            );
         }
     }
 }
 
-/// All modules that one uses, directly or through others.
+/// All modules that `from` imports, directly or transitively.
 fn reached<'m>(modules: &'m Modules, from: &'m Vec<String>) -> BTreeSet<&'m Vec<String>> {
     let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
     while let Some(module) = next.pop() {
@@ -204,18 +208,18 @@ fn reached<'m>(modules: &'m Modules, from: &'m Vec<String>) -> BTreeSet<&'m Vec<
 }
 
 #[test]
-fn circles_are_small() {
+fn import_cycles_are_small() {
     let modules = modules();
     let all: BTreeMap<_, _> =
         modules.keys().map(|module| (module, reached(&modules, module))).collect();
     for (module, reached) in &all {
         let circle: Vec<_> = reached.iter().filter(|other| all[**other].contains(module)).collect();
-        assert!(circle.len() <= CIRCLE_FILES_MAX, "{module:?} is in a circle: {circle:#?}");
+        assert!(circle.len() <= CIRCLE_FILES_MAX, "{module:?} is in an import cycle: {circle:#?}");
     }
 }
 
 #[test]
-fn the_outside_world_is_an_argument() {
+fn sans_io_crates_use_no_io_or_clock() {
     let mut files = Vec::new();
     SANS_IO.iter().for_each(|name| sources(&workspace().join(name).join("src"), &mut files));
     for file in files {
@@ -237,13 +241,13 @@ fn every_file_is_a_module() {
     crates.for_each(|name| sources(&workspace().join(name).join("src"), &mut files));
     for file in files {
         let folder_is_module = file.ends_with("mod.rs");
-        let module = if folder_is_module { file.parent().expect("a folder") } else { &file };
+        let module = if folder_is_module { file.parent().expect("a directory") } else { &file };
         let name = module.file_stem().and_then(|name| name.to_str()).expect("a name");
         let text = fs::read_to_string(&file).expect("the file can be read");
         if matches!(name, "lib" | "main") || text.contains("\nfn main()") {
             continue;
         }
-        let parent = module.parent().expect("a folder");
+        let parent = module.parent().expect("a directory");
         let declares = |root: &str| {
             let text = fs::read_to_string(parent.join(root)).unwrap_or_default();
             text.lines().any(|line| line.ends_with(&format!("mod {name};")))

@@ -1,5 +1,5 @@
-//! Encryption, as clients, operators and other nodes meet it: who gets in, and what happens when
-//! certificates are replaced.
+//! Tests TLS for clients, the command-line tools and cluster links: authentication and certificate
+//! rotation.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -16,10 +16,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 use velodrome_launcher::{
-    DEADLINE, LocalCluster, Node, Shape, binary, eventually, free_port, on_every_shape, say,
+    DEADLINE, LocalCluster, Node, Shape, binary, eventually, free_port, on_every_topology, say,
 };
 
-/// An authority, and a folder with its certificate (`ca.pem`) and those that it has signed.
+/// A certificate authority, and a directory with its certificate (`ca.pem`) and those that it has
+/// signed.
 struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -51,7 +52,8 @@ impl Authority {
         certificate.der().clone()
     }
 
-    /// Replaces the files of a certificate in place, with their old time. Returns the certificate and that time.
+    /// Replaces a certificate's files in place, keeping their mtime. Returns the certificate and
+    /// that mtime.
     fn sign_as_if_unchanged(&self, name: &str) -> (CertificateDer<'static>, SystemTime) {
         let time = self.modified(name);
         let certificate = self.sign(name);
@@ -78,7 +80,7 @@ impl Authority {
             .into()
     }
 
-    /// Starts a node with further flags, and a port for TLS.
+    /// Starts a node with a TLS port and additional flags.
     fn start(&self, shape: Shape, more: &[&str]) -> (Node, u16) {
         let port = free_port();
         let flags = [self.flags(), vec!["--tls-port".into(), port.to_string()]].concat();
@@ -87,7 +89,7 @@ impl Authority {
         (Node::start(shape, &flags), port)
     }
 
-    /// A client of redis-rs, who shows the certificate `own`.
+    /// A redis-rs client that presents the certificate `client_cert`, if given.
     fn client(&self, port: u16, own: Option<&str>) -> redis::Client {
         let read = |name: String| std::fs::read(self.path(&name)).unwrap();
         let client_tls = own.map(|own| ClientTlsConfig {
@@ -104,7 +106,7 @@ impl Authority {
         connection
     }
 
-    /// A bare connection over TLS.
+    /// A raw TLS connection.
     #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     fn stream(&self, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
         let mut roots = RootCertStore::empty();
@@ -121,15 +123,15 @@ impl Authority {
         stream
     }
 
-    /// The certificate that a node shows to a new client.
+    /// The certificate that the node presents to a new client.
     fn shown(&self, port: u16) -> CertificateDer<'static> {
         self.stream(port).conn.peer_certificates().unwrap()[0].clone().into_owned()
     }
 }
 
-on_every_shape! { clients_of_redis_are_served, }
+on_every_topology! { redis_clients_are_served, }
 
-fn clients_of_redis_are_served(shape: Shape) {
+fn redis_clients_are_served(shape: Shape) {
     let authority = Authority::new();
     let (node, port) = authority.start(shape, &[]);
     let mut client = authority.connect(port);
@@ -193,7 +195,7 @@ fn a_certificate_is_replaced_without_a_failed_request() {
     let (node, port) = authority.start(Shape { shards: 2, driver: "epoll" }, &[]);
     let (stop, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
-        // Some clients stay, others come and go.
+        // Some clients keep their connection; others reconnect for every request.
         for stays in [true, true, false, false] {
             let (authority, stop, requests) = (&authority, &stop, &requests);
             scope.spawn(move || {
@@ -211,7 +213,7 @@ fn a_certificate_is_replaced_without_a_failed_request() {
         assert_eq!(authority.shown(port), old);
         let new = authority.sign("node");
         eventually("new clients see the new certificate", || authority.shown(port) == new);
-        // Whoever copies a file may give it the time of another, and certificates are often of one length.
+        // Copying a file may preserve its mtime, and certificates often have the same length.
         let (new, time) = authority.sign_as_if_unchanged("node");
         eventually("a change of the content alone is enough", || authority.shown(port) == new);
         assert_eq!(authority.modified("node"), time);
@@ -237,7 +239,7 @@ fn a_certificate_is_replaced_without_a_failed_request() {
     assert!(count > 100);
 }
 
-/// Ends the clients of a test, even if it fails.
+/// Stops the client threads of a test, even if it panics.
 struct Stopping<'a>(&'a AtomicBool);
 
 impl Drop for Stopping<'_> {
@@ -247,7 +249,7 @@ impl Drop for Stopping<'_> {
 }
 
 #[test]
-fn clients_may_have_to_show_a_certificate() {
+fn client_certificates_can_be_required() {
     let authority = Authority::new();
     authority.sign("client");
     let mut stranger = Authority::new();
@@ -284,7 +286,7 @@ fn operators_reach_a_node_over_tls() {
     let (code, text) = run(&["--tls"]);
     assert!(code == Some(2) && text.contains("--cacert"), "{text}");
     assert_eq!(run(&[]).0, Some(2));
-    // In the environment of the node, its own settings are enough.
+    // In the node's environment, its own settings are sufficient.
     let path = |name: &str| authority.path(name).display().to_string();
     let own = [
         ("VELODROME_RESP_PORT", "0".to_owned()),
@@ -297,7 +299,7 @@ fn operators_reach_a_node_over_tls() {
 }
 
 #[test]
-fn what_is_missing_is_said_at_the_start() {
+fn incomplete_tls_settings_fail_startup() {
     let authority = Authority::new();
     let refused = |flags: &[&str], part: &str| {
         let mut node = Node::spawn(binary(), Shape::PLAIN, flags, free_port());
@@ -319,7 +321,7 @@ fn what_is_missing_is_said_at_the_start() {
 }
 
 #[test]
-fn nodes_of_a_cluster_encrypt_what_they_tell_each_other() {
+fn cluster_links_work_over_tls() {
     let authority = Authority::new();
     let trusted = authority.path("ca.pem").display().to_string();
     let flags = ["--driver", "epoll", "--tls-cluster", "yes", "--tls-ca-cert-file", &trusted];
@@ -327,7 +329,7 @@ fn nodes_of_a_cluster_encrypt_what_they_tell_each_other() {
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let mut cluster = LocalCluster::start(3, &[&flags[..], &own].concat());
     let mut clients = [0, 1, 2].map(|node| cluster.connect(node));
-    // Larger than what is encrypted at a time, and small enough for slow machines.
+    // Larger than one encryption batch, yet small enough for slow machines.
     let value = "x".repeat(200_000);
     for key in 0..30 {
         redis::cmd("SET").arg(key).arg(&value).exec(&mut clients[key % 3]).unwrap();

@@ -1,5 +1,5 @@
 //! Tests `velodrome tune`: arguments, exit codes, and applying and undoing settings on a fake host
-//! in a temporary folder.
+//! in a temporary directory.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn velodrome(args: &[&str]) -> Output {
 fn told(args: &[&str], code: i32) -> String {
     let output = velodrome(args);
     let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8(text).expect("text");
+    let text = String::from_utf8(text).expect("valid UTF-8");
     assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
     assert!(!text.contains("panicked"), "{text}");
     text
@@ -25,11 +25,11 @@ fn told(args: &[&str], code: i32) -> String {
 
 /// A fake host with two wrong settings, one of them serious.
 fn fake() -> tempfile::TempDir {
-    let root = tempfile::tempdir().expect("a temporary folder");
+    let root = tempfile::tempdir().expect("a temporary directory");
     let swaps = "Filename Type Size Used Priority\n/dev/sda2 partition 2097148 0 -2\n";
     for (path, text) in [(SWAPPINESS, "60\n"), (SOMAXCONN, "128\n"), ("proc/swaps", swaps)] {
         let path = root.path().join(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("writable");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("writable");
         fs::write(path, text).expect("writable");
     }
     root
@@ -40,12 +40,12 @@ fn value(root: &Path, path: &str) -> String {
 }
 
 #[test]
-fn a_whole_round_on_a_host_of_files() {
+fn check_apply_and_undo_on_a_fake_host() {
     let folder = fake();
-    let root = folder.path().to_str().expect("text");
+    let root = folder.path().to_str().expect("valid UTF-8");
     let state = folder.path().join("kept/tune.json");
     let change = |task: &str, more: &[&str], code: i32| {
-        let state = state.to_str().expect("text");
+        let state = state.to_str().expect("valid UTF-8");
         let args = [&["tune", task, "--root", root, "--state", state], more].concat();
         told(&args, code)
     };
@@ -71,26 +71,26 @@ fn a_whole_round_on_a_host_of_files() {
 }
 
 #[test]
-fn this_host_is_looked_at() {
+fn check_probes_the_real_host() {
     let output = velodrome(&["tune", "check", "--json"]);
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let important = report["important"].as_u64().expect("a number");
     assert_eq!(output.status.code(), Some(i32::from(important > 0)), "{report}");
     let checks = report["checks"].as_array().expect("a list");
     let probe = checks.iter().find(|check| check["check"] == "io_uring").expect("the probe");
-    assert_ne!(probe["verdict"], "unknown", "somebody tried: {probe}");
+    assert_ne!(probe["verdict"], "unknown", "the probe must have run: {probe}");
 }
 
 #[test]
 fn files_are_printed_and_written() {
     let folder = fake();
-    let root = folder.path().to_str().expect("text");
+    let root = folder.path().to_str().expect("valid UTF-8");
     let printed = told(&["tune", "systemd", "--root", root], 0);
     assert!(printed.contains("# --- velodrome.service\n") && printed.contains("[Install]"));
     let sysctl = told(&["tune", "sysctl", "--root", root], 0);
     assert!(sysctl.contains("-net.core.somaxconn = 4096\n"), "{sysctl}");
     let output = folder.path().join("etc/new");
-    let output = output.to_str().expect("text");
+    let output = output.to_str().expect("valid UTF-8");
     let written = told(&["tune", "systemd", "--root", root, "--output", output], 0);
     assert_eq!(written.lines().count(), 4, "{written}");
     for path in written.lines() {
@@ -103,7 +103,7 @@ fn files_are_printed_and_written() {
 }
 
 #[test]
-fn what_is_not_understood_is_refused() {
+fn invalid_arguments_are_rejected() {
     for (args, part) in [
         (&["tune", "--bogus"][..], "--bogus"),
         (&["tune", "chek"][..], "'check'"),
@@ -118,10 +118,10 @@ fn what_is_not_understood_is_refused() {
     }
     assert!(told(&["tune", "check", "--root", "/nowhere"], 1).contains("/nowhere"));
     let folder = fake();
-    let root = folder.path().to_str().expect("text");
+    let root = folder.path().to_str().expect("valid UTF-8");
     let broken = folder.path().join("broken");
     fs::write(&broken, "?").expect("writable");
-    let args = ["tune", "undo", "--root", root, "--state", broken.to_str().expect("text")];
+    let args = ["tune", "undo", "--root", root, "--state", broken.to_str().expect("valid UTF-8")];
     assert!(told(&args, 1).contains("is not a record of changes"));
     for args in [&["tune", "--help"][..], &["tune", "apply", "--help"][..]] {
         let help = told(args, 0);

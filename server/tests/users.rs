@@ -1,4 +1,4 @@
-//! Tests users and their rights from outside, in every protocol.
+//! End-to-end tests of ACL users and permissions, in every protocol.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,17 +8,17 @@ use rustix::process::Signal;
 use velodrome_launcher::raw::Peer;
 use velodrome_launcher::{
     DEADLINE, LocalCluster, Node, Shape, connect, eventually, free_port, new_api_key,
-    on_every_shape, say,
+    on_every_topology, say,
 };
 
-on_every_shape! {
-    rights_are_enforced,
+on_every_topology! {
+    permissions_are_enforced,
     changes_reach_open_connections,
-    denials_are_on_record,
+    denials_are_logged,
     memcached_clients_have_users,
 }
 
-/// Sends commands as typed into a terminal and compares the first lines of the replies.
+/// Sends inline commands and compares the first line of each reply.
 #[track_caller]
 fn check(peer: &mut Peer, exchanges: &[(&str, &str)]) {
     for (request, expected) in exchanges {
@@ -36,7 +36,7 @@ fn no_command(name: &str) -> String {
     format!("-NOPERM this user has no permissions to run the '{name}' command")
 }
 
-fn rights_are_enforced(shape: Shape) {
+fn permissions_are_enforced(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut admin = node.connect();
     let rules = "reset on >pw ~a* %R~r* &news +@all -@dangerous -incr";
@@ -99,7 +99,7 @@ fn changes_reach_open_connections(shape: Shape) {
     clients.into_iter().for_each(|mut ann| ann.expect_last(b""));
 }
 
-fn denials_are_on_record(shape: Shape) {
+fn denials_are_logged(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut admin = node.connect();
     say(&mut admin, "ACL SETUSER ann on >secret ~a +get");
@@ -152,7 +152,7 @@ fn memcached_clients_have_users(shape: Shape) {
     );
 }
 
-/// The status and body that HTTP answers.
+/// Sends an HTTP request and returns the status and body of the response.
 fn ask(port: u16, request: &str, key: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the node listens");
     stream.set_read_timeout(Some(DEADLINE)).expect("a socket option");
@@ -161,8 +161,8 @@ fn ask(port: u16, request: &str, key: &str, body: &str) -> (u16, String) {
     let rest = format!("Authorization: {key}\r\nContent-Length: {len}\r\n\r\n{body}");
     stream.write_all((head + &rest).as_bytes()).expect("the node reads");
     let mut text = String::new();
-    stream.read_to_string(&mut text).expect("an answer");
-    let (head, body) = text.split_once("\r\n\r\n").expect("an answer");
+    stream.read_to_string(&mut text).expect("a response");
+    let (head, body) = text.split_once("\r\n\r\n").expect("a response");
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
@@ -201,14 +201,14 @@ fn http_clients_have_users() {
         }
     }
     assert_eq!(ask(port, "GET /cache/a", "Bearer ann:no", "").0, 401);
-    // The same connections to the shards serve somebody else now.
+    // The same connections to the shards now serve a different user.
     assert_eq!(ask(port, "GET /cache/b", "Bearer secret", "").0, 200);
     say(&mut admin, "ACL SETUSER ann off");
     assert_eq!(ask(port, "GET /cache/a", &basic, "").0, 401);
 }
 
 #[test]
-fn a_rate_holds_in_every_protocol() {
+fn rate_limit_applies_in_every_protocol() {
     const WORDS: &str = "User 'ann' may send 1 requests a second";
     let (http, memcached) = (free_port(), free_port());
     let ports = [format!("--http-port={http}"), format!("--memcached-port={memcached}")];
@@ -241,7 +241,7 @@ fn a_rate_holds_in_every_protocol() {
 }
 
 #[test]
-fn a_file_keeps_users() {
+fn acl_file_is_saved_and_loaded() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");
     std::fs::write(&file, "user ann on >pw ~a* +@all\n").unwrap();
@@ -262,10 +262,10 @@ fn a_file_keeps_users() {
 }
 
 #[test]
-fn a_file_gets_users_with_new_keys() {
+fn api_key_subcommand_appends_users_to_an_acl_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");
-    // The last line does not end.
+    // The last line has no trailing newline.
     std::fs::write(&file, "user ann on >pw ~a* +@all").unwrap();
     let new_key = |name| new_api_key(&[name, "--file", file.to_str().unwrap()]);
     let key = new_key("bob").unwrap();
@@ -296,7 +296,7 @@ fn three_nodes_share_their_users() {
     }
     assert_eq!(say(&mut admins[2], "ACL DELUSER ann"), ":1");
     eventually("ann is gone", || say(&mut admins[1], "ACL USERS") == "[\"default\"]");
-    // A pause holds for the whole cluster, and any node ends it.
+    // A pause applies to the whole cluster, and any node can lift it.
     assert_eq!(say(&mut admins[0], "CLIENT PAUSE 600000 WRITE"), "+OK");
     let mut writer = Peer::connect(urls[1].parse().expect("an address"));
     writer.send(b"SET a1 1\r\n");

@@ -1,23 +1,24 @@
-//! Tests raw bytes: invalid requests, large values, and peers that close half of their connection.
+//! Tests raw bytes: invalid requests, large values, and half-closed connections.
 //!
-//! A peer gets every reply to its valid requests, then the error, then the end of the connection.
+//! A client gets the replies to all its valid requests, then the error, and then the connection
+//! closes.
 
 use velodrome_launcher::raw::{Peer, bulk, request};
-use velodrome_launcher::{Node, Shape, eventually, info_number, on_every_shape, say};
+use velodrome_launcher::{Node, Shape, eventually, info_number, on_every_topology, say};
 
-on_every_shape! {
+on_every_topology! {
     inline_requests,
-    requests_in_pieces,
+    fragmented_requests,
     values_of_a_mebibyte,
     values_of_64_mebibytes,
-    large_values_in_company,
+    large_values_in_a_pipeline,
     values_over_the_limit,
     a_half_closed_peer_gets_its_replies,
-    a_blocked_peer_that_has_gone_takes_no_element,
-    quitting_ends_after_the_replies,
-    protocol_errors_are_told_before_the_end,
+    disconnected_blocked_client_consumes_no_element,
+    quit_closes_after_the_replies,
+    protocol_errors_are_sent_before_closing,
     oversized_requests_without_a_password,
-    a_web_browser_is_turned_away,
+    http_requests_are_rejected,
 }
 
 const MEBIBYTE: usize = 1 << 20;
@@ -62,7 +63,7 @@ fn inline_requests(shape: Shape) {
 }
 
 /// The replies must be the same however the request's bytes are split.
-fn requests_in_pieces(shape: Shape) {
+fn fragmented_requests(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut bytes = request(&[b"SET", b"k", b"\r\nvalue\r\n"]);
     bytes.extend(request(&[b"GET", b"k"]));
@@ -73,7 +74,7 @@ fn requests_in_pieces(shape: Shape) {
     let mut peer = Peer::connect(node.address());
     for cut in 1..bytes.len() {
         peer.send(&bytes[..cut]);
-        // The reply in between proves that the first piece arrived separately.
+        // The reply in between proves that the first fragment arrived separately.
         if let Some(first) = [b"+OK\r\n"].into_iter().find(|_| cut >= 35) {
             peer.expect(first);
             peer.send(&bytes[cut..]);
@@ -129,8 +130,8 @@ fn values_of_64_mebibytes(shape: Shape) {
     check_round_trip(&node, 64 * MEBIBYTE);
 }
 
-/// Large values with various requests before, after and beside them, split anywhere.
-fn large_values_in_company(shape: Shape) {
+/// Large values pipelined with other requests, split at various offsets.
+fn large_values_in_a_pipeline(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut peer = Peer::connect(node.address());
     let (one, two) = (value(300_001), value(900_000));
@@ -171,17 +172,17 @@ fn large_values_in_company(shape: Shape) {
 
 fn values_over_the_limit(shape: Shape) {
     let node = Node::start(shape, &["--max-memory=16mb"]);
-    // The node refuses such a value without waiting for its bytes.
+    // The node rejects an oversized value without waiting for its bytes.
     let mut peer = Peer::connect(node.address());
     peer.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108865\r\n");
     peer.expect_last(b"-ERR Protocol error: invalid bulk length\r\n");
-    // A value that does not fit into the node's memory is refused, and the connection stays open.
+    // A value that does not fit in the node's memory is rejected, and the connection stays open.
     let mut peer = Peer::connect(node.address());
     peer.send(&request(&[b"SET", b"k", &value(20 * MEBIBYTE)]));
     let refusal = peer.line();
     let is_refused = refusal.starts_with("-OOM ") || refusal.starts_with("-ERR ");
     assert!(is_refused, "{refusal}");
-    println!("refused: {refusal}");
+    println!("rejected: {refusal}");
     peer.send(b"EXISTS k\r\nSET k small\r\n");
     peer.expect(b":0\r\n+OK\r\n");
     peer.send(b"SETRANGE k 67108864 x\r\n");
@@ -229,8 +230,9 @@ fn a_half_closed_peer_gets_its_replies(shape: Shape) {
     peer.expect_last(b"+PONG\r\n");
 }
 
-/// Its end comes behind requests that cannot run, and that the node does not read while memory is short.
-fn a_blocked_peer_that_has_gone_takes_no_element(shape: Shape) {
+/// The client's EOF is queued behind requests that cannot run yet, and that the node does not read
+/// under client memory pressure.
+fn disconnected_blocked_client_consumes_no_element(shape: Shape) {
     for (client_memory, unread_len) in [("64mb", 8 * MEBIBYTE), ("64kb", 80 << 10)] {
         let node = Node::start(shape, &["--client-memory-max", client_memory]);
         let (mut worker, mut producer) = (Peer::connect(node.address()), node.connect());
@@ -238,13 +240,15 @@ fn a_blocked_peer_that_has_gone_takes_no_element(shape: Shape) {
         eventually("the worker is blocked", || info_number(&mut producer, "blocked_clients") == 1);
         worker.send(&b"PING\r\n".repeat(unread_len / 6));
         drop(worker);
-        eventually("its end is noticed", || info_number(&mut producer, "blocked_clients") == 0);
+        eventually("the disconnect is detected", || {
+            info_number(&mut producer, "blocked_clients") == 0
+        });
         assert_eq!(say(&mut producer, "RPUSH jobs a"), ":1");
         assert_eq!(say(&mut producer, "LLEN jobs"), ":1");
     }
 }
 
-fn quitting_ends_after_the_replies(shape: Shape) {
+fn quit_closes_after_the_replies(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut peer = Peer::connect(node.address());
     peer.send(b"SET a 1\r\nMGET a b c\r\nQUIT\r\nSET a 2\r\n");
@@ -254,7 +258,7 @@ fn quitting_ends_after_the_replies(shape: Shape) {
     peer.expect(b"$1\r\n1\r\n");
 }
 
-fn protocol_errors_are_told_before_the_end(shape: Shape) {
+fn protocol_errors_are_sent_before_closing(shape: Shape) {
     let node = Node::start(shape, &[]);
     let long_line = [&b"GET "[..], &vec![b'x'; 64 << 10]].concat();
     let cases: [(&[u8], &str); 10] = [
@@ -299,7 +303,7 @@ fn oversized_requests_without_a_password(shape: Shape) {
     peer.expect(b"-NOAUTH Authentication required.\r\n+OK\r\n+OK\r\n:1048576\r\n");
 }
 
-fn a_web_browser_is_turned_away(shape: Shape) {
+fn http_requests_are_rejected(shape: Shape) {
     let node = Node::start(shape, &[]);
     for line in ["POST / HTTP/1.1\r\n", "Host: 127.0.0.1\r\n"] {
         let mut peer = Peer::connect(node.address());

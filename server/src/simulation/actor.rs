@@ -9,15 +9,15 @@ use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use super::wire::SimulatedWire;
 use crate::node::turn::Turn;
 
-/// A request.
+/// The arguments of a request, command name first.
 pub(super) type Words = Vec<Vec<u8>>;
 
-/// Splits a text at its blanks into a request.
+/// Splits text at spaces into a request.
 pub(super) fn words(text: &str) -> Words {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// The same request made by a script, which names these keys.
+/// Wraps a request in an EVAL that declares `keys`.
 pub(super) fn by_script(request: &Words, keys: &[&str]) -> Words {
     let mut script = words("EVAL");
     script.push(b"return redis.call(unpack(ARGV))".to_vec());
@@ -36,7 +36,7 @@ pub(super) enum Answer {
     Bulk(String),
     Null,
     Array(Vec<Answer>),
-    /// What nobody has asked for, in RESP3.
+    /// An out-of-band RESP3 push message.
     Push(Vec<Answer>),
 }
 
@@ -62,21 +62,21 @@ impl Answer {
             Value::Map(pairs) => {
                 Self::Array(pairs.iter().map(|(_, value)| Self::of(value)).collect())
             }
-            other => panic!("no test asks for that: {other:?}"),
+            other => panic!("unexpected reply type: {other:?}"),
         }
     }
 }
 
 /// The behaviour of a client.
 pub(super) trait Actor {
-    /// The next requests, sent together. Empty while it waits for replies, `None` when it has no
-    /// more.
+    /// Returns the next requests to pipeline: empty while waiting for replies, `None` when
+    /// finished.
     fn speak(&mut self, rng: &mut SmallRng, at: u64) -> Option<Vec<Words>>;
 
     /// Receives a reply.
     fn hear(&mut self, answer: Answer, at: u64);
 
-    /// The connection was cut; outstanding replies will not arrive.
+    /// Called when the connection is lost; outstanding replies will not arrive.
     fn cut_off(&mut self, at: u64);
 
     /// Whether it has received all its replies.
@@ -89,9 +89,9 @@ pub(super) enum Line {
     Open,
     /// The client has stopped sending and waits for the rest of its replies.
     HalfClosed,
-    /// Cut, but the shard does not know yet.
+    /// Dropped, but the shard has not been notified yet.
     Cut,
-    /// Cut, and the shard knows.
+    /// Closed, and the shard has been notified.
     Over,
 }
 
@@ -141,7 +141,7 @@ impl<A: Actor> Client<A> {
         }
     }
 
-    /// Receives bytes of replies.
+    /// Parses received bytes and passes complete replies to the actor.
     pub(super) fn hear(&mut self, bytes: &[u8], at: u64) {
         self.received.extend_from_slice(bytes);
         while let Some((consumed, value)) =
@@ -153,7 +153,7 @@ impl<A: Actor> Client<A> {
         }
     }
 
-    /// The connection is cut, for whatever reason.
+    /// Discards buffered bytes and notifies the actor that the connection is lost.
     pub(super) fn cut(&mut self, at: u64) {
         self.outgoing.clear();
         self.received.clear();

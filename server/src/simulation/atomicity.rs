@@ -11,7 +11,7 @@ use crate::limits::KEYS_IN_ONE_PIECE_MAX;
 
 const OPENING_BALANCE: i64 = 100;
 
-/// Moves money from one key to another. It names neither of them beforehand.
+/// Moves money from one key to another, without declaring either key.
 const TRANSFER: &str = "local from, to = ARGV[1], ARGV[2]
     local function balance(key) return redis.call('get', key) or ARGV[3] end
     redis.call('set', from, balance(from) - 7)
@@ -35,7 +35,7 @@ struct Teller {
     to_say: Vec<Words>,
 }
 
-/// What a teller waits for.
+/// The reply that the client is waiting for.
 #[derive(Clone, Copy)]
 enum Stage {
     Idle,
@@ -78,11 +78,13 @@ impl Teller {
 }
 
 fn balances(answer: &Answer) -> Vec<i64> {
-    let Answer::Array(answers) = answer else { panic!("no balances: {answer:?}") };
+    let Answer::Array(answers) = answer else {
+        panic!("expected an array of balances: {answer:?}")
+    };
     let balance = |answer: &Answer| match answer {
         Answer::Null => OPENING_BALANCE,
         Answer::Bulk(text) => text.parse().expect("an amount"),
-        other => panic!("no balance: {other:?}"),
+        other => panic!("expected a balance: {other:?}"),
     };
     answers.iter().map(balance).collect()
 }
@@ -100,7 +102,7 @@ impl Actor for Teller {
 
     fn hear(&mut self, answer: Answer, _: u64) {
         self.stage = match self.stage {
-            Stage::Idle => panic!("nothing was asked for: {answer:?}"),
+            Stage::Idle => panic!("unexpected reply: {answer:?}"),
             Stage::Audit | Stage::Watch { .. } if answer.is_error() => Stage::Idle,
             Stage::Audit => {
                 let sum: i64 = balances(&answer).iter().sum();
@@ -132,12 +134,12 @@ impl Actor for Teller {
     }
 }
 
-/// Sets all keys to the same colour, with different commands, and checks that they never differ.
+/// Sets all keys to the same value with various commands, and checks that they never differ.
 struct Painter {
     name: usize,
     keys: Vec<String>,
     rounds: usize,
-    /// For each outstanding reply, whether it contains the colours.
+    /// For each outstanding reply, whether it contains the values.
     awaited: Vec<bool>,
 }
 
@@ -187,7 +189,10 @@ impl Actor for Painter {
         if let Answer::Array(colours) = &answer
             && shows_colours
         {
-            assert!(colours.iter().all(|colour| *colour == colours[0]), "mixed: {colours:?}");
+            assert!(
+                colours.iter().all(|colour| *colour == colours[0]),
+                "values differ: {colours:?}"
+            );
         }
     }
 
@@ -200,7 +205,8 @@ impl Actor for Painter {
     }
 }
 
-/// Counts up in all keys at once, or reads them one after the other, where the count must never go down.
+/// Either increments all keys with one MSET, or reads single keys and checks that the count never
+/// decreases.
 struct Counter {
     keys: Vec<String>,
     writes: bool,
@@ -241,7 +247,7 @@ impl Actor for Counter {
     }
 }
 
-/// Varies the shards, the killed clients and the room for waiting transactions.
+/// Varies the shard count, the rate of client kills and the capacity of the lock queue.
 fn weather(seed: u64) -> Weather {
     let kills = [0, 50][seed as usize % 2];
     let waiters_max = [4096, 2, 0][seed as usize / 2 % 3];
@@ -250,8 +256,8 @@ fn weather(seed: u64) -> Weather {
 }
 
 #[test]
-fn no_money_is_made_or_lost() {
-    each_seed("tellers", 600, |seed| {
+fn transfers_preserve_the_total() {
+    each_seed("transfers", 600, |seed| {
         let weather = weather(seed);
         let mut node = Node::new(seed, weather);
         let account = |n: usize| key_on(weather.shards, n, "account");
@@ -265,8 +271,8 @@ fn no_money_is_made_or_lost() {
 }
 
 #[test]
-fn colours_are_never_mixed() {
-    each_seed("painters", 600, |seed| {
+fn multi_key_writes_are_atomic() {
+    each_seed("multi-key writes", 600, |seed| {
         let weather = weather(seed);
         let mut node = Node::new(seed, weather);
         let key = |n: usize| key_on(weather.shards, n, "colour");
@@ -279,7 +285,7 @@ fn colours_are_never_mixed() {
 }
 
 #[test]
-fn nobody_sees_a_part_of_a_long_mset() {
+fn large_mset_is_never_partially_visible() {
     each_seed("counters", 60, |seed| {
         let shards = [1, 2, 4][seed as usize % 3];
         let mut node = Node::new(seed, Weather { shards, ..Weather::default() });
@@ -292,8 +298,8 @@ fn nobody_sees_a_part_of_a_long_mset() {
 }
 
 #[test]
-fn a_stop_leaves_no_part_of_a_transaction() {
-    each_seed("stops", 600, |seed| {
+fn shutdown_leaves_no_partial_transaction() {
+    each_seed("shutdowns", 600, |seed| {
         let weather = weather(seed);
         let mut node = Node::new(seed, weather);
         let key = |n: usize| key_on(weather.shards, n, "colour");
@@ -314,6 +320,6 @@ fn a_stop_leaves_no_part_of_a_transaction() {
                 .map(|item| item.value.as_bytes().into_owned())
         });
         let colours: Vec<_> = colours.collect();
-        assert!(colours.iter().all(|colour| *colour == colours[0]), "mixed: {colours:?}");
+        assert!(colours.iter().all(|colour| *colour == colours[0]), "values differ: {colours:?}");
     });
 }

@@ -1,5 +1,5 @@
-//! Many writes at once, so that changes gather over several turns: each that was confirmed lasts, whatever happens to the
-//! nodes.
+//! Write bursts large enough that replication coalesces changes over several turns. Every
+//! acknowledged write must survive node faults.
 
 use std::collections::VecDeque;
 
@@ -13,16 +13,16 @@ use crate::limits::GATHERED_CHANGES_MIN;
 
 const KEYS: usize = 50;
 const BURSTS: usize = 20;
-/// Enough for each shard of each node to gather.
+/// Enough writes to trigger coalescing on every shard of every node.
 const WRITES_MAX: u64 = 30 * GATHERED_CHANGES_MIN;
 
-/// Counts up keys of its own.
+/// Increments keys that no other client uses.
 struct Counter {
     name: usize,
     left: usize,
-    /// The keys whose answers are due.
+    /// The keys of the outstanding requests.
     awaited: VecDeque<usize>,
-    /// The highest number that was confirmed for each key, in earlier bursts and in all.
+    /// The highest acknowledged value of each key: before the current burst, and including it.
     before: [i64; KEYS],
     highest: [i64; KEYS],
 }
@@ -33,7 +33,7 @@ impl Actor for Counter {
             return Some(Vec::new());
         }
         if self.left == 0 {
-            assert!(self.highest.iter().any(|number| *number > 0), "nothing was confirmed");
+            assert!(self.highest.iter().any(|number| *number > 0), "nothing was acknowledged");
             return None;
         }
         (self.left, self.before) = (self.left - 1, self.highest);
@@ -43,7 +43,7 @@ impl Actor for Counter {
     }
 
     fn hear(&mut self, answer: Answer, _: u64) {
-        let key = self.awaited.pop_front().expect("an answer to a request");
+        let key = self.awaited.pop_front().expect("a reply to a request");
         let Answer::Integer(number) = answer else { return };
         assert!(number > self.before[key], "{number} after {}", self.before[key]);
         self.highest[key] = self.highest[key].max(number);
@@ -59,10 +59,10 @@ impl Actor for Counter {
 }
 
 #[test]
-fn no_confirmed_write_of_a_burst_is_lost() {
+fn no_acknowledged_write_of_a_burst_is_lost() {
     each_seed("bursts", 6, |seed| {
         let mut world = World::new(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         for name in 0..3 {
             let (before, highest) = ([0; KEYS], [0; KEYS]);
             world.connect(Counter {

@@ -1,7 +1,7 @@
 //! One shard and its clients, for tests of commands.
 //!
-//! Requests take the same way as in a node. Time stands still unless a test advances it. Requests are
-//! written as typed into a terminal. Replies are compared as sent, with blanks in place of line ends.
+//! Requests take the same path as in a node. Time stands still unless a test advances it. Requests
+//! are inline commands. Replies are compared in wire format, with CRLF replaced by spaces.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::shard::Shard;
 use crate::shard::consumers::Consumers;
 use crate::shard::facts::Facts;
 
-/// The wall time at which every conversation starts.
+/// The wall time at which every test starts.
 const START_MS: u64 = 1_800_000_000_000;
 const MEMORY_BYTES: u64 = 32 << 20;
 /// More turns than any command needs.
@@ -29,7 +29,7 @@ const TURNS: usize = 8;
 pub(crate) struct Conversation {
     pub(crate) shard: Shard,
     wire: SimulatedWire,
-    /// The client that speaks.
+    /// The connection on which requests are sent.
     conn: ConnId,
 }
 
@@ -39,7 +39,7 @@ impl Conversation {
         Self::with_ids(&[7])
     }
 
-    /// `count` clients with ids from 1, of which the first speaks.
+    /// `count` clients with ids from 1. Requests are sent by the first.
     pub(crate) fn with_clients(count: u64) -> Self {
         Self::with_ids(&(1..=count).collect::<Vec<_>>())
     }
@@ -47,7 +47,7 @@ impl Conversation {
     fn with_ids(ids: &[u64]) -> Self {
         let hasher = KeyHasher::new([1, 2]);
         let engine = EngineConfig::for_memory(MEMORY_BYTES, hasher, velodrome_ring::slot);
-        let engine = Engine::new(engine, Consumers::default()).expect("the limits are possible");
+        let engine = Engine::new(engine, Consumers::default()).expect("the limits are valid");
         let mut facts = Facts::new(1, START_MS - 5_000);
         facts.node_id = "0123456789abcdef0123456789abcdef01234567".into();
         facts.node = NodeId(0x0123_4567_89ab_cdef);
@@ -62,15 +62,15 @@ impl Conversation {
             let conn = ConnId::new(0, *id as u32);
             wire.open(conn);
             shard.open(conn, profile(*id), Scope::Cluster);
-            shard.session(conn).expect("it has just come").id = *id;
+            shard.session(conn).expect("the session was just opened").id = *id;
         }
         shard.moment.now_ms = START_MS;
         Self { shard, wire, conn: ConnId::new(0, ids[0] as u32) }
     }
 
-    /// The session of the client that speaks.
+    /// The session of the client that sends the requests.
     pub(crate) fn session(&mut self) -> &mut Session {
-        self.shard.session(self.conn).expect("it is connected")
+        self.shard.session(self.conn).expect("the client is connected")
     }
 
     /// Sends the requests in order and compares the replies. `@ n` advances the time by n
@@ -92,14 +92,14 @@ impl Conversation {
         reply.strip_suffix("\r\n").unwrap_or(&reply).replace("\r\n", " ")
     }
 
-    /// Returns what comes later, without another request.
+    /// Returns output that arrives without a further request.
     pub(crate) fn listen(&mut self) -> String {
         let Self { shard, wire, conn } = self;
         (0..TURNS).for_each(|_| shard.settle_own(wire));
-        String::from_utf8(wire.take(*conn, usize::MAX)).expect("tests speak text")
+        String::from_utf8(wire.take(*conn, usize::MAX)).expect("replies are UTF-8")
     }
 
-    /// The same as it was sent.
+    /// Like `send`, but returns the reply in wire format.
     pub(crate) fn bytes_of(&mut self, request: &str) -> String {
         let Self { shard, wire, conn } = self;
         let (mut words, line) = (ArgBuf::new(), format!("{request}\n"));
@@ -108,14 +108,14 @@ impl Conversation {
         assert!(matches!(parsed, Parsed::Command { .. }), "{request}: {parsed:?}");
         let args = words.args(line.as_bytes());
         shard.begin_turn(shard.moment.now_ms, 0, wire);
-        let mut session = shard.take_session(*conn).expect("it is connected");
+        let mut session = shard.take_session(*conn).expect("the client is connected");
         let spec = Spec::of_sound(args);
         session.last_command = spec;
         let ran = shard.run(&mut session, spec, args, None, wire);
         shard.put_session(session);
-        assert!(ran, "{request}: it has to wait");
+        assert!(ran, "{request}: the command did not run immediately");
         (0..TURNS).for_each(|_| shard.settle_own(wire));
-        String::from_utf8(wire.take(*conn, usize::MAX)).expect("tests speak text")
+        String::from_utf8(wire.take(*conn, usize::MAX)).expect("replies are UTF-8")
     }
 }
 

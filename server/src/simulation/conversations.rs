@@ -1,4 +1,4 @@
-//! Scripted conversations: a few requests whose exact replies are known.
+//! Scripted tests: short request sequences whose exact replies are known.
 
 use std::collections::VecDeque;
 
@@ -89,13 +89,13 @@ fn keys() -> [String; 4] {
 }
 
 #[test]
-fn a_level_of_the_tree_is_summed_up_over_shards() {
+fn keytree_level_is_summed_over_shards() {
     let array = Answer::Array;
     let figures = |figures: &[i64]| figures.iter().copied().map(Answer::Integer).collect();
     let row = |name: &str, sums: &[i64]| array([vec![bulk(name)], figures(sums)].concat());
     let left_out = |sums: &[i64]| array(figures(sums));
     let none = left_out(&[0, 0, 0, -1]);
-    // Each item takes as much as MEMORY USAGE says.
+    // Each item's size is the one that MEMORY USAGE reports.
     let all = array(vec![
         array(vec![row("a", &[3, 93, 0, -1]), row("b", &[1, 31, 0, -1])]),
         array(vec![row("", &[1, 29, 0, -1]), row("x", &[1, 29, 0, -1])]),
@@ -122,7 +122,7 @@ fn a_level_of_the_tree_is_summed_up_over_shards() {
 }
 
 #[test]
-fn a_transaction_does_not_mind_the_groups_of_a_stream() {
+fn watch_ignores_consumer_group_changes() {
     let exec = |answer: Answer| ("EXEC", answer);
     let found = || Answer::Array(vec![Answer::Integer(1)]);
     check(&[
@@ -142,7 +142,7 @@ fn a_transaction_does_not_mind_the_groups_of_a_stream() {
 }
 
 #[test]
-fn scripts_use_any_keys() {
+fn scripts_may_use_undeclared_keys() {
     let [a, b, c, d] = keys();
     let evaluate = |script: &str| format!("EVAL {} 1 {a} {b} {c} {d}", script.replace(' ', "\n"));
     let write =
@@ -164,7 +164,7 @@ fn scripts_use_any_keys() {
         (&write, queued()),
         (&format!("INCR {b}"), queued()),
         ("EXEC", Answer::Array(vec![Answer::Integer(2), written, Answer::Integer(2)])),
-        // What was written before stays, as in Redis.
+        // Writes before the error are kept, as in Redis.
         (&fails, failure.clone()),
         (&format!("MGET {a} {b}"), Answer::Array(vec![bulk("1"), bulk("3")])),
         (&renames, Answer::Integer(3)),
@@ -178,7 +178,7 @@ fn scripts_use_any_keys() {
 }
 
 #[test]
-fn of_many_over_shards_that_could_not_all_be_held_none_is_written() {
+fn cross_shard_mset_with_an_invalid_key_writes_nothing() {
     let [a, b, ..] = keys();
     // Longer than an eighth of a segment, the limit for keys.
     let long = "x".repeat(8200);
@@ -196,7 +196,7 @@ fn of_many_over_shards_that_could_not_all_be_held_none_is_written() {
 }
 
 #[test]
-fn a_value_that_names_a_key_is_no_part_of_the_condition() {
+fn value_equal_to_a_key_name_does_not_affect_the_condition() {
     let [a, b, c, d] = keys();
     check(&[
         (&format!("MSET {c} 1 {d} 1"), ok()),
@@ -206,7 +206,7 @@ fn a_value_that_names_a_key_is_no_part_of_the_condition() {
 }
 
 #[test]
-fn strings_over_shards_are_written_under_a_condition() {
+fn conditional_string_writes_span_shards() {
     let [a, b, c, d] = keys();
     let (one, none) = (Answer::Integer(1), Answer::Integer(0));
     let within = format!("MSETEX 2 {a} 4 {c} 4 XX");
@@ -233,7 +233,7 @@ fn strings_over_shards_are_written_under_a_condition() {
 }
 
 #[test]
-fn a_command_without_reply_is_no_part_of_a_transaction() {
+fn client_reply_is_rejected_in_a_transaction() {
     let refused = "ERR Command not allowed inside a transaction";
     let aborted = "EXECABORT Transaction discarded because of previous errors.";
     check(&[
@@ -260,7 +260,7 @@ fn exec_with_a_wrong_arity_ends_the_transaction() {
 }
 
 #[test]
-fn a_flush_changes_no_watched_key_that_was_not_there() {
+fn flush_does_not_invalidate_a_watch_on_a_missing_key() {
     for (key, set) in keys().iter().flat_map(|key| [(key, true), (key, false)]) {
         let before = if set { format!("SET {key} 1") } else { "PING".to_owned() };
         check(&[
@@ -274,7 +274,7 @@ fn a_flush_changes_no_watched_key_that_was_not_there() {
 }
 
 #[test]
-fn a_paused_node_holds_back_a_transaction_that_writes() {
+fn write_pause_delays_a_writing_transaction() {
     let pause = |node: &mut Node<Speaker>, until_ms| {
         for shard in node.shards_mut() {
             shard.sessions.pause = ClientPause { until_ms, writes_only: true };
@@ -298,7 +298,7 @@ fn a_paused_node_holds_back_a_transaction_that_writes() {
 }
 
 #[test]
-fn a_limit_that_nothing_fits_refuses_every_write_or_evicts() {
+fn tiny_maxmemory_rejects_writes_or_evicts() {
     let [a, b, ..] = keys();
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
     let aborted = "EXECABORT Transaction discarded because of previous errors.";
@@ -321,7 +321,7 @@ fn a_limit_that_nothing_fits_refuses_every_write_or_evicts() {
 }
 
 #[test]
-fn a_page_of_scan_goes_on_with_the_next_shard() {
+fn scan_page_continues_on_the_next_shard() {
     let [a, b, c, d] = keys();
     let page = |keys: &[&String]| {
         let keys = keys.iter().map(|key| bulk(key)).collect();
@@ -369,7 +369,11 @@ fn errors_are_counted_wherever_they_arise() {
         assert_eq!(sum(|calls| &calls.called, b"exec"), 2);
         assert_eq!(sum(|calls| &calls.failed, b"exec"), 1);
         assert_eq!(sum(|calls| &calls.called, b"mset"), 1);
-        assert_eq!(sum(|calls| &calls.called, b"set"), 0, "pieces do not count as calls");
+        assert_eq!(
+            sum(|calls| &calls.called, b"set"),
+            0,
+            "per-shard operations do not count as calls"
+        );
         let mut errors = String::new();
         node.shards().for_each(|shard| shard.metrics.calls.write_errors(&mut errors));
         let count = errors.split(' ').filter_map(|word| word.parse::<u64>().ok()).sum::<u64>();
@@ -378,7 +382,7 @@ fn errors_are_counted_wherever_they_arise() {
 }
 
 #[test]
-fn a_transaction_called_off_selects_no_database() {
+fn aborted_transaction_selects_no_database() {
     let [a, ..] = keys();
     let set = format!("SET {a} 1");
     check(&[
@@ -398,7 +402,7 @@ fn a_transaction_called_off_selects_no_database() {
 }
 
 #[test]
-fn keys_within_a_transaction_shows_its_own_moment() {
+fn keys_in_a_transaction_sees_only_earlier_commands() {
     let [a, b, ..] = keys();
     check(&[
         ("MULTI", ok()),
@@ -414,7 +418,7 @@ fn keys_within_a_transaction_shows_its_own_moment() {
 }
 
 #[test]
-fn a_slot_is_counted_before_what_follows() {
+fn countkeysinslot_does_not_see_later_pipelined_writes() {
     for key in keys() {
         let count = format!("CLUSTER COUNTKEYSINSLOT {}", velodrome_ring::slot(key.as_bytes()));
         check(&[
@@ -428,7 +432,7 @@ fn a_slot_is_counted_before_what_follows() {
 
 /// RENAME, COPY, MOVE and BITOP with keys on different shards.
 #[test]
-fn items_go_from_shard_to_shard() {
+fn items_move_between_shards() {
     let [a, b, c, _] = keys();
     let same = |request: &str, answer| (request.to_owned(), answer);
     let long = "x".repeat(200_000);
@@ -463,7 +467,7 @@ fn items_go_from_shard_to_shard() {
 }
 
 #[test]
-fn an_item_that_finds_no_room_elsewhere_stays() {
+fn source_is_kept_if_the_destination_is_rejected() {
     let [a, b, ..] = keys();
     // Longer than an eighth of a segment, the limit for keys.
     let long = format!("{{{b}}}{}", "x".repeat(8200 - b.len() - 2));
@@ -478,7 +482,7 @@ fn an_item_that_finds_no_room_elsewhere_stays() {
 }
 
 #[test]
-fn what_takes_rounds_does_so_within_a_transaction() {
+fn multi_round_commands_work_in_a_transaction() {
     let [a, b, c, _] = keys();
     check(&[
         ("MULTI", ok()),
@@ -509,7 +513,7 @@ fn what_takes_rounds_does_so_within_a_transaction() {
 }
 
 #[test]
-fn databases_change_places_on_every_shard() {
+fn swapdb_applies_to_every_shard() {
     let [a, b, c, d] = keys();
     check(&[
         (&format!("MSET {a} 1 {b} 2"), ok()),
@@ -582,8 +586,8 @@ impl Actor for Onlooker {
 }
 
 #[test]
-fn a_watched_key_that_expires_has_changed() {
-    each_seed("onlookers", 300, |seed| {
+fn expiry_of_a_watched_key_aborts_exec() {
+    each_seed("watchers", 300, |seed| {
         let mut node = Node::new(seed, Weather { step_ms_max: 30, ..Weather::default() });
         for shard in 0..4 {
             let key = key_on(4, shard, "short");
@@ -593,7 +597,7 @@ fn a_watched_key_that_expires_has_changed() {
     });
 }
 
-/// Watches keys, lets something happen to the node, and expects EXEC to abort.
+/// Watches a key, applies `disturb` to the node, and expects EXEC to abort.
 fn check_called_off(happens: impl Fn(&mut Node<Speaker>)) {
     let keys = keys();
     for (seed, key) in (0..40).zip(keys.iter().cycle()) {
@@ -624,7 +628,7 @@ fn a_watched_key_whose_slot_moves_counts_as_changed() {
 }
 
 #[test]
-fn who_came_in_with_a_password_that_the_cluster_does_not_know_has_to_go() {
+fn clients_are_disconnected_if_the_cluster_acl_rejects_their_password() {
     for (rules, stays) in [("on nopass ~* &* +@all", true), ("on >new ~* &* +@all", false)] {
         let mut node = Node::new(1, Weather::default());
         node.connect(Speaker::new(false));
@@ -632,7 +636,7 @@ fn who_came_in_with_a_password_that_the_cluster_does_not_know_has_to_go() {
         node.work();
         let users = UserList { revision: 1, rules: [("default".into(), rules.into())].into() };
         node.turns[0].shard.facts.users.follow(&users);
-        // One round to see the change, and one to hear of the end.
+        // One round to apply the change, and one to report the closed connection.
         (0..2).for_each(|_| node.round());
         let sessions: usize = node.turns.iter().map(|turn| turn.shard.sessions().count()).sum();
         assert_eq!(sessions, usize::from(stays), "{rules}");

@@ -1,8 +1,9 @@
-//! Crashes of the log and of snapshots: the real writers and the real recovery on a simulated disk.
+//! Crash tests for the append-only log and snapshots: the real writers and the real recovery on a
+//! simulated disk.
 //!
-//! A node lives several times. Each life ends with a crash at some operation of the disk, and the next
-//! one finds any part of what was not synced. It must find each shard as it was at the end of some turn,
-//! not before the last turn whose changes the log had called durable.
+//! A node restarts several times. Each run ends with a crash at a random disk operation, which
+//! preserves an arbitrary subset of the unsynced writes. Recovery must restore each shard to its
+//! state at the end of some turn, no earlier than the last turn that was reported durable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,10 +29,10 @@ const SHARDS: usize = 2;
 const KEYS: u8 = 12;
 /// Only transactions write this key, on all shards at once.
 const COMMON: u8 = KEYS - 1;
-/// Files are short, so that many begin and end.
+/// Files are small, so that they rotate often.
 const FILE_BYTES_MAX: u64 = 1200;
 const LIVES: usize = 3;
-/// States of the disk that are tried for each crash.
+/// Number of possible disk states checked for each crash.
 const STATES: usize = 16;
 
 /// The version of each key that a shard has.
@@ -48,7 +49,7 @@ fn apply(items: &mut Items, effect: &Effect<'_>) {
             items.remove(&key[0]);
         }
         Change::Written { .. } | Change::Removed { .. } => {}
-        _ => panic!("nobody wrote {effect:?}"),
+        _ => panic!("unexpected effect {effect:?}"),
     }
 }
 
@@ -61,14 +62,14 @@ fn written(shard: usize, key: &[u8], version: u64, value: &[u8], records: &mut V
     );
 }
 
-/// What a shard has been.
+/// The model of a shard: every state that it has been in.
 #[derive(Clone, Debug)]
 struct Shard {
     number: usize,
-    /// Its items after each turn, the beginning included.
+    /// The initial items, followed by the items after each turn.
     states: Vec<Items>,
     version: u64,
-    /// The snapshot that it writes items for, and the next key.
+    /// The snapshot in progress, and the next key to write to it.
     walk: (u64, Option<u8>),
 }
 
@@ -77,17 +78,17 @@ impl Shard {
         Self { number, states: vec![Items::new()], version: 0, walk: (0, None) }
     }
 
-    /// How many turns it has had.
+    /// The number of completed turns.
     fn turn_count(&self) -> usize {
         self.states.len() - 1
     }
 
     fn items(&self) -> &Items {
-        self.states.last().expect("it has a beginning")
+        self.states.last().expect("the initial state exists")
     }
 
-    /// Changes something, and returns the changes for the log. `common` is the number of a transaction
-    /// that ends in this turn.
+    /// Makes random changes and returns their append-only log records. `transaction_seq` is the
+    /// number of a transaction that commits in this turn.
     fn turn(&mut self, common: Option<u64>, rng: &mut SmallRng) -> Vec<u8> {
         let (mut items, mut records) = (self.items().clone(), Vec::new());
         for _ in 0..rng.random_range(1..6) {
@@ -112,8 +113,8 @@ impl Shard {
         records
     }
 
-    /// Writes a few items for a snapshot, as `Shard::write_items` does. `turns` is how many the log has
-    /// got.
+    /// Writes a few items to a snapshot, as `Shard::write_items` does. `turns` is the number of
+    /// turns handed to the append-only log.
     fn write_items(&mut self, snapshots: &Snapshots, turns: u64) {
         let wanted = snapshots.wanted();
         if self.walk.0 != wanted {
@@ -135,14 +136,15 @@ impl Shard {
         self.items().get(&COMMON).copied().unwrap_or(0)
     }
 
-    /// After how many turns it was as it has been found. Panics if it never was.
+    /// Returns the last turn after which the shard had exactly these items. Panics if there is
+    /// none.
     fn turns_of(&self, found: &Items) -> usize {
         let turns = self.states.iter().rposition(|items| items == found);
-        turns.unwrap_or_else(|| panic!("{found:?} has never been: {:?}", self.states))
+        turns.unwrap_or_else(|| panic!("{found:?} matches no past state: {:?}", self.states))
     }
 }
 
-/// Reads the disk as a start does. `None` if it is damaged.
+/// Runs startup recovery. Returns `None` if the data is corrupt.
 fn read(disk: &SimulatedDisk) -> io::Result<Option<(u64, [Items; SHARDS])>> {
     let mut found: [Items; SHARDS] = Default::default();
     let recovered = recover(disk, &mut |piece, _| {
@@ -159,9 +161,9 @@ fn read(disk: &SimulatedDisk) -> io::Result<Option<(u64, [Items; SHARDS])>> {
     Ok(Some((recovered.next, found)))
 }
 
-/// Writes until the disk fails, or for some time. Returns the last turn of each shard that was called
-/// durable; `None` if the log lacks something, and no snapshot has made up for that yet. If `switches` is set,
-/// the log is turned off and on meanwhile.
+/// Writes until the disk fails or the workload ends. Returns each shard's last turn that was
+/// reported durable, or `None` if the append-only log has a gap that no snapshot covers yet. With
+/// `toggles_aof`, the append-only log is turned off and on at random.
 fn live(
     disk: &SimulatedDisk,
     next_frame: u64,
@@ -177,10 +179,10 @@ fn live(
     let writer = Writer::new(disk.clone(), rng.random(), next_frame, FILE_BYTES_MAX);
     let mut keeper = Keeper::new(log.clone(), writer);
     let mut saver = Saver::new(snapshots.clone(), disk.clone(), next_frame);
-    // By shard, the last turn whose changes are in each buffer and those before it.
+    // For each shard and each buffer handed over, the last turn that the buffers so far cover.
     let mut logged = shards.each_ref().map(|shard| vec![shard.turn_count()]);
     let (mut wants_log, mut logs) = (true, [true; SHARDS]);
-    // The transaction that has ended on some shards only, and on which.
+    // The transaction in progress, and the shards on which it has committed.
     let (mut common, mut ended) = (shards[0].last_common() + 1, [false; SHARDS]);
     let (mut now_ns, mut left) = (1_000_000_000, rng.random_range(1..30));
     shards.iter_mut().for_each(|shard| shard.walk = (0, None));
@@ -217,7 +219,7 @@ fn live(
             logs[at] = wants_log;
             if wants_log {
                 log.begins();
-                // The snapshot that has to follow will have everything so far.
+                // The snapshot that must follow covers everything so far.
                 logged[at].iter_mut().for_each(|last| *last = shards[at].turn_count());
             }
         }
@@ -239,7 +241,7 @@ fn live(
         match keeper.work(now_ns) {
             Ok(Next::Sleep(None)) if left == 0 && rng.random_ratio(1, 8) => {
                 if rng.random() {
-                    // A node that is stopped in order. The disk may fail even now.
+                    // A clean shutdown, during which the disk may still fail.
                     let _ = keeper.end();
                 }
                 break is_whole();
@@ -251,7 +253,7 @@ fn live(
             break was_whole;
         }
     };
-    // After a crash nobody was promised anything more.
+    // Only turns reported durable before the crash are guaranteed.
     is_whole.then(|| std::array::from_fn(|shard| logged[shard][log.durable(shard as u16) as usize]))
 }
 
@@ -262,7 +264,7 @@ fn check(seed: u64, switches: bool) {
     for _ in 0..LIVES {
         let (next_frame, found) = read(&disk).expect("the disk works").expect("no damage");
         for (shard, found) in shards.iter_mut().zip(&found) {
-            // What did not survive has never happened.
+            // Continue from the recovered state, discarding the lost turns.
             let turns = shard.turns_of(found);
             shard.states.truncate(turns + 1);
         }
@@ -280,7 +282,7 @@ fn check(seed: u64, switches: bool) {
             let (_, found) =
                 read(&disk.crashed(&mut rng)).expect("the disk works").expect("no damage");
             let Some(promised) = promised else { continue };
-            assert_eq!(found[0].get(&COMMON), found[1].get(&COMMON), "half of a transaction");
+            assert_eq!(found[0].get(&COMMON), found[1].get(&COMMON), "partial transaction");
             for (number, shard) in shards.iter().enumerate() {
                 let (turns, promised) = (shard.turns_of(&found[number]), promised[number]);
                 assert!(turns >= promised, "{turns} of {promised} turns of shard {number}");
@@ -301,17 +303,17 @@ fn check(seed: u64, switches: bool) {
 }
 
 #[test]
-fn every_crash_leaves_what_once_was() {
+fn recovery_restores_a_past_state_after_any_crash() {
     each_seed("crashes", 2200, |seed| check(seed, false));
 }
 
 #[test]
-fn a_log_can_be_turned_off_and_on_at_any_time() {
-    each_seed("switched logs", 2200, |seed| check(seed, true));
+fn aof_can_be_toggled_at_any_time() {
+    each_seed("toggled AOF", 2200, |seed| check(seed, true));
 }
 
 #[test]
-fn a_flipped_bit_is_noticed_or_ends_the_log() {
+fn flipped_bit_is_detected_or_truncates_the_aof() {
     each_seed("flipped bits", 2000, |seed| {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (disk, mut shards) = (SimulatedDisk::default(), std::array::from_fn(Shard::new));

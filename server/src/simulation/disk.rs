@@ -1,8 +1,8 @@
-//! A disk that crashes.
+//! A simulated disk with crash and fault injection.
 //!
-//! Every sector remembers what was written to it since the last sync. A crash leaves any of these
-//! versions, each sector its own. Changes of names are kept in order, as journaling file systems do, but
-//! the last ones may be missing.
+//! Each sector keeps every version written since the last sync, and a crash picks one of them for
+//! each sector independently. Directory operations persist in order, as on a journaling file
+//! system, but the most recent may be lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,25 +16,26 @@ use velodrome_storage::disk::Disk;
 
 const SECTOR: usize = 512;
 
-/// What goes wrong at some operation.
+/// A fault injected at one disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// The machine goes down: this operation may have happened, and no other will.
+    /// The machine crashes. This operation may have taken effect; no later one does.
     Crash,
-    /// This and the next operations find no room, as many as this.
+    /// This many consecutive operations fail with ENOSPC.
     Full(u32),
-    /// The device fails once.
+    /// One operation fails with EIO.
     Io,
 }
 
-/// Handles share one disk.
+/// Clones share the same disk.
 #[derive(Clone, Default)]
 pub(super) struct SimulatedDisk(Rc<RefCell<State>>);
 
 #[derive(Clone, Default)]
 struct State {
     files: Vec<File>,
-    /// The names since they were last synced, oldest first; never empty after the first one.
+    /// Each version of the directory since its last sync, oldest first. Empty only before the first
+    /// file is created.
     names: Vec<BTreeMap<String, usize>>,
     operations: u64,
     fault: Option<(u64, Fault)>,
@@ -45,7 +46,7 @@ struct State {
 struct File {
     content: Vec<u8>,
     synced: Vec<u8>,
-    /// By sector, what was written to it since it was synced.
+    /// For each sector, the versions written since the last sync.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
 }
 
@@ -71,7 +72,7 @@ impl File {
         self.versions.clear();
     }
 
-    /// Syncs only these bytes, and with them the length that they need.
+    /// Syncs only this range, extending the durable length to cover it.
     fn sync_part(&mut self, offset: usize, len: usize) {
         for at in offset / SECTOR..(offset + len).div_ceil(SECTOR) {
             let sector = self.sector(at).to_vec();
@@ -87,7 +88,7 @@ impl File {
                 place(&mut left, *at, version);
             }
         }
-        // A file that was made shorter may have its old length.
+        // A truncation may or may not have reached the disk.
         if self.content.len() < left.len() && rng.random() {
             left.truncate(self.content.len());
         }
@@ -104,23 +105,23 @@ fn place(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
 }
 
 impl SimulatedDisk {
-    /// Makes something go wrong after this many operations from now on.
+    /// Schedules a fault for the operation that follows the next `after` operations.
     pub(super) fn plan(&self, after: u64, fault: Fault) {
         let mut state = self.0.borrow_mut();
         state.fault = Some((state.operations + after, fault));
     }
 
-    /// Whether the machine has gone down.
+    /// Whether the machine has crashed.
     pub(super) fn is_down(&self) -> bool {
         self.0.borrow().is_down
     }
 
-    /// Nothing goes wrong any more.
+    /// Cancels the scheduled fault.
     pub(super) fn forget_plan(&self) {
         self.0.borrow_mut().fault = None;
     }
 
-    /// The disk as the next start finds it after a crash at this moment.
+    /// Returns one possible state of the disk after a crash now.
     pub(super) fn crashed(&self, rng: &mut SmallRng) -> Self {
         let state = self.0.borrow();
         let left = |file: &File| {
@@ -135,7 +136,7 @@ impl SimulatedDisk {
         Self(Rc::new(RefCell::new(State { files, names, ..State::default() })))
     }
 
-    /// Flips a bit of some file.
+    /// Flips a random bit in a random file.
     pub(super) fn flip_bit(&self, rng: &mut SmallRng) {
         let mut state = self.0.borrow_mut();
         let files: Vec<usize> =
@@ -151,7 +152,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// Does an operation, unless something goes wrong.
+    /// Runs an operation, injecting the scheduled fault if it is due.
     fn operate<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.0.borrow_mut();
         if state.is_down {
@@ -238,7 +239,7 @@ impl Disk for SimulatedDisk {
             state.files[*file].write(offset as usize, bytes);
             Ok(())
         });
-        // Before there was no room, some of it was written.
+        // ENOSPC leaves a partial write behind.
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
             self.0.borrow_mut().files[*file].write(offset as usize, &bytes[..bytes.len() / 2]);
         }

@@ -1,7 +1,7 @@
 //! Tests that replies keep their order while they wait for durability or acknowledgements.
 //!
-//! There are three reasons to wait: another shard, a log that is not durable yet, and replicas that
-//! have not acknowledged. All use the same queue of replies. The test injects their events.
+//! A reply may wait for another shard, for an fsync of the append-only log, or for replica
+//! acknowledgements. All three use the same reply queue. The test injects these events.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,15 +11,15 @@ use crate::session::replies::{Ready, ReplyQueue};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
-    /// Another shard's answer.
+    /// A reply from another shard.
     Answer,
-    /// The log being durable up to this position.
+    /// The append-only log being durable up to this position.
     Durable(u64),
     /// This number of replicas having acknowledged the position.
     Acknowledged(u64, usize),
 }
 
-/// How far the log and the replicas are.
+/// The positions reached by the append-only log and the replicas.
 #[derive(Debug, Default)]
 struct Progress {
     written: u64,
@@ -38,7 +38,7 @@ impl Progress {
         }
     }
 
-    /// Lets one of them advance.
+    /// Advances the durable position or one replica.
     fn advance(&mut self, rng: &mut SmallRng) {
         let further = |at: u64, rng: &mut SmallRng| rng.random_range(at..=self.written);
         match rng.random_range(0..4) {
@@ -94,10 +94,10 @@ fn check(seed: u64) {
                 heard.push_str(&format!("{number} "));
             } else {
                 queue.fill(place, reply(number));
-                assert!(!queue.fill(place, reply(number)), "a place is filled once");
+                assert!(!queue.fill(place, reply(number)), "an entry is filled once");
             }
         }
-        let mut hear = |bytes: &[u8]| heard.push_str(str::from_utf8(bytes).expect("text"));
+        let mut hear = |bytes: &[u8]| heard.push_str(str::from_utf8(bytes).expect("valid UTF-8"));
         loop {
             if let Some(ready) = queue.pop_early() {
                 hear(&ready.bytes);
@@ -106,7 +106,7 @@ fn check(seed: u64) {
             }
         }
         assert!(expected.starts_with(&heard), "{heard} is not the start of {expected}");
-        assert_eq!(queue.is_empty(), waiting.is_empty(), "the front place waits");
+        assert_eq!(queue.is_empty(), waiting.is_empty(), "only a waiting entry blocks the queue");
     }
     assert_eq!(heard, expected);
     assert!(queue.is_empty() && queue.ready_bytes() == 0);

@@ -12,7 +12,7 @@ use crate::limits::{
 };
 
 #[test]
-fn greedy_connections_starve_nobody() {
+fn greedy_connections_share_turns_fairly() {
     const CONNECTIONS: u32 = 6;
     const TURNS: usize = 60;
     let mut stage = Stage::new(Weather::default());
@@ -32,7 +32,7 @@ fn greedy_connections_starve_nobody() {
 }
 
 #[test]
-fn who_waits_longest_comes_first() {
+fn longest_waiting_connection_runs_first() {
     const CONNECTIONS: usize = 6;
     let mut stage = Stage::new(Weather::default());
     let conns: Vec<ConnId> = (0..CONNECTIONS as u32).map(|place| stage.open(place)).collect();
@@ -60,7 +60,7 @@ fn who_waits_longest_comes_first() {
 }
 
 #[test]
-fn a_newcomer_comes_before_those_who_were_just_served() {
+fn new_connection_runs_before_those_just_served() {
     const BUSY: usize = COMMANDS_PER_TURN_MAX / COMMANDS_PER_CONNECTION_PER_TURN_MAX;
     let mut stage = Stage::new(Weather::default());
     let busy: Vec<ConnId> = (0..BUSY as u32).map(|place| stage.open(place)).collect();
@@ -92,7 +92,7 @@ fn a_long_command_is_run_in_slices() {
 }
 
 #[test]
-fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
+fn only_conflicting_commands_wait_for_a_long_command() {
     // All keys share a slot.
     let keys: Vec<String> = (0..5000).map(|n| format!("{{a}}{n}")).collect();
     let mset = format!("MSET {} v\r\n", keys.join(" v "));
@@ -116,7 +116,7 @@ fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
             stage.send(conn, request.as_bytes());
             (0..2).for_each(|_| stage.turn());
         }
-        assert!(stage.replies(running).is_empty(), "it is over before {short}");
+        assert!(stage.replies(running).is_empty(), "the long command finished before {short}");
         assert_eq!(stage.replies(other), meanwhile.unwrap_or_default().as_bytes(), "{short}");
         (0..60).for_each(|_| stage.turn());
         assert!([running, waiting, other].iter().all(|it| !stage.replies(*it).is_empty()));
@@ -124,7 +124,7 @@ fn only_who_needs_a_key_of_a_long_command_waits_for_it() {
 }
 
 #[test]
-fn values_that_take_long_to_unpack_are_read_in_slices() {
+fn values_that_are_slow_to_decompress_are_read_in_slices() {
     const VALUE_LEN: usize = 4096;
     let compression = Compression { codec: Codec::Lz4, threshold_bytes: 64 };
     let mut stage = Stage::new(Weather { compression, ..Weather::default() });

@@ -1,8 +1,7 @@
 //! A client that predicts every reply.
 //!
-//! It uses keys of its own, so it knows each reply from a model, whatever else happens on the
-//! shards. Replies are compared in the order of requests, so a lost, duplicated or misplaced reply
-//! is noticed.
+//! It has private keys, so a model predicts each reply regardless of other activity on the shards.
+//! Replies are compared in request order, which detects any lost, duplicated or reordered reply.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,9 +18,9 @@ const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 enum Foreseen {
     /// This reply, whatever happens to the data.
     Always(Answer),
-    /// This reply, if nobody else touches the client's keys.
+    /// This reply, unless another client touches the keys.
     Exactly(Answer),
-    /// An array of these in any order, if nobody else touches the client's keys.
+    /// An array of these in any order, unless another client touches the keys.
     AnyOrder(Vec<Answer>),
     /// EXEC: an array of these in order.
     Each(Vec<Foreseen>),
@@ -31,12 +30,12 @@ enum Foreseen {
     Refused,
 }
 
-/// How a client behaves.
+/// The parameters of a client's workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Manner {
     /// Number of requests.
     pub(super) requests: usize,
-    /// Most requests sent together.
+    /// Maximum pipeline depth.
     pub(super) pipeline_max: usize,
     /// Other clients may flush, move or expire the keys, so only replies that do not depend on them
     /// are predicted.
@@ -45,7 +44,7 @@ pub(super) struct Manner {
     pub(super) padding: usize,
 }
 
-/// The client described at the top of this file.
+/// A client that checks every reply against a model of its keys.
 pub(super) struct Foreseeing {
     name: usize,
     manner: Manner,
@@ -241,7 +240,7 @@ impl Foreseeing {
         (request, Foreseen::Exactly(answer))
     }
 
-    /// BITOP OR of all keys but the first, which gets the result.
+    /// BITOP OR of the remaining keys into the first.
     fn join(&mut self, keys: &[String]) -> (String, Foreseen) {
         let sources = if keys.len() > 1 { &keys[1..] } else { keys };
         let mut joined = Vec::new();
@@ -270,7 +269,7 @@ impl Foreseeing {
         (format!("MOVE {key} {other}"), Foreseen::Exactly(answer))
     }
 
-    /// SETBIT in the lower half of a letter, so that values remain text.
+    /// SETBIT in the low nibble of a byte, so that values remain ASCII.
     fn set_bit(&mut self, key: &str, rng: &mut SmallRng) -> (String, Foreseen) {
         let (at, bit) = (rng.random_range(0..20), rng.random_range(4..8));
         let mut bytes = self.get(key).cloned().unwrap_or_default().into_bytes();
@@ -293,7 +292,7 @@ impl Foreseeing {
         let values = [one, other].map(|key| self.get(key).cloned().unwrap_or_default());
         let len = values[0].len().max(values[1].len()) as i64;
         let answer = match &values {
-            // Long values are refused or slow.
+            // LCS on long values is rejected or slow.
             _ if len > 5000 || self.manner.shared => {
                 let len = Answer::Integer(values[0].len() as i64);
                 return (format!("STRLEN {one}"), Foreseen::Exactly(len));
@@ -336,7 +335,7 @@ impl Foreseeing {
         (format!("MSETNX {}", text.join(" ")), answer)
     }
 
-    /// Commands that concern all keys, or none.
+    /// A command on the whole keyspace, or one without keys.
     fn about_all(&mut self, rng: &mut SmallRng, fresh: &str) -> (String, Foreseen) {
         let fine = |text: &str| (text.to_owned(), Foreseen::Fine);
         match rng.random_range(0..if self.manner.shared { 13 } else { 8 }) {
@@ -363,7 +362,7 @@ impl Foreseeing {
         }
     }
 
-    /// Sends one request, or several that belong together.
+    /// Generates one request, or a related sequence such as a transaction.
     fn say(&mut self, rng: &mut SmallRng, out: &mut Vec<Words>) {
         self.said += 1;
         match rng.random_range(0..30) {
@@ -486,18 +485,21 @@ impl Actor for Foreseeing {
 
     fn hear(&mut self, answer: Answer, _: u64) {
         let Some((request, foreseen)) = self.expected.pop_front() else {
-            panic!("client {} asked for nothing and hears {answer:?}", self.name);
+            panic!("client {} got the unexpected reply {answer:?}", self.name);
         };
         let name = self.name;
         assert!(
             self.fits(&foreseen, &answer),
-            "client {name}: {request} was answered {answer:?}, not {foreseen:?}"
+            "client {name}: {request} returned {answer:?}, not {foreseen:?}"
         );
     }
 
     fn cut_off(&mut self, _: u64) {
         // The commands in flight may or may not have run, so their effects are unknown.
-        assert!(self.manner.shared || self.expected.is_empty(), "these clients are never cut off");
+        assert!(
+            self.manner.shared || self.expected.is_empty(),
+            "these clients must not lose replies"
+        );
         self.expected.clear();
         if self.manner.shared {
             self.data.clear();

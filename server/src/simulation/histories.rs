@@ -23,7 +23,8 @@ struct Historian {
     keys: Vec<String>,
     left: usize,
     book: Rc<RefCell<Vec<Event>>>,
-    /// What the next replies belong to: a recorded operation, or `None` for the commands around it.
+    /// For each outstanding reply, its index in the history, or `None` for MULTI and queued
+    /// commands.
     awaited: VecDeque<Option<usize>>,
 }
 
@@ -63,7 +64,7 @@ impl Historian {
         }
     }
 
-    /// The request, which may come from a script. That does not say which keys it uses.
+    /// Builds the request, sometimes wrapped in a script that declares no keys.
     fn say(&self, deed: &Deed, rng: &mut SmallRng) -> Words {
         let request = self.request(deed);
         let is_script = !matches!(deed, Deed::Exec(_)) && rng.random_ratio(1, 5);
@@ -101,7 +102,8 @@ impl Actor for Historian {
         if self.left == 0 {
             return None;
         }
-        // Clients rarely pipeline, because errors are harder to prove among overlapping operations.
+        // Clients rarely pipeline, because overlapping operations admit more serial orders and so
+        // hide errors.
         if !self.awaited.is_empty() && !rng.random_ratio(1, 200) {
             return Some(Vec::new());
         }
@@ -150,7 +152,7 @@ fn check(seed: u64, weather: Weather) {
 }
 
 #[test]
-fn what_clients_see_has_a_serial_order() {
+fn history_is_serializable() {
     each_seed("histories", 1200, |seed| {
         let shards = [4, 5][seed as usize % 2];
         check(seed, Weather { shards, ..Weather::default() });
@@ -158,7 +160,7 @@ fn what_clients_see_has_a_serial_order() {
 }
 
 #[test]
-fn a_serial_order_remains_when_clients_die_and_queues_are_full() {
+fn history_is_serializable_with_killed_clients_and_full_lock_queues() {
     each_seed("killed clients", 1200, |seed| {
         let kills = [0, 60, 150][seed as usize % 3];
         let waiters_max = [0, 1, 2, 4096][seed as usize / 3 % 4];

@@ -1,8 +1,8 @@
-//! Simulates a whole node in one thread from one seed.
+//! Deterministic simulation of a node or a cluster, in one thread and from one seed.
 //!
 //! The shards run their real turns. A seeded scheduler decides which shard runs when, how long
-//! parcels stay in mailboxes, where the clients' bytes are split, who reads slowly and who is
-//! killed. Everything depends on the seed, so a failure can be repeated with it.
+//! message batches stay in mailboxes, where client input is split, and which clients read slowly or
+//! are killed. The seed determines everything, so it reproduces any failure.
 
 mod actor;
 mod atomicity;

@@ -11,7 +11,7 @@ use super::seeds::each_seed;
 struct Guest {
     to_say: Vec<String>,
     heard: Vec<Answer>,
-    /// Number of expected replies. A monitor may get fewer, and is told how many it missed.
+    /// Number of expected replies. A monitor may get fewer, with a notice of how many were dropped.
     awaited: usize,
 }
 
@@ -24,7 +24,7 @@ impl Guest {
     fn shown(&self) -> Vec<&str> {
         let lines = self.heard.iter().skip(1).map(|answer| match answer {
             Answer::Simple(line) => line.split_once("] ").expect("a client in brackets").1,
-            other => panic!("no command: {other:?}"),
+            other => panic!("expected a MONITOR line: {other:?}"),
         });
         lines.collect()
     }
@@ -47,7 +47,7 @@ impl Actor for Guest {
     }
 }
 
-/// The commands of a guest, and how MONITOR shows them.
+/// The commands of one client, and the lines that MONITOR shows for them.
 fn doings(name: usize) -> (Vec<String>, Vec<String>) {
     let [one, other] = [0, 1].map(|n| key_on(4, (name + n) % 4, &format!("seen{name}")));
     let pairs = [
@@ -85,7 +85,7 @@ fn every_command_is_shown_once_and_in_its_clients_order() {
             for (_, expected) in &doings {
                 let mut left = shown.iter();
                 let missing = expected.iter().find(|line| !left.any(|shown| shown == line));
-                assert!(missing.is_none(), "{missing:?} is not in its place in {shown:?}");
+                assert!(missing.is_none(), "{missing:?} is missing or out of order in {shown:?}");
             }
         }
         node.run();
@@ -93,7 +93,7 @@ fn every_command_is_shown_once_and_in_its_clients_order() {
 }
 
 #[test]
-fn who_does_not_read_is_told_what_is_missing() {
+fn slow_monitor_is_notified_of_dropped_commands() {
     let (mut told, count) = (0, 60);
     for seed in 0..40 {
         // With this weight a monitor may leave only a few bytes unread.

@@ -1,8 +1,8 @@
-//! Tests that clients which store what they read never keep a stale value.
+//! Tests that client-side caches never keep a stale value.
 //!
-//! The clients read and write a few keys, on one node or on several that fail. They do what CLIENT TRACKING
-//! demands of them: store each value that they get, and drop it when they are told to. Once all is quiet, whatever
-//! they still have must be the truth.
+//! The clients read and write a few keys, on one node or on a cluster with faults. They follow the
+//! CLIENT TRACKING protocol: cache each value read, and drop it on invalidation. Once the system is
+//! idle, every cached value must match the stored one.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,10 +18,10 @@ use super::seeds::each_seed;
 const CLIENTS: usize = 5;
 const REQUESTS: usize = 40;
 const KEYS: usize = 8;
-/// Within this time an expired key is removed, and its readers are told.
+/// Within this time an expired key is removed and its invalidations are sent.
 const EXPIRY_MS_MAX: u64 = 2_200;
 
-/// What a reply is for.
+/// The request that an outstanding reply belongs to.
 enum Awaited {
     Nothing,
     Read(Vec<String>),
@@ -50,7 +50,7 @@ impl Keeper {
         }
     }
 
-    /// Whether this client hears of changes of a key.
+    /// Whether this client receives invalidations for the key.
     fn may_keep(&self, key: &str) -> bool {
         !self.options.contains("PREFIX") || key.starts_with("key:1") || key.starts_with("key:2")
     }
@@ -90,7 +90,7 @@ impl Keeper {
         let value = match answer {
             Answer::Bulk(value) => Some(value),
             Answer::Null => None,
-            // Nobody stores an error.
+            // Errors are not cached.
             _ => return,
         };
         if self.may_keep(&key) {
@@ -98,7 +98,7 @@ impl Keeper {
         }
     }
 
-    /// Compares everything that it has with what there is. Returns how much that is.
+    /// Compares every cached value with the stored one. Returns the number of cached keys.
     fn check(&self, truth: &Items) -> usize {
         for (key, value) in &self.cache {
             let place = (velodrome_ring::slot(key.as_bytes()), key.as_bytes().to_vec());
@@ -134,16 +134,16 @@ impl Actor for Keeper {
             return match parts.last() {
                 Some(Answer::Array(keys)) => {
                     for key in keys {
-                        let Answer::Bulk(key) = key else { panic!("no key: {key:?}") };
+                        let Answer::Bulk(key) = key else { panic!("expected a key: {key:?}") };
                         self.cache.remove(key);
                     }
                 }
                 _ => self.cache.clear(),
             };
         }
-        match self.awaited.pop_front().expect("an answer to a request") {
+        match self.awaited.pop_front().expect("a reply to a request") {
             Awaited::Nothing => {}
-            // A client knows what it has written itself.
+            // A client invalidates its own writes, since NOLOOP suppresses the message.
             Awaited::Written(key) => drop(self.cache.remove(&key)),
             Awaited::Read(keys) => match answer {
                 Answer::Array(values) => {
@@ -166,7 +166,7 @@ impl Actor for Keeper {
 }
 
 #[test]
-fn nothing_stale_is_kept_on_one_node() {
+fn no_stale_value_is_cached_on_a_standalone_node() {
     let kept = Cell::new(0);
     each_seed("near_caches", 60, |seed| {
         let mut node = Node::new(seed, Weather { kills: 5, ..Weather::default() });
@@ -182,20 +182,20 @@ fn nothing_stale_is_kept_on_one_node() {
 }
 
 #[test]
-fn nothing_stale_is_kept_whatever_happens_to_the_nodes() {
+fn no_stale_value_is_cached_under_cluster_faults() {
     let kept = Cell::new(0);
     each_seed("near_caches_cluster", 20, |seed| {
         let mut world = World::new(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         (0..CLIENTS).for_each(|number| world.connect(Keeper::new(number)));
         world.work_amid_troubles(6_000);
         let done = |world: &World<Keeper>| {
             world.clients.iter().all(|(_, client)| client.done && client.actor.satisfied())
         };
-        world.run_until("the rest", done);
+        world.run_until("the clients to finish", done);
         world.run_until("recovery", World::is_whole);
         let settled_ms = world.now_ms + 3_000;
-        world.run_until("settling", |world| world.now_ms >= settled_ms);
+        world.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
         let truth = (0..world.nodes.len()).fold(Items::new(), |mut all, at| {
             all.append(&mut world.items(at));
             all

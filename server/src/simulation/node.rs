@@ -24,8 +24,8 @@ use crate::shard::facts::Facts;
 
 /// Wall time at the start of every node.
 pub(super) const START_MS: u64 = 1_800_000_000_000;
-/// The simulated clocks of the second and third shard advance by this much, or twice as much, at
-/// every look, so these shards often exceed their time limits.
+/// Each read of a shard's clock advances it by this much times the shard's index, so the higher
+/// shards often exceed their time budgets.
 const PACE_NS: u64 = 40_000;
 /// Address space of each shard, larger than its quota because that may grow.
 const ADDRESS_SPACE_BYTES: u64 = 64 << 20;
@@ -34,22 +34,21 @@ const STEPS_MAX: u64 = 400_000;
 /// A node that still has work after this many rounds is stuck.
 const ROUNDS_MAX: usize = 4_000;
 
-/// What may happen to a node, and how often.
+/// The configuration of a simulated node and the rates of its faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weather {
     pub(super) shards: usize,
-    /// Steps in ten thousand that kill a client.
+    /// Probability per step, in units of 1/10,000, that a client is killed.
     pub(super) kills: u32,
-    /// Steps in ten thousand that replace the slot table.
+    /// Probability per step, in units of 1/10,000, that the slot table is replaced.
     pub(super) swaps: u32,
-    /// Steps in ten thousand in which a client stops sending and waits for its replies.
+    /// Probability per step, in units of 1/10,000, that a client half-closes its connection.
     pub(super) half_closes: u32,
-    /// Parcels that fit into a mailbox.
+    /// Capacity of a mailbox, in message batches.
     pub(super) mailbox_parcels: usize,
-    /// How much each unread byte counts. With more than 1, slow readers stall their connections
-    /// sooner.
+    /// Multiplier for unread output bytes. Above 1, slow readers hit backpressure sooner.
     pub(super) weight: usize,
-    /// Work that may wait for held slots on a shard.
+    /// Maximum number of waiters for slot locks on a shard.
     pub(super) waiters_max: usize,
     /// Longest time that passes in one step, in milliseconds.
     pub(super) step_ms_max: u64,
@@ -59,7 +58,7 @@ pub(super) struct Weather {
     pub(super) items_max: Option<u64>,
     /// How values are compressed.
     pub(super) compression: Compression,
-    /// By how much the wall clock has been set ahead before the node starts.
+    /// Offset of the wall clock when the node starts.
     pub(super) ahead_ms: i64,
 }
 
@@ -82,14 +81,14 @@ impl Default for Weather {
     }
 }
 
-/// The routes of a node alone with this many shards.
+/// The routes of a standalone node with this many shards.
 pub(super) fn routes_of(shards: usize) -> Arc<Routes> {
     static ALL: OnceLock<Vec<Arc<Routes>>> = OnceLock::new();
     let all = ALL.get_or_init(|| (1..=8).map(|n| Arc::new(Routes::alone(n))).collect());
     all[shards - 1].clone()
 }
 
-/// A key that begins with `name` and whose slot is on this shard of a single node.
+/// A key with the prefix `name` whose slot is on this shard of a standalone node.
 pub(super) fn key_on(shards: usize, shard: usize, name: &str) -> String {
     let routes = routes_of(shards);
     (0..)
@@ -193,7 +192,7 @@ impl<A: Actor> Node<A> {
     }
 
     fn open(&mut self, shard: usize) -> ConnId {
-        let place = self.free_places[shard].pop().expect("more clients than the test has room for");
+        let place = self.free_places[shard].pop().expect("a free connection index");
         self.generation += 1;
         let conn = ConnId::new(self.generation, place);
         let Turn { wire, shard, .. } = &mut self.turns[shard];
@@ -202,8 +201,7 @@ impl<A: Actor> Node<A> {
         conn
     }
 
-    /// Runs until every client has all its replies, then disconnects all and checks that nothing is
-    /// left behind.
+    /// Runs until every client has all its replies, then disconnects them and checks for leaks.
     pub(super) fn run(&mut self) {
         self.work();
         self.hang_up();
@@ -213,9 +211,9 @@ impl<A: Actor> Node<A> {
     pub(super) fn work(&mut self) {
         while !self.clients.iter().all(|client| client.done && client.line != Line::Cut) {
             self.step();
-            assert!(self.steps < STEPS_MAX, "the clients do not come to an end: {}", self.state());
+            assert!(self.steps < STEPS_MAX, "the clients did not finish: {}", self.state());
         }
-        // No more accidents from here on, so all outstanding requests are answered.
+        // Stop injecting faults, so that every outstanding request gets its reply.
         self.weather = Weather { kills: 0, swaps: 0, half_closes: 0, ..self.weather };
         for _ in 0..ROUNDS_MAX {
             if self.at_rest() {
@@ -260,26 +258,26 @@ impl<A: Actor> Node<A> {
         }
     }
 
-    /// Lets time pass, and everything happen that follows from it.
+    /// Advances the clock and runs enough rounds to process the consequences.
     pub(super) fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
         (0..50).for_each(|_| self.round());
     }
 
-    /// Stops the shards, each at its own pace, while clients still wait for answers.
+    /// Shuts the shards down in random order while clients still wait for replies.
     pub(super) fn stop(&mut self) {
         self.mailboxes.stop();
         for client in &mut self.clients {
             client.done = true;
             if client.line == Line::HalfClosed {
-                // It may not get all its replies any more.
+                // During shutdown it is no longer guaranteed all its replies.
                 client.line = Line::Open;
             }
         }
         let mut running: Vec<usize> = (0..self.turns.len()).collect();
         while !running.is_empty() {
             self.steps += 1;
-            assert!(self.steps < STEPS_MAX, "shards {running:?} do not stop: {}", self.state());
+            assert!(self.steps < STEPS_MAX, "shards {running:?} did not stop: {}", self.state());
             let client = self.rng.random_range(0..self.clients.len());
             self.read(client, usize::MAX);
             let place = self.rng.random_range(0..running.len());
@@ -302,7 +300,7 @@ impl<A: Actor> Node<A> {
         }
         for shard in self.shards_mut() {
             let left = shard.leftovers();
-            assert!(left.is_empty(), "shard {} keeps {left:?}", shard.id);
+            assert!(left.is_empty(), "shard {} leaked {left:?}", shard.id);
         }
         assert!(self.turns.iter().all(|turn| turn.wire.len() == 0), "connections are left open");
         assert!(self.idle(), "{}", self.state());
@@ -316,7 +314,7 @@ impl<A: Actor> Node<A> {
         format!("step {}, clients {lines:?}, shards {left:?}", self.steps)
     }
 
-    /// Lets one random thing happen.
+    /// Performs one random action.
     pub(super) fn step(&mut self) {
         self.steps += 1;
         let client = self.rng.random_range(0..self.clients.len());
@@ -429,7 +427,7 @@ impl<A: Actor> Node<A> {
         }
     }
 
-    /// Tells shard `at` that a client's connection has ended, if it has.
+    /// Reports a client's connection to shard `at` if it has closed. Returns whether it has.
     fn ends(&mut self, number: usize, at: usize) -> bool {
         let client = &self.clients[number];
         let (wire, conn) = (&mut self.turns[at].wire, client.conn);
@@ -440,7 +438,7 @@ impl<A: Actor> Node<A> {
         ended
     }
 
-    /// Reconnects a client whose connection has ended if it has more requests.
+    /// Reconnects a client whose connection has closed, if it has more requests.
     fn connect_again(&mut self, number: usize) {
         let client = &mut self.clients[number];
         self.free_places[client.shard].push(client.conn.index() as u32);

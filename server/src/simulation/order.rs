@@ -33,7 +33,7 @@ fn replies_are_right_and_in_order() {
 }
 
 #[test]
-fn slow_readers_and_hung_up_peers_get_all_they_asked_for() {
+fn slow_readers_and_half_closed_clients_get_all_replies() {
     each_seed("slow readers", 300, |seed| {
         let weather = Weather { weight: 8192, half_closes: 30, ..Weather::default() };
         check(seed, weather, manner(seed, false));
@@ -41,7 +41,7 @@ fn slow_readers_and_hung_up_peers_get_all_they_asked_for() {
 }
 
 #[test]
-fn order_holds_while_data_comes_and_goes_and_clients_die() {
+fn order_holds_under_flushes_expiry_and_client_kills() {
     each_seed("shared", 600, |seed| {
         let kills = [0, 40][seed as usize % 2];
         check(seed, Weather { kills, ..Weather::default() }, manner(seed, true));
@@ -49,9 +49,9 @@ fn order_holds_while_data_comes_and_goes_and_clients_die() {
 }
 
 #[test]
-fn replies_are_right_while_values_are_packed() {
+fn replies_are_right_while_values_are_compressed() {
     let sums = [Cell::new(0), Cell::new(0)];
-    each_seed("packed", 200, |seed| {
+    each_seed("compressed", 200, |seed| {
         let shards = [4, 1, 2][seed as usize % 3];
         // The highest Zstandard levels leave every value to the compression thread.
         let codec = [Codec::Lz4, Codec::Zstd(10), Codec::Gzip(6)][seed as usize / 3 % 3];

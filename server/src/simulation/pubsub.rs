@@ -12,7 +12,7 @@ const LISTENERS: usize = 4;
 const PUBLISHERS: usize = 3;
 const MESSAGES: usize = 12;
 
-/// Somebody who listens, or who publishes numbered messages.
+/// A subscriber, or a publisher of numbered messages.
 enum Guest {
     Listener { to_say: Option<&'static str>, heard: Vec<String>, awaited: usize },
     Publisher { name: usize, sent: usize, awaited: usize, receivers: Vec<i64> },
@@ -36,7 +36,8 @@ impl Guest {
         }
     }
 
-    /// Checks what was heard. `listeners` are those on the same node.
+    /// Checks the received messages or receiver counts. `subscribers` is the number on the same
+    /// node.
     fn check(&self, listeners: usize) {
         match self {
             Self::Listener { heard, .. } => {
@@ -45,7 +46,7 @@ impl Guest {
                     let start = format!("{name}:");
                     let own = heard.iter().filter_map(|text| text.strip_prefix(&start));
                     let all = (0..MESSAGES).map(|number| number.to_string());
-                    assert!(own.eq(all), "lost, doubled or out of order: {heard:?}");
+                    assert!(own.eq(all), "lost, duplicated or out of order: {heard:?}");
                 }
             }
             Self::Publisher { receivers, .. } => {
@@ -84,7 +85,7 @@ impl Actor for Guest {
                     Some(Answer::Bulk(text)) => heard.push(text.clone()),
                     _ => heard.push("subscribed".into()),
                 },
-                other => panic!("no message: {other:?}"),
+                other => panic!("expected a message: {other:?}"),
             },
             Self::Publisher { awaited, receivers, .. } => {
                 *awaited -= 1;
@@ -110,7 +111,7 @@ impl Actor for Guest {
 }
 
 #[test]
-fn every_subscriber_hears_each_publisher_in_order() {
+fn every_subscriber_receives_each_publisher_in_order() {
     each_seed("pubsub", 100, |seed| {
         let mut node = Node::new(seed, Weather::default());
         (0..LISTENERS).for_each(|number| node.connect(Guest::listener(number)));
@@ -127,12 +128,12 @@ fn every_subscriber_hears_each_publisher_in_order() {
 fn messages_reach_the_subscribers_of_all_nodes() {
     each_seed("pubsub_cluster", 20, |seed| {
         let mut world = World::new(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let all_heard = |world: &World<Guest>| {
             world.clients.iter().all(|(_, client)| client.done && client.actor.satisfied())
         };
         (0..LISTENERS).for_each(|number| world.connect(Guest::listener(number)));
-        world.run_until("subscribing", all_heard);
+        world.run_until("the subscriptions", all_heard);
         world.clients.iter_mut().for_each(|(_, client)| client.actor.expect_all());
         (0..PUBLISHERS).for_each(|name| world.connect(Guest::publisher(name)));
         world.run_until("the messages", all_heard);

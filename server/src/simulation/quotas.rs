@@ -1,9 +1,9 @@
-//! Tests quotas that move between shards: the node's limits hold after every turn, and no quota is
+//! Tests quota transfers between shards: the node's limits hold after every turn, and no quota is
 //! lost.
 //!
-//! Clients write to one shard at a time, so it runs short while the others have plenty, and change
-//! the limits meanwhile. Together the shards may exceed the node's limit only while they shrink
-//! towards a lower one.
+//! Clients write to one shard at a time, so that it runs out of memory while the others have
+//! plenty, and change the limits meanwhile. The shards' total may exceed the node's limit only
+//! while they shrink towards a lowered one.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ const SHARDS: usize = 4;
 struct Writer {
     requests: VecDeque<Words>,
     owed: usize,
-    /// The replies that were numbers.
+    /// The integer replies received.
     lens: Vec<i64>,
 }
 
@@ -73,7 +73,7 @@ impl Actor for Writer {
     }
 }
 
-/// The quotas of all shards, and what no shard holds.
+/// The sum of all shards' quotas and the unassigned memory.
 fn quotas(node: &Node<Writer>) -> u64 {
     let unheld = node.shards().map(|shard| shard.engine.effects().memory.unheld_bytes()).max();
     let quotas = node.shards().map(|shard| shard.engine.limits().memory_bytes_max);
@@ -125,15 +125,15 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
         node.connect(Writer::default());
         let within = |node: &Node<Writer>| {
             assert!(quotas(node) <= limit, "{} bytes of quota", quotas(node));
-            assert!(held(node) <= limit, "{} bytes are held", held(node));
+            assert!(held(node) <= limit, "{} bytes are used", held(node));
         };
         again(&mut node, |writer| writer.flood(0, 1900, 10_000));
         work(&mut node, within);
-        assert_eq!(quotas(&node), limit, "none is lost");
-        assert_eq!(evicted(&node), 0, "the others had room to spare");
+        assert_eq!(quotas(&node), limit, "quota was lost");
+        assert_eq!(evicted(&node), 0, "the others had free memory");
         let grown = node.turns[0].shard.engine.limits().memory_bytes_max;
-        assert!(grown >= 2 * quota, "the short one has got {grown} bytes");
-        // Quota that a shard no longer needs moves to another that is short.
+        assert!(grown >= 2 * quota, "the flooded shard has {grown} bytes");
+        // Quota that a shard no longer needs moves to one that is short of memory.
         again(&mut node, |writer| {
             writer.say("FLUSHALL");
             writer.flood(2, 2400, 10_000);
@@ -141,12 +141,12 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
         work(&mut node, within);
         assert_eq!(quotas(&node), limit);
         let other = node.turns[2].shard.engine.limits().memory_bytes_max;
-        assert!(other >= 2 * quota, "the second has got {other} bytes");
+        assert!(other >= 2 * quota, "the second flooded shard has {other} bytes");
     });
 }
 
 #[test]
-fn a_write_to_one_shard_is_not_refused_while_others_have_room() {
+fn write_is_not_rejected_while_other_shards_have_free_memory() {
     each_seed("unevicted quotas", 6, |seed| {
         let (quota_bytes, step_ms_max) = (16 << 20, 2);
         let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
@@ -158,13 +158,13 @@ fn a_write_to_one_shard_is_not_refused_while_others_have_room() {
             writer.flood(1, 3500, 10_000);
         });
         work(&mut node, |node| assert!(quotas(node) <= 64 << 20));
-        assert!(held(&node) > 52 << 20, "{} bytes are held", held(&node));
+        assert!(held(&node) > 52 << 20, "{} bytes are used", held(&node));
     });
 }
 
 #[test]
-fn a_value_may_be_longer_than_the_part_of_a_shard() {
-    each_seed("long values", 2, |seed| {
+fn value_may_exceed_the_quota_of_a_shard() {
+    each_seed("large values", 2, |seed| {
         let weather = Weather { shards: SHARDS, quota_bytes: 4 << 20, ..Weather::default() };
         let mut node = Node::new(seed, weather);
         node.connect(Writer::default());
@@ -177,8 +177,8 @@ fn a_value_may_be_longer_than_the_part_of_a_shard() {
 }
 
 #[test]
-fn a_full_node_makes_room_for_a_value_that_is_longer_than_the_part_of_a_shard() {
-    each_seed("long values in a full node", 4, |seed| {
+fn full_node_evicts_for_a_value_larger_than_the_quota_of_a_shard() {
+    each_seed("large values in a full node", 4, |seed| {
         let (quota_bytes, step_ms_max) = (6 << 20, 5);
         let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
         let mut node = Node::new(seed, weather);
@@ -196,7 +196,7 @@ fn a_full_node_makes_room_for_a_value_that_is_longer_than_the_part_of_a_shard() 
         });
         work(&mut node, |node| assert!(quotas(node) <= 24 << 20 && held(node) <= 24 << 20));
         assert!(items(&node) > before / 8, "{} of {before} items are left", items(&node));
-        // A policy that spares everything cannot make room, so nobody waits for it.
+        // With noeviction no memory can be freed, so a write must not wait for it.
         again(&mut node, |writer| writer.say("CONFIG SET maxmemory-policy noeviction"));
         work(&mut node, |_| {});
         let shard = &mut node.turns[0].shard;
@@ -205,7 +205,7 @@ fn a_full_node_makes_room_for_a_value_that_is_longer_than_the_part_of_a_shard() 
 }
 
 #[test]
-fn what_nobody_has_used_for_long_gives_way_to_fresh_items_of_other_shards() {
+fn cold_items_are_evicted_for_fresh_items_of_other_shards() {
     let policies = ["allkeys-lru", "allkeys-lfu", "fifo", "allkeys-random", "s3fifo", "ttl"];
     each_seed("starved shards", 6, |seed| {
         let (quota_bytes, policy) = (4 << 20, policies[seed as usize % policies.len()]);
@@ -224,7 +224,7 @@ fn what_nobody_has_used_for_long_gives_way_to_fresh_items_of_other_shards() {
         node.pass(300_000);
         again(&mut node, |writer| writer.flood(2, 900, 10_000));
         work(&mut node, within);
-        assert_eq!(quotas(&node), 16 << 20, "none is lost");
+        assert_eq!(quotas(&node), 16 << 20, "quota was lost");
         let kept = node.turns[2].shard.engine.stats().items;
         assert!(kept > 700, "{policy}: {kept} of 900 fresh items are left");
     });
@@ -249,11 +249,12 @@ fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
         });
         work(&mut node, |node| assert!(quotas(node) <= 24 << 20 && held(node) <= 24 << 20));
         assert!(node.clients[0].actor.lens.iter().copied().eq(1..=1500), "{policy}");
-        assert_eq!(quotas(&node), 24 << 20, "none is lost");
+        assert_eq!(quotas(&node), 24 << 20, "quota was lost");
         if !matches!(policy, "allkeys-lru" | "allkeys-lfu" | "s3fifo") {
             return;
         }
-        // Policies that track use also keep it if its shard's part of a lower limit is less than the list.
+        // Policies that track accesses keep the list even if it exceeds its shard's share of a
+        // lowered limit.
         again(&mut node, |writer| {
             writer.say(&push);
             writer.say("CONFIG SET maxmemory 19mb");
@@ -262,12 +263,12 @@ fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
         again(&mut node, |writer| writer.say("LLEN queue"));
         work(&mut node, |_| {});
         assert_eq!(node.clients[0].actor.lens.last(), Some(&1501), "{policy}");
-        assert!(held(&node) <= 19 << 20, "{} bytes are held", held(&node));
+        assert!(held(&node) <= 19 << 20, "{} bytes are used", held(&node));
     });
 }
 
 #[test]
-fn shards_with_equal_loads_keep_equal_parts() {
+fn equally_loaded_shards_keep_equal_quotas() {
     each_seed("equal loads", 2, |seed| {
         let (quota_bytes, step_ms_max) = (4 << 20, 300);
         let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
@@ -286,7 +287,7 @@ fn shards_with_equal_loads_keep_equal_parts() {
             let bytes = shard.engine.limits().memory_bytes_max;
             assert!((3 << 20..5 << 20).contains(&bytes), "shard {} has {bytes}", shard.id);
         }
-        // They have called in vain, which keeps nobody from calling later.
+        // Their earlier memory requests failed, which must not prevent later ones.
         again(&mut node, |writer| writer.flood(1, 1400, 10_000));
         work(&mut node, |node| assert!(quotas(node) <= 16 << 20 && held(node) <= 16 << 20));
         let bytes = node.turns[1].shard.engine.limits().memory_bytes_max;
@@ -309,11 +310,11 @@ fn a_lowered_limit_is_reached_while_quota_moves() {
         work(&mut node, |node| {
             assert!(quotas(node) <= high && held(node) <= high);
         });
-        // Each turn frees a bounded amount of the rest, whoever writes meanwhile.
+        // Each turn frees a bounded part of the excess, regardless of concurrent writes.
         again(&mut node, |writer| writer.flood(2, 400, 10_000));
         work(&mut node, |node| assert!(quotas(node) <= low && held(node) <= high));
         assert!(quotas(&node) + 16 > low, "{} bytes of quota", quotas(&node));
-        assert!(held(&node) <= low, "{} bytes are held", held(&node));
+        assert!(held(&node) <= low, "{} bytes are used", held(&node));
         again(&mut node, |writer| writer.flood(1, 400, 10_000));
         work(&mut node, |node| assert!(quotas(node) <= low && held(node) <= low));
         again(&mut node, |writer| {
@@ -326,7 +327,7 @@ fn a_lowered_limit_is_reached_while_quota_moves() {
 }
 
 #[test]
-fn room_for_items_moves_to_where_it_is_needed() {
+fn item_quota_moves_to_where_it_is_needed() {
     each_seed("item quotas", 10, |seed| {
         let limit = 403;
         let weather = Weather { shards: SHARDS, items_max: Some(limit), ..Weather::default() };
@@ -337,7 +338,7 @@ fn room_for_items_moves_to_where_it_is_needed() {
         };
         again(&mut node, |writer| writer.flood(0, 900, 20));
         work(&mut node, within);
-        assert_eq!(item_quotas(&node), limit, "none is lost");
+        assert_eq!(item_quotas(&node), limit, "quota was lost");
         let most = |shard: &Shard| shard.engine.limits().items_max.unwrap_or(0);
         assert!(most(&node.turns[0].shard) > 250, "{}", most(&node.turns[0].shard));
         again(&mut node, |writer| {

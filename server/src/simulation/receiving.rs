@@ -1,4 +1,5 @@
-//! Tests long requests while they arrive: their memory is counted, bounded, and freed in steps.
+//! Tests partially received large requests: their memory is accounted, bounded and freed
+//! incrementally.
 
 use velodrome_engine::limits::STEP_BYTES_MAX;
 use velodrome_net::ConnId;
@@ -34,12 +35,12 @@ impl Stage {
         let longest = self.shard().engine.stats().longest_step.bytes;
         assert!(longest <= STEP_BYTES_MAX, "{longest} bytes in a step");
         assert_eq!(self.shard().engine.pinned_bytes(), 0);
-        turns.expect("an end")
+        turns.expect("the loop ends")
     }
 }
 
 #[test]
-fn what_a_client_leaves_behind_is_counted_and_given_back_in_steps() {
+fn partial_request_of_a_closed_client_is_accounted_and_freed_incrementally() {
     const PIECES: usize = VALUE_LEN / PIECE_LEN / 2;
     for dies_with_its_last_bytes in [false, true] {
         let mut stage = stage(u64::MAX);
@@ -53,9 +54,9 @@ fn what_a_client_leaves_behind_is_counted_and_given_back_in_steps() {
             stage.turn();
             stage.tick();
             let counted = stage.shard().sessions.memory.bytes;
-            // The turn in which the connection ends already frees a part.
+            // The turn in which the connection closes already frees some memory.
             let is_there = number < PIECES || !dies_with_its_last_bytes;
-            assert!(!is_there || counted >= number * PIECE_LEN, "{counted} after {number} pieces");
+            assert!(!is_there || counted >= number * PIECE_LEN, "{counted} after {number} chunks");
             assert!(
                 counted <= number * PIECE_LEN + 8192,
                 "a value takes no memory before it arrives"
@@ -64,11 +65,11 @@ fn what_a_client_leaves_behind_is_counted_and_given_back_in_steps() {
         if !dies_with_its_last_bytes {
             stage.shard().closed(conn);
             stage.tick();
-            assert!(stage.shard().sessions.memory.bytes >= PIECES * PIECE_LEN, "it is still there");
+            assert!(stage.shard().sessions.memory.bytes >= PIECES * PIECE_LEN, "freed too early");
         }
         let turns = stage.settle();
         let steps = PIECES * PIECE_LEN / STEP_BYTES_MAX;
-        assert!(dies_with_its_last_bytes || turns >= steps, "given back in {turns} steps");
+        assert!(dies_with_its_last_bytes || turns >= steps, "freed in {turns} steps");
         stage.tick();
         assert_eq!(stage.shard().sessions.memory.bytes, 0);
         assert_eq!(stage.shard().engine.stats().large_bytes, 0);
@@ -76,7 +77,7 @@ fn what_a_client_leaves_behind_is_counted_and_given_back_in_steps() {
 }
 
 #[test]
-fn a_client_that_falls_silent_is_closed_while_buffers_are_short() {
+fn stalled_client_is_closed_under_client_memory_pressure() {
     let mut stage = stage(1 << 20);
     let conns: Vec<ConnId> = (0..3).map(|place| stage.open(place)).collect();
     for conn in &conns {
@@ -86,7 +87,7 @@ fn a_client_that_falls_silent_is_closed_while_buffers_are_short() {
         stage.tick();
     }
     assert_eq!(stage.reap(&conns), 0, "a peer was closed too early");
-    // The first one is expected to continue; the others were told to wait.
+    // The first client is admitted and expected to keep sending; the others are paused.
     for _ in 0..3 {
         stage.wait(STUCK_MS_MIN);
         stage.tick();
@@ -107,7 +108,7 @@ fn a_client_that_falls_silent_is_closed_while_buffers_are_short() {
 }
 
 #[test]
-fn long_requests_of_many_go_on_one_by_one_while_buffers_are_short() {
+fn large_requests_are_admitted_one_by_one_under_client_memory_pressure() {
     const CLIENTS: usize = 8;
     const LIMIT: usize = VALUE_LEN;
     let mut stage = stage(LIMIT as u64);
@@ -148,7 +149,7 @@ fn long_requests_of_many_go_on_one_by_one_while_buffers_are_short() {
 }
 
 #[test]
-fn who_holds_others_up_for_too_long_is_closed() {
+fn slow_sender_that_blocks_others_is_closed() {
     let mut stage = stage(1 << 20);
     let conns: Vec<ConnId> = (0..2).map(|place| stage.open(place)).collect();
     conns.iter().for_each(|conn| stage.begin(*conn));
@@ -156,7 +157,7 @@ fn who_holds_others_up_for_too_long_is_closed() {
         conns.iter().for_each(|conn| stage.send_piece(*conn));
         stage.turn();
     }
-    let slow = *conns.iter().find(|conn| stage.reads(**conn)).expect("one goes on");
+    let slow = *conns.iter().find(|conn| stage.reads(**conn)).expect("one client is admitted");
     let until_ms = stage.shard().moment.now_ms + ADMITTED_MS_MAX;
     while stage.shard().moment.now_ms <= until_ms {
         assert_eq!(stage.reap(&conns), 0);
@@ -170,5 +171,5 @@ fn who_holds_others_up_for_too_long_is_closed() {
     stage.tick();
     stage.turn();
     let other = conns.into_iter().find(|conn| *conn != slow).expect("there are two");
-    assert!(stage.reads(other), "its turn has come");
+    assert!(stage.reads(other), "the other client is admitted next");
 }

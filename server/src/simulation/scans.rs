@@ -1,4 +1,5 @@
-//! SCAN while nodes die, come back and get other keys: it must find every key that was there all the time.
+//! Tests SCAN while nodes crash, restart and take on other groups: it must return every key that
+//! existed throughout.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,7 @@ impl Actor for Scanner {
     fn hear(&mut self, answer: Answer, _: u64) {
         self.awaits = false;
         let Answer::Array(page) = answer else {
-            // The client asks again.
+            // After an error the client retries with the same cursor.
             return assert!(answer.is_error(), "{answer:?}");
         };
         let [Answer::Bulk(cursor), Answer::Array(keys)] = &page[..] else { panic!("{page:?}") };
@@ -68,12 +69,12 @@ impl Actor for Scanner {
 }
 
 #[test]
-fn a_scan_finds_all_keys_whatever_happens_to_the_nodes() {
+fn scan_finds_all_keys_under_faults() {
     each_seed("scans", 15, |seed| {
         let mut world = World::new(seed);
-        // It would not say which slots it has lost.
+        // The previous release does not report which slots it has lost.
         world.old = None;
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let sets: String = (0..KEYS).map(|key| format!("SET key:{key} 1\r\n")).collect();
         world.exchange(0, false, &sets, &"+OK\r\n".repeat(KEYS));
         (0..3).for_each(|_| world.connect(Scanner::new()));

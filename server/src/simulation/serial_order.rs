@@ -1,15 +1,16 @@
 //! Searches for a serial order of concurrent operations.
 //!
-//! A history is serializable if a model that runs the operations one by one gives every recorded
-//! reply, and no operation comes before one that was answered before it was sent. Operations
-//! without a reply may have run at any later time, or never. The search is exponential in the worst
-//! case; it remembers the states that it has tried, and histories have at most 64 operations.
+//! A history is serializable if a model that runs the operations one by one produces every recorded
+//! reply, and no operation precedes one that completed before it was invoked (strict
+//! serializability). An operation without a reply may have run at any later time, or never. The
+//! search is exponential in the worst case; it memoises visited states, and histories have at most
+//! 64 operations.
 
 use std::collections::HashSet;
 
 use super::actor::Answer;
 
-/// Small numbers under a few keys: first those in the clients' database, then those in another one.
+/// The integer value of each key: first the clients' database, then the other one.
 pub(super) type State = Vec<Option<i64>>;
 
 /// An operation.
@@ -120,10 +121,10 @@ impl Deed {
 }
 
 pub(super) fn is_serializable(events: &[Event], keys: usize) -> bool {
-    // A refused operation did not run.
+    // A rejected operation did not run.
     let refused = |event: &&Event| !matches!(&event.heard, Some((_, answer)) if answer.is_error());
     let events: Vec<&Event> = events.iter().filter(refused).collect();
-    assert!(events.len() <= 64, "a history is short");
+    assert!(events.len() <= 64, "a history has at most 64 operations");
     search(&events, 0, vec![None; 2 * keys], &mut HashSet::new())
 }
 
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_write_is_found_out() {
+    fn partial_write_is_detected() {
         let write = event(Deed::SetMany(vec![(0, 1), (1, 1)]), 1, Some((9, Answer::ok())));
         let read = |values: &[i64]| event(Deed::GetMany(vec![0, 1]), 2, Some((8, seen(values))));
         for (values, fine) in [([0, 0], true), ([1, 1], true), ([1, 0], false), ([0, 1], false)] {
@@ -170,10 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn time_counts_and_the_unheard_may_have_happened() {
+    fn real_time_order_counts_and_unanswered_writes_may_have_run() {
         let write = event(Deed::Set(0, 1), 1, Some((2, Answer::ok())));
         let late = event(Deed::Get(0), 3, Some((4, Answer::Null)));
-        assert!(!is_serializable(&[write, late.clone()], 1), "it was written before");
+        assert!(!is_serializable(&[write, late.clone()], 1), "the write completed before the read");
         let unheard = event(Deed::Set(0, 1), 1, None);
         let one = event(Deed::Get(0), 3, Some((4, Answer::Bulk("1".into()))));
         assert!(is_serializable(&[unheard.clone(), late], 1));

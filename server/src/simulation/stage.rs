@@ -28,7 +28,7 @@ impl Actor for Absent {
     }
 }
 
-/// One shard, driven by hand.
+/// A single shard driven directly by a test.
 pub(super) struct Stage(Turn<SimulatedWire>);
 
 impl Stage {
@@ -62,7 +62,7 @@ impl Stage {
         self.0.shard.tick(&mut self.0.wire);
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub(super) fn wait(&mut self, ms: u64) {
         let now_ns = self.0.wire.now_ns() + ms * 1_000_000;
         self.0.wire.set_time(now_ns, false);
@@ -71,7 +71,7 @@ impl Stage {
 
     /// The replies that a client has not read.
     pub(super) fn replies(&mut self, conn: ConnId) -> &mut Vec<u8> {
-        self.0.wire.output(conn).expect("it is open")
+        self.0.wire.output(conn).expect("the connection is open")
     }
 
     /// Whether the shard reads from this client.
@@ -79,7 +79,7 @@ impl Stage {
         self.0.wire.reads(conn)
     }
 
-    /// Tells the shard which connections have ended; returns how many.
+    /// Reports closed connections to the shard and returns their number.
     pub(super) fn reap(&mut self, conns: &[ConnId]) -> usize {
         let gone: Vec<ConnId> = conns.iter().copied().filter(|it| self.0.wire.reap(*it)).collect();
         gone.iter().for_each(|conn| self.0.shard.closed(*conn));

@@ -1,4 +1,5 @@
-//! Writes that belong together, whatever happens to the nodes: within a slot, a reader finds all of them or none.
+//! Tests that multi-key writes within a slot stay atomic under node faults: a reader sees all of
+//! them or none.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -8,15 +9,15 @@ use super::cluster::World;
 use super::seeds::each_seed;
 use crate::limits::COMMANDS_PER_ROUND_MAX;
 
-/// Groups of keys, each in a slot of its own.
+/// Number of key sets, each in its own slot.
 const SLOTS: usize = 4;
 const KEYS: usize = 3;
 const DEEDS: usize = 40;
 
-/// Gives all keys of a slot the same number, in one of several ways, or reads them.
+/// Sets all keys of a slot to the same number by MSET, a transaction or a script, or reads them.
 struct Matcher {
     left: usize,
-    /// How many replies are due, and whether the last one has the keys.
+    /// The number of outstanding replies, and whether the last one contains the values.
     awaits: (usize, bool),
 }
 
@@ -34,7 +35,7 @@ impl Matcher {
                 vec![words(&format!("MSET {}", pairs.join(" ")))]
             }
             1 => {
-                // So many that the last ones are planned only when the others have run.
+                // Enough commands that the last writes are planned in a later round.
                 let mut all = vec![words("MULTI"), set(&keys[0])];
                 all.extend(vec![words(&format!("GET {}", keys[0])); COMMANDS_PER_ROUND_MAX]);
                 all.extend(keys[1..].iter().map(set));
@@ -42,7 +43,8 @@ impl Matcher {
                 all
             }
             _ => {
-                // It looks at another slot in between, so that it may need another core of the node.
+                // The script reads other slots in between, so it may need another shard of the
+                // node.
                 let mut script = words("EVAL");
                 let text = "for at = 2, #ARGV do redis.call('set', ARGV[at], ARGV[1]) \
                             redis.pcall('get', 'key:' .. at) end";
@@ -78,7 +80,7 @@ impl Actor for Matcher {
         if self.awaits.1
             && let Answer::Array(values) = &answer
         {
-            assert!(values.iter().all(|value| *value == values[0]), "half a change: {values:?}");
+            assert!(values.iter().all(|value| *value == values[0]), "partial write: {values:?}");
         }
     }
 
@@ -92,12 +94,12 @@ impl Actor for Matcher {
 }
 
 #[test]
-fn what_belongs_together_survives_together_or_not_at_all() {
-    each_seed("together", 60, |seed| {
+fn writes_within_a_slot_survive_atomically() {
+    each_seed("slot atomicity", 60, |seed| {
         let mut world = World::new(seed);
-        // It knows nothing of this.
+        // The previous release does not support compound changes.
         world.old = None;
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         (0..4).for_each(|_| world.connect(Matcher { left: DEEDS, awaits: (0, false) }));
         world.work_amid_troubles(6_000);
     });

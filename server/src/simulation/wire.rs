@@ -1,7 +1,7 @@
 //! The simulated driver of one shard.
 //!
 //! As with a socket, output to a closed connection is lost. A connection's index is reused only
-//! after its end was reported.
+//! after its closure was reported.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +27,7 @@ enum Life {
 struct Connection {
     life: Life,
     output: Vec<u8>,
-    /// Output is held back. If a shard forgot to release it, the client would get no replies.
+    /// Output is corked. If a shard forgot to uncork it, the client would get no replies.
     held: bool,
     taken: u64,
     paused: bool,
@@ -40,12 +40,12 @@ pub(super) struct SimulatedWire {
     /// Events for the next turn.
     pub(super) events: VecDeque<Event>,
     timers: Vec<u64>,
-    /// How much each unread byte counts, so that a few bytes act like a slow reader's megabyte.
+    /// Multiplier for unread bytes, so that a few bytes act like a slow reader's megabyte.
     weight: usize,
-    /// The clock, and how far it advances at every look.
+    /// The clock, and how far it advances on every read.
     now_ns: Cell<u64>,
     pace_ns: u64,
-    /// By how much somebody has set the wall clock ahead.
+    /// Offset of the wall clock.
     pub(super) ahead_ms: i64,
 }
 
@@ -54,7 +54,7 @@ impl SimulatedWire {
         Self { weight, ..Self::default() }
     }
 
-    /// Sets how far the clock advances at every look.
+    /// Sets how far the clock advances on every read.
     pub(super) fn with_pace(self, pace_ns: u64) -> Self {
         Self { pace_ns, ..self }
     }
@@ -72,7 +72,7 @@ impl SimulatedWire {
         let fresh =
             Connection { life, output, held: false, taken: 0, paused: false, notify: false };
         let before = self.connections.insert(conn, fresh);
-        assert!(before.is_none(), "the place was freed");
+        assert!(before.is_none(), "the connection id is unused");
     }
 
     /// Whether the shard reads from this peer.
@@ -92,7 +92,7 @@ impl SimulatedWire {
         bytes
     }
 
-    /// Whether the connection has ended; if so, it is removed.
+    /// Removes the connection if it has closed, and returns whether it had.
     pub(super) fn reap(&mut self, conn: ConnId) -> bool {
         let gone = self.connections.get(&conn).is_some_and(|c| c.life == Life::Gone);
         if gone {
@@ -101,7 +101,7 @@ impl SimulatedWire {
         gone
     }
 
-    /// Reports which peers have read their output, if the shard asked for that.
+    /// Emits `Sent` for each drained connection for which the shard requested it.
     pub(super) fn tell_sent(&mut self) {
         for (conn, connection) in &mut self.connections {
             if connection.notify && connection.output.is_empty() {

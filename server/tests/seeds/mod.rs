@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// The one in `VELODROME_SEED`, or the first `VELODROME_SEEDS`, or only 0.
+/// Returns the seed in `VELODROME_SEED`, or `0..VELODROME_SEEDS`, or only 0.
 pub(crate) fn chosen() -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     match number("VELODROME_SEED") {

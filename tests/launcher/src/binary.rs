@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The path of the binary. Cargo builds it for the server's tests, and so for `cargo test --workspace`.
+/// Returns the path of the binary. Cargo builds it for the server's tests, and therefore for `cargo
+/// test --workspace`.
 pub fn binary_path() -> PathBuf {
     let path =
         std::env::var_os("CARGO_BIN_EXE_velodrome").map(PathBuf::from).unwrap_or_else(|| {
@@ -19,7 +20,7 @@ pub fn binary() -> Command {
     Command::new(binary_path())
 }
 
-/// The binary, started by a shell that first runs `prepare`, such as `ulimit -n 40`.
+/// A command that runs the binary from a shell, after a `prelude` such as `ulimit -n 40`.
 pub fn binary_after(prepare: &str) -> Command {
     let mut shell = Command::new("/bin/sh");
     let script = format!("{prepare} && exec \"$0\" \"$@\"");
@@ -27,7 +28,8 @@ pub fn binary_after(prepare: &str) -> Command {
     shell
 }
 
-/// The same, without a capability by which root could undo the restriction, such as `sys_resource`.
+/// Like [`binary_with_prelude`], but drops a capability such as `sys_resource` with which root
+/// could lift the restriction.
 pub fn binary_without(capability: &str, prepare: &str) -> Command {
     let shell = binary_after(prepare);
     if !rustix::process::geteuid().is_root() {
@@ -42,7 +44,7 @@ pub fn binary_without(capability: &str, prepare: &str) -> Command {
 /// Runs `velodrome api-key` with these arguments, as the default user with the password `secret`.
 pub fn new_api_key(args: &[&str]) -> Result<String, String> {
     let output = binary().arg("api-key").args(args).env("VELODROME_REQUIREPASS", "secret").output();
-    let output = output.expect("it runs");
-    let text = |bytes| String::from_utf8(bytes).expect("text").trim().to_owned();
+    let output = output.expect("the process runs");
+    let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8").trim().to_owned();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }

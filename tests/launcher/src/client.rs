@@ -1,4 +1,4 @@
-//! Commands and replies as text, over a connection of redis-rs.
+//! Commands and replies as text, over a redis-rs connection.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use redis::{Connection, ConnectionLike, Value};
 
 use crate::wait::DEADLINE;
 
-/// Connects, with a deadline for every operation.
+/// Connects with a timeout on every operation.
 pub fn connect(url: &str) -> Connection {
     let client = redis::Client::open(url).expect("a URL");
     let connection = client.get_connection_with_timeout(DEADLINE);
@@ -16,9 +16,9 @@ pub fn connect(url: &str) -> Connection {
     connection
 }
 
-/// Sends a command, split at its blanks, and returns the reply as text.
+/// Sends a command, split at whitespace, and returns the formatted reply.
 pub fn say(connection: &mut Connection, words: &str) -> String {
-    // Not `query`, which turns a list that contains an error into an error.
+    // `query` would turn an array that contains an error into an error.
     match connection.req_command(&command(words)) {
         Ok(value) => text_of(&value),
         Err(error) => match (error.code(), error.detail()) {
@@ -74,5 +74,5 @@ pub fn info(connection: &mut Connection, sections: &str) -> HashMap<String, Stri
 pub fn info_number(connection: &mut Connection, field: &str) -> u64 {
     let fields = info(connection, "everything");
     let value = fields.get(field).unwrap_or_else(|| panic!("INFO has no {field}: {fields:?}"));
-    value.parse().unwrap_or_else(|_| panic!("{field} is no number: {value}"))
+    value.parse().unwrap_or_else(|_| panic!("{field} is not a number: {value}"))
 }

@@ -8,7 +8,7 @@ use crate::ports::free_port;
 
 /// A running cluster. Its nodes exit with their parent.
 pub struct LocalCluster {
-    /// The process of `velodrome local`.
+    /// The `velodrome local` process.
     pub parent: Node,
     /// The RESP port of each node.
     pub ports: Vec<u16>,
@@ -31,7 +31,7 @@ impl LocalCluster {
         Self { parent, ports }
     }
 
-    /// The `redis://` URL of a node, counted from 0.
+    /// The `redis://` URL of the node with this index.
     pub fn url(&self, node: usize) -> String {
         format!("redis://127.0.0.1:{}", self.ports[node])
     }

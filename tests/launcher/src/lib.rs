@@ -1,6 +1,7 @@
 //! Starts the real binary for Rust tests, and connects to it.
 //!
-//! Every wait is for an event and has a deadline. Dropping a node stops only the process that the test started.
+//! Every wait is for an event and has a timeout. Dropping a node stops only the process that the
+//! test started.
 
 mod binary;
 mod client;
@@ -17,5 +18,5 @@ pub use client::{connect, info, info_number, say, text_of};
 pub use cluster::LocalCluster;
 pub use node::{Ended, Node};
 pub use ports::free_port;
-pub use shape::{Shape, io_uring_allowed, on};
+pub use shape::{Shape, io_uring_allowed, run_on};
 pub use wait::{DEADLINE, eventually};

@@ -18,13 +18,13 @@ use crate::ports::free_port;
 use crate::shape::Shape;
 use crate::wait::DEADLINE;
 
-/// How many ports are tried if other processes take them first.
+/// Number of ports to try, since another process may bind a free port first.
 const PORTS_TRIED_MAX: usize = 8;
 
 /// The exit code and output of a process.
 #[derive(Debug)]
 pub struct Ended {
-    /// `None` if a signal ended the process.
+    /// `None` if a signal killed the process.
     pub code: Option<i32>,
     /// All of its standard output.
     pub stdout: String,
@@ -33,12 +33,12 @@ pub struct Ended {
 }
 
 impl Ended {
-    /// Expects exit code 1 and a single line on standard error that contains all `parts`.
+    /// Asserts exit code 1 and a single line on standard error that contains all `needles`.
     pub fn check_refused(&self, parts: &[&str]) {
         self.check_failed(1, parts);
     }
 
-    /// The same with another exit code.
+    /// Asserts exit code `code` and a single line on standard error that contains all `needles`.
     pub fn check_failed(&self, code: i32, parts: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         assert_eq!(self.stderr.lines().count(), 1, "{self:?}");
@@ -49,14 +49,14 @@ impl Ended {
     }
 }
 
-/// A running node, its folder and its output.
+/// A running node, its temporary directory and its output.
 pub struct Node {
     child: Child,
     exited: Option<ExitStatus>,
     folder: TempDir,
     stdout: Arc<Output>,
     stderr: Arc<Output>,
-    /// The RESP port; 0 for [`Node::bare`].
+    /// The RESP port; 0 for [`Node::spawn_with_args`].
     pub port: u16,
 }
 
@@ -66,28 +66,28 @@ impl Node {
         Node::start_as(&binary, shape, args)
     }
 
-    /// Starts a node on a given port, such as that of a stopped one, and waits until it is ready.
+    /// Starts a node on a given port, such as that of a stopped node, and waits until it is ready.
     pub fn start_at(shape: Shape, port: u16) -> Node {
         let node = Node::spawn(binary(), shape, &[], port);
         node.wait_for_log("is ready");
         node
     }
 
-    /// Starts a node with a command that may restrict it.
+    /// Starts a node with a custom command, such as one that sets resource limits.
     pub fn start_as(command: &dyn Fn() -> Command, shape: Shape, args: &[&str]) -> Node {
         for _ in 0..PORTS_TRIED_MAX {
             let mut node = Node::spawn(command(), shape, args, free_port());
             let Err(log) = node.stdout.wait_for("is ready") else { return node };
             let ended = node.ended();
             let port_lost = ended.stderr.contains(&node.port.to_string());
-            assert!(port_lost, "the node does not start: {ended:?}\n{log}");
+            assert!(port_lost, "the node failed to start: {ended:?}\n{log}");
         }
-        panic!("others take every free port first");
+        panic!("other processes bound every port that was tried");
     }
 
     /// Starts a node without waiting for it.
     pub fn spawn(mut command: Command, shape: Shape, args: &[&str], port: u16) -> Node {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         command
             .args(["--shards", &shape.shards.to_string(), "--driver", shape.driver])
             .args(["--resp-port", &port.to_string()])
@@ -102,11 +102,11 @@ impl Node {
     pub fn bare(args: &[&str]) -> Node {
         let mut command = binary();
         command.args(args);
-        Node::around(command, tempfile::tempdir().expect("a temporary folder"), 0)
+        Node::around(command, tempfile::tempdir().expect("a temporary directory"), 0)
     }
 
     fn around(mut command: Command, folder: TempDir, port: u16) -> Node {
-        // A test that wants another port gives its flag, which outweighs the variable.
+        // A test that needs one of these ports passes the flag, which overrides the variable.
         command
             .env_clear()
             .env("TMPDIR", folder.path())
@@ -126,7 +126,7 @@ impl Node {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
 
-    /// The same as a `redis://` URL.
+    /// The address for RESP clients as a `redis://` URL.
     pub fn url(&self) -> String {
         format!("redis://{}", self.address())
     }
@@ -146,10 +146,10 @@ impl Node {
         connect(&format!("{}/?protocol=resp3", self.url()))
     }
 
-    /// Waits for the first log line that contains `part`.
+    /// Waits for the first line of the server log that contains `needle`.
     pub fn wait_for_log(&self, part: &str) -> String {
         let found = self.stdout.wait_for(part);
-        found.unwrap_or_else(|log| panic!("{part} is not in the log:\n{log}"))
+        found.unwrap_or_else(|log| panic!("{part} is not in the server log:\n{log}"))
     }
 
     /// Sends the process a signal.
@@ -157,13 +157,13 @@ impl Node {
         kill_process(self.pid(), signal).expect("the node runs");
     }
 
-    /// Waits until the node ends by itself.
+    /// Waits for the process to exit and returns its exit code and output.
     pub fn ended(&mut self) -> Ended {
         let code = self.wait_for_exit().code();
         Ended { code, stdout: self.stdout.all(), stderr: self.stderr.all() }
     }
 
-    /// Waits until the node ends, and returns the signal that killed it.
+    /// Waits for the process to exit and returns the signal that killed it.
     pub fn killed_by(&mut self) -> Option<i32> {
         let signal = self.wait_for_exit().signal();
         // The test killed it on purpose, so `Drop` must not report a crash.
@@ -171,7 +171,7 @@ impl Node {
         signal
     }
 
-    /// Waits until the node is ready; false if it ended before.
+    /// Waits until the node is ready. Returns false if it exits first.
     pub fn is_ready(&self) -> bool {
         self.stdout.wait_for("is ready").is_ok()
     }
@@ -180,7 +180,7 @@ impl Node {
     pub fn memory_bytes(&self, field: &str) -> usize {
         let path = format!("/proc/{}/status", self.child.id());
         let status = std::fs::read_to_string(path).expect("the node runs");
-        let line = status.lines().find(|line| line.starts_with(field)).expect("a memory figure");
+        let line = status.lines().find(|line| line.starts_with(field)).expect("the field exists");
         line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 1024
     }
 
@@ -202,8 +202,8 @@ impl Node {
         let timeout = Timespec { tv_sec: DEADLINE.as_secs() as i64, tv_nsec: 0 };
         let mut ends = [PollFd::new(&process, PollFlags::IN)];
         let count = poll(&mut ends, Some(&timeout)).expect("poll");
-        assert_eq!(count, 1, "the node does not end");
-        let status = self.child.wait().expect("it has ended");
+        assert_eq!(count, 1, "the node did not exit in time");
+        let status = self.child.wait().expect("the process has exited");
         self.exited = Some(status);
         status
     }
@@ -220,7 +220,7 @@ impl Drop for Node {
                 before
             }
         };
-        // Rust's panics end with 101.
+        // A Rust panic exits with 101.
         let crashed = status.is_some_and(|status| !matches!(status.code(), Some(0..=100)));
         if std::thread::panicking() || crashed {
             println!("the node printed:\n{}\n{}", self.stdout.so_far(), self.stderr.so_far());

@@ -1,4 +1,4 @@
-//! Collects what a process prints.
+//! Captures the output of a process.
 
 use std::io::{BufRead, BufReader, Read};
 use std::sync::{Arc, Condvar, Mutex};
@@ -9,13 +9,13 @@ use crate::wait::DEADLINE;
 /// The output of a process so far.
 #[derive(Default)]
 pub(crate) struct Output {
-    /// The lines, and whether the output has ended.
+    /// The lines, and whether EOF was reached.
     state: Mutex<(Vec<String>, bool)>,
     changed: Condvar,
 }
 
 impl Output {
-    /// Collects lines in a separate thread until the output ends.
+    /// Collects lines in a separate thread until EOF.
     pub(crate) fn collect(from: impl Read + Send + 'static) -> Arc<Output> {
         let output = Arc::new(Output::default());
         let shared = Arc::clone(&output);
@@ -30,7 +30,8 @@ impl Output {
         output
     }
 
-    /// Returns the first line that contains `part`, or as an error all lines if none does in time.
+    /// Returns the first line that contains `needle`. On timeout or EOF, returns all output as the
+    /// error.
     pub(crate) fn wait_for(&self, part: &str) -> Result<String, String> {
         let until = Instant::now() + DEADLINE;
         let mut state = self.state.lock().unwrap();
@@ -51,11 +52,11 @@ impl Output {
         self.state.lock().unwrap().0.join("\n")
     }
 
-    /// The whole output, once it has ended.
+    /// Waits for EOF and returns the whole output.
     pub(crate) fn all(&self) -> String {
         let state = self.state.lock().unwrap();
         let waited = self.changed.wait_timeout_while(state, DEADLINE, |state| !state.1).unwrap();
-        assert!(!waited.1.timed_out(), "an ended process still prints");
+        assert!(!waited.1.timed_out(), "the output is still open after the process exited");
         waited.0.0.join("\n")
     }
 }

@@ -4,11 +4,12 @@ use std::net::TcpListener;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A port that nobody uses. Below 32,768, so that the system gives it to no outgoing connection
-/// before the server takes it.
+/// Returns an unused port. It is below the ephemeral range (32,768), so the kernel cannot assign it
+/// to an outgoing connection before the server binds it.
 pub fn free_port() -> u16 {
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Programs that run at the same time begin at different ones, and several nodes take the next ports, too.
+    // Concurrent test processes start at different ports. The stride leaves space for a cluster,
+    // which also binds the following ports.
     let first = std::process::id().wrapping_mul(97);
     let ports = std::iter::repeat_with(|| {
         let port = first.wrapping_add(TRIED.fetch_add(1, Relaxed).wrapping_mul(41)) % 20_000;

@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use crate::wait::DEADLINE;
 
-/// A TCP connection with a deadline on every read and write.
+/// A TCP connection with a timeout on every read and write.
 pub struct Peer(TcpStream);
 
 impl Peer {
@@ -25,24 +25,24 @@ impl Peer {
 
     /// Sends all of these bytes.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.0.write_all(bytes).expect("the node takes bytes");
+        self.0.write_all(bytes).expect("the node accepts the bytes");
     }
 
-    /// Sends bytes that the node may refuse by closing the connection.
+    /// Sends bytes that the node may reject by closing the connection.
     pub fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.0.write_all(bytes)
     }
 
-    /// Stops sending but keeps reading.
+    /// Shuts down the write half; reading remains possible.
     pub fn shut_down_sending(&mut self) {
         self.0.shutdown(Shutdown::Write).expect("a connected socket");
     }
 
-    /// Sends bytes from a separate thread, then stops sending.
+    /// Sends bytes from a separate thread, then shuts down the write half.
     pub fn send_beside(&mut self, bytes: Vec<u8>) {
         let mut stream = self.0.try_clone().expect("a descriptor");
         std::thread::spawn(move || {
-            stream.write_all(&bytes).expect("the node takes bytes");
+            stream.write_all(&bytes).expect("the node accepts the bytes");
             stream.shutdown(Shutdown::Write).expect("a connected socket");
         });
     }
@@ -60,7 +60,7 @@ impl Peer {
         found
     }
 
-    /// Reads the next line without its end; empty if the node has closed the connection.
+    /// Reads the next line without its CRLF; empty if the node has closed the connection.
     pub fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -73,17 +73,17 @@ impl Peer {
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
-    /// Expects these bytes and then the end of the connection.
+    /// Expects these bytes, followed by the connection closing.
     pub fn expect_last(&mut self, expected: &[u8]) {
         let mut found = Vec::new();
-        // If the peer was still sending, the connection ends with a reset after the last bytes.
+        // If the client was still sending, the last bytes are followed by a reset.
         let end = self.0.read_to_end(&mut found);
         assert_eq!(found.escape_ascii().to_string(), expected.escape_ascii().to_string());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
         assert!(end.as_ref().err().is_none_or(reset), "{end:?}");
     }
 
-    /// Waits until the node closes the connection, and ignores what it sends before.
+    /// Waits until the node closes the connection, discarding any output.
     pub fn wait_for_end(&mut self) {
         let end = std::io::copy(&mut self.0, &mut std::io::sink());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;

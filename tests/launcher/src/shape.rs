@@ -1,9 +1,9 @@
-//! The shard counts and kernel interfaces on which a test runs.
+//! The shard counts and I/O drivers on which a test runs.
 
 use std::io::Write;
 use std::sync::OnceLock;
 
-/// How a node is started: number of shards and kernel interface.
+/// The shard count and I/O driver of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// The value of `--shards`.
@@ -13,33 +13,33 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// One shard on epoll, which every host has.
+    /// One shard on epoll, which every host supports.
     pub const PLAIN: Shape = Shape { shards: 1, driver: "epoll" };
 }
 
 /// Runs each test four times: with one and two shards, on io_uring and on epoll.
 #[macro_export]
-macro_rules! on_every_shape {
+macro_rules! on_every_topology {
     ($($test:ident,)+) => {
-        $crate::on_every_shape! { io_uring_1, "io_uring", 1, $($test,)+ }
-        $crate::on_every_shape! { io_uring_2, "io_uring", 2, $($test,)+ }
-        $crate::on_every_shape! { epoll_1, "epoll", 1, $($test,)+ }
-        $crate::on_every_shape! { epoll_2, "epoll", 2, $($test,)+ }
+        $crate::on_every_topology! { io_uring_1, "io_uring", 1, $($test,)+ }
+        $crate::on_every_topology! { io_uring_2, "io_uring", 2, $($test,)+ }
+        $crate::on_every_topology! { epoll_1, "epoll", 1, $($test,)+ }
+        $crate::on_every_topology! { epoll_2, "epoll", 2, $($test,)+ }
     };
     ($name:ident, $driver:literal, $shards:literal, $($test:ident,)+) => {
         mod $name {
             $(
                 #[test]
                 fn $test() {
-                    $crate::on($driver, $shards, super::$test);
+                    $crate::run_on($driver, $shards, super::$test);
                 }
             )+
         }
     };
 }
 
-/// Runs a test in one shape. If the host refuses io_uring, the test is skipped with a message.
-pub fn on(driver: &'static str, shards: usize, test: impl FnOnce(Shape)) {
+/// Runs a test on one topology. If the host forbids io_uring, the test is skipped with a message.
+pub fn run_on(driver: &'static str, shards: usize, test: impl FnOnce(Shape)) {
     if driver == "io_uring" && !io_uring_allowed() {
         return;
     }
@@ -59,7 +59,7 @@ pub fn io_uring_allowed() -> bool {
     println!("{line}");
     if let Some(path) = std::env::var_os("VELODROME_SKIPS") {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
-        writeln!(file.expect("the list of skips"), "{line}").expect("the list of skips");
+        writeln!(file.expect("the skip list opens"), "{line}").expect("the skip list is writable");
     }
     false
 }

@@ -1,4 +1,4 @@
-//! Requests that reach their keys through another node, blocking commands above all.
+//! Tests requests that are forwarded to another node, especially blocking commands.
 
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, Event as WireEvent};
@@ -12,7 +12,7 @@ use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
 
 #[test]
-fn commands_whose_key_is_not_their_first_argument_find_it_through_every_node() {
+fn commands_with_a_non_leading_key_are_routed_from_every_node() {
     each_seed("forwarded keys", 3, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let entry = "*1 *2 $3 1-0 *2 $1 f $1 v";
@@ -54,10 +54,11 @@ fn a_script_may_declare_keys_of_several_shards_of_one_node() {
     world.recover_and_check_copies();
 }
 
-/// The last acknowledgement of a quiet group may be a second old, and a second write must not take that for silence.
+/// The last acknowledgement of an idle group may be a second old. A second write must not conclude
+/// from it that the replicas are unreachable.
 #[test]
-fn writes_in_quick_succession_to_a_quiet_group_find_their_quorum() {
-    each_seed("quiet groups", 3, |seed| {
+fn back_to_back_writes_to_an_idle_group_reach_quorum() {
+    each_seed("idle groups", 3, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let (key, clients) = (world.key_at(0), [0; 2].map(|at| world.dial(at)));
         for quiet_ms in (940..1_000).step_by(4) {
@@ -72,12 +73,12 @@ fn writes_in_quick_succession_to_a_quiet_group_find_their_quorum() {
 }
 
 #[test]
-fn a_late_call_for_one_list_does_not_serve_a_pop_of_another() {
-    each_seed("late calls", 5, |seed| {
+fn late_wakeup_for_one_list_does_not_serve_a_pop_of_another() {
+    each_seed("late wakeups", 5, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let (jobs, empty) = (world.key_at(1), world.key_at(2));
         let (worker, pusher) = (world.dial(0), world.dial(1));
-        // The job comes at any moment around the first timeout.
+        // The job arrives at varying times around the first timeout.
         for delay_ms in (0..150).step_by(3) {
             world.send(worker, &format!("BLPOP {jobs} 0.08\nBLPOP {empty} 0.2"));
             world.pass(delay_ms);
@@ -96,8 +97,9 @@ fn blocked_clients_of_two_nodes_may_have_the_same_id() {
     let key = world.key_at(0);
     let workers = [1, 2].map(|at| world.dial(at));
     for worker in workers {
-        let shard = world.shards_of(worker.at).nth(worker.shard).expect("it has the client");
-        shard.session(worker.conn).expect("it is open").id = 77;
+        let shard =
+            world.shards_of(worker.at).nth(worker.shard).expect("the client's shard exists");
+        shard.session(worker.conn).expect("the connection is open").id = 77;
         world.send(worker, &format!("BLPOP {key} 0"));
         world.pass(200);
     }
@@ -109,7 +111,7 @@ fn blocked_clients_of_two_nodes_may_have_the_same_id() {
 }
 
 #[test]
-fn the_blocked_client_of_a_dead_node_keeps_no_element_from_the_next() {
+fn blocked_client_of_a_dead_node_consumes_no_element() {
     let mut world = World::<Historian>::formed(1);
     let key = world.key_at(0);
     let [dead, next] = [1, 0].map(|at| world.dial(at));
@@ -125,7 +127,7 @@ fn the_blocked_client_of_a_dead_node_keeps_no_element_from_the_next() {
 }
 
 #[test]
-fn a_client_stays_blocked_and_is_served_when_its_links_are_made_again() {
+fn blocked_client_is_served_after_links_reconnect() {
     each_seed("relinked waiters", 3, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let key = world.key_at(0);
@@ -140,10 +142,10 @@ fn a_client_stays_blocked_and_is_served_when_its_links_are_made_again() {
 }
 
 #[test]
-fn a_command_that_an_old_node_lacks_is_refused_before_it_is_sent() {
+fn command_unsupported_by_an_old_node_is_rejected_before_forwarding() {
     let mut world = World::<Historian>::with(1, false, PIECE_BYTES);
     (world.old, world.old_features) = (Some(1), Features::CLOCK);
-    world.run_until("the beginning", World::is_whole);
+    world.run_until("cluster formation", World::is_whole);
     world.pass(1_000);
     let (key, client) = (world.key_at(1), world.dial(0));
     let refusal = "-ERR 'rpush' needs a node that runs an older release";
@@ -155,11 +157,11 @@ fn a_command_that_an_old_node_lacks_is_refused_before_it_is_sent() {
 }
 
 #[test]
-fn a_command_of_a_later_release_gets_an_error_and_the_link_stays() {
+fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     let mut world = World::<Historian>::formed(1);
     let client = world.dial(0);
     let session = world.shards_of(0).nth(client.shard).and_then(|it| it.session(client.conn));
-    let caller = session.expect("it is open").caller();
+    let caller = session.expect("the connection is open").caller();
     let (mut parcel, mut args) = (Parcel::default(), ArgumentBuffer::default());
     args.push([&b"JSON.SET"[..], b"k"].into_iter());
     let args = parcel.args.push_received(args.all());
@@ -172,7 +174,7 @@ fn a_command_of_a_later_release_gets_an_error_and_the_link_stays() {
     let (at, shard, conn) = (end.member.node.0 as usize - 1, end.shard, end.conn);
     let mut frame = Vec::new();
     write_frame(&mut frame, shard as u16, 0, |out| parcel.write(out));
-    let turn = &mut world.nodes[at].as_mut().expect("it lives").shards.turns[shard];
+    let turn = &mut world.nodes[at].as_mut().expect("the node is running").shards.turns[shard];
     turn.wire.take(conn, usize::MAX);
     turn.wire.events.push_back(WireEvent::Received { conn, bytes: Chunk::copied(&frame) });
     turn.turn();

@@ -1,4 +1,4 @@
-//! Replicas that have less room than their primaries.
+//! Tests replicas that have less memory than their primaries.
 
 use velodrome_engine::{Limits, Policy};
 use velodrome_ring::cluster::group_of;
@@ -16,8 +16,8 @@ fn unequal(seed: u64, policy: Policy) -> World<Historian> {
             shard.engine.set_policy(policy);
             if at != SMALL {
                 let limits = Limits { memory_bytes_max: 48 << 20, ..*shard.engine.limits() };
-                shard.engine.set_limits(limits).expect("there are addresses for it");
-                // Keeps the siblings from taking it as spare.
+                shard.engine.set_limits(limits).expect("the address space is large enough");
+                // Stops the other shards from claiming this memory as spare.
                 shard.engine.effects_mut().memory.even_bytes = 48 << 20;
             }
         }
@@ -40,7 +40,7 @@ fn write(
     keys.into_iter().zip(codes).filter(|(_, code)| code.starts_with(':')).map(|it| it.0).collect()
 }
 
-/// How many nodes have each of these keys at least.
+/// Returns the lowest number of nodes that store any one of these keys.
 fn fewest_replicas(world: &mut World<Historian>, keys: &[String]) -> usize {
     let all: Vec<_> = (0..world.nodes.len()).map(|at| world.items(at)).collect();
     let count = |key: &String| {
@@ -51,14 +51,14 @@ fn fewest_replicas(world: &mut World<Historian>, keys: &[String]) -> usize {
 }
 
 #[test]
-fn primaries_refuse_before_a_replica_is_full_and_accept_again_after_a_flush() {
+fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
     each_seed("full replicas", 3, |seed| {
         let mut world = unequal(seed, Policy::NoEviction);
         let (client, mut stored) = (world.dial(0), Vec::new());
         for round in 0..60 {
             stored.extend(write(&mut world, client, &format!("k{round}"), 50, 4_000));
         }
-        assert!(stored.len() < 60 * 50, "nothing was refused");
+        assert!(stored.len() < 60 * 50, "no write was rejected");
         world.recover_and_check_copies();
         assert_eq!(fewest_replicas(&mut world, &stored), 3);
         assert_eq!(world.ask(client, "FLUSHALL"), "+OK");
@@ -81,10 +81,10 @@ fn primaries_evict_for_a_small_replica() {
     });
 }
 
-/// One burst brings more than the overdraft takes, before any primary has heard of the shortage.
+/// A single write exceeds the replica's overdraft before any primary is notified of the shortage.
 #[test]
-fn a_replica_declines_what_it_cannot_store_and_catches_up_when_it_can() {
-    each_seed("declined writes", 3, |seed| {
+fn replica_rejects_what_it_cannot_store_and_catches_up_later() {
+    each_seed("rejected writes", 3, |seed| {
         let mut world = unequal(seed, Policy::NoEviction);
         let client = world.dial(0);
         let is_replica = |world: &World<Historian>, tag: &String| {
@@ -109,13 +109,13 @@ fn a_replica_with_lower_limits_for_items_and_values_loses_nothing() {
     let mut world = unequal(1, Policy::NoEviction);
     for shard in world.shards_of(SMALL) {
         let limits = Limits { items_max: Some(20), value_len_max: 100, ..*shard.engine.limits() };
-        shard.engine.set_limits(limits).expect("they are possible");
+        shard.engine.set_limits(limits).expect("the limits are valid");
     }
     let (client, mut stored) = (world.dial(0), Vec::new());
     for round in 0..20 {
         stored.extend(write(&mut world, client, &format!("k{round}"), 20, 9_000));
     }
     world.recover_and_check_copies();
-    assert!(stored.len() < 20 * 20, "nothing was refused");
+    assert!(stored.len() < 20 * 20, "no write was rejected");
     assert_eq!(fewest_replicas(&mut world, &stored), 3);
 }

@@ -11,7 +11,7 @@ fn fill(world: &mut World<Historian>, client: Dialled) {
 }
 
 #[test]
-fn a_flush_that_says_ok_has_reached_the_keys_of_a_dead_node() {
+fn successful_flush_covers_the_keys_of_a_dead_node() {
     each_seed("flush in a failover", 5, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let client = world.dial(0);
@@ -26,7 +26,7 @@ fn a_flush_that_says_ok_has_reached_the_keys_of_a_dead_node() {
 }
 
 #[test]
-fn keys_are_counted_once_each_while_a_node_dies_and_gets_its_groups_back() {
+fn keys_are_counted_once_during_failover_and_failback() {
     each_seed("counts in migrations", 4, |seed| {
         let mut world = World::<Historian>::formed(seed);
         let client = world.dial(0);
@@ -44,6 +44,6 @@ fn keys_are_counted_once_each_while_a_node_dies_and_gets_its_groups_back() {
                 break;
             }
         }
-        assert!(complete > 5, "only {complete} requests were answered");
+        assert!(complete > 5, "only {complete} requests succeeded");
     });
 }

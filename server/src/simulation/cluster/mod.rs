@@ -1,8 +1,9 @@
-//! Simulates several nodes as one cluster, with everything that may happen to them.
+//! Simulates a cluster of several nodes under injected faults.
 //!
-//! The shards run their real turns. Links delay and cut, nodes pause and lose their memory, or come back with what
-//! their logs have. Raft is replaced by one list of changes that every node hears of sooner or later. At the end all
-//! replies must have a serial order, and all copies must be equal.
+//! The shards run their real turns. Links are delayed and partitioned. Nodes pause, crash and
+//! restart, either empty or from their append-only logs. Raft is replaced by a single list of
+//! changes that eventually reaches every node. At the end the history must be serializable and all
+//! replicas must be identical.
 
 mod forwarding;
 mod full_replicas;
@@ -46,20 +47,20 @@ const KEYS: usize = 3;
 const CLIENTS: usize = 4;
 const DEEDS: usize = 7;
 const CONTROL_MS: u64 = 100;
-/// Within this time a healthy cluster must answer everything and copy what is missing.
+/// Within this time a healthy cluster must reply to every request and resynchronise its replicas.
 const RECOVERY_MS: u64 = 60_000;
 
-/// A node's current life.
+/// The current incarnation of a node.
 pub(super) struct Node {
     member: Member,
     shards: Shards,
     paused_until_ms: u64,
-    /// What each shard will hear of the cluster, and when.
+    /// Cluster states still to be delivered to the shards, each with its delivery time.
     news: VecDeque<(u64, Arc<Cluster>)>,
     free_places: Vec<Vec<u32>>,
 }
 
-/// A link between two nodes: its two ends, and what is on its way to each.
+/// A link between two nodes: its two ends, and the bytes in flight to each.
 struct Link {
     ends: [End; 2],
     is_cut: bool,
@@ -72,7 +73,7 @@ struct End {
     arriving: VecDeque<(u64, Vec<u8>)>,
 }
 
-/// A connection that a test speaks for.
+/// A client connection driven directly by a test.
 #[derive(Clone, Copy)]
 struct Dialled {
     at: usize,
@@ -80,7 +81,7 @@ struct Dialled {
     conn: ConnId,
 }
 
-/// What a shard has logged, turn by turn.
+/// A shard's append-only log records, one entry per turn.
 type Turns = Vec<Vec<u8>>;
 
 pub(super) struct World<A> {
@@ -88,10 +89,10 @@ pub(super) struct World<A> {
     pub(super) now_ms: u64,
     generation: u32,
     pub(super) nodes: Vec<Option<Node>>,
-    /// When a dead node starts again.
+    /// When each dead node restarts.
     back_ms: Vec<u64>,
     links: Vec<Link>,
-    /// Pairs of nodes that do not hear each other.
+    /// Pairs of nodes that are partitioned from each other.
     pub(super) apart: Vec<(NodeId, NodeId)>,
     cluster: Cluster,
     planner: Planner,
@@ -101,20 +102,20 @@ pub(super) struct World<A> {
     delay_ms_max: u64,
     pub(super) troubles: bool,
     shard_count: usize,
-    /// What clients ask for; nothing if the nodes' setting will do.
+    /// The consistency level that clients request; `None` for the node's default.
     consistency: Option<Consistency>,
     seed: u64,
-    /// The log of each node, by shard; `None` if nodes have none.
+    /// The append-only log of each node, by shard; `None` if persistence is off.
     logs: Option<Vec<Vec<Turns>>>,
-    /// By how much all wall clocks have been set ahead.
+    /// Offset applied to all wall clocks.
     ahead_ms: i64,
-    /// A node of the release before.
+    /// The node that runs the previous release, if any.
     pub(super) old: Option<usize>,
-    /// What that node knows.
+    /// The features that `old_node` supports.
     old_features: Features,
-    /// From this length on, something is long for the others.
+    /// Links send payloads of at least this size in chunks.
     piece_bytes: usize,
-    /// Most bytes that a link takes at once.
+    /// The most bytes that a link transfers in one step.
     taken_bytes_max: usize,
 }
 
@@ -124,7 +125,7 @@ struct Historian {
     left: usize,
     awaited: Option<usize>,
     book: Rc<RefCell<Vec<Event>>>,
-    /// Each number is a field of a hash, beside a long one.
+    /// Stores each number in a hash field, next to a large padding field.
     in_hashes: bool,
 }
 
@@ -162,9 +163,9 @@ impl Actor for Historian {
     }
 
     fn hear(&mut self, answer: Answer, at: u64) {
-        let event = self.awaited.take().expect("an answer to a request");
+        let event = self.awaited.take().expect("a reply to a request");
         if let Answer::Error(text) = &answer {
-            // Nobody knows, so it counts as unheard.
+            // The outcome is unknown, so the operation is recorded as having no reply.
             assert!(
                 ["UNCERTAIN", "NOQUORUM", "TRYAGAIN", "CLUSTERDOWN", "ISOLATED"]
                     .iter()
@@ -185,7 +186,7 @@ impl Actor for Historian {
     }
 }
 
-/// In most worlds, even short values are long for a link.
+/// Most seeds get a tiny chunk size, so that even short values are chunked.
 fn piece_bytes_of(seed: u64) -> usize {
     [20, 200, PIECE_BYTES][seed as usize % 3]
 }
@@ -195,48 +196,48 @@ impl<A: Actor> World<A> {
         Self::with(seed, false, piece_bytes_of(seed))
     }
 
-    /// A world whose nodes have logs.
+    /// A cluster whose nodes have append-only logs.
     fn durable(seed: u64) -> Self {
         Self::with(seed, true, piece_bytes_of(seed))
     }
 
-    /// A world of this release's nodes, once every group has all its replicas.
+    /// A fully replicated cluster in which all nodes run the current release.
     fn formed(seed: u64) -> Self {
         let mut world = Self::with(seed, false, PIECE_BYTES);
         world.old = None;
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         world.pass(1_000);
         world
     }
 
     fn pass(&mut self, ms: u64) {
         let end_ms = self.now_ms + ms;
-        self.run_until("waiting", |world| world.now_ms >= end_ms);
+        self.run_until("the clock", |world| world.now_ms >= end_ms);
     }
 
-    /// The shards of a node that lives.
+    /// The shards of a running node.
     fn shards_of(&mut self, at: usize) -> impl Iterator<Item = &mut Shard> {
-        let node = self.nodes[at].as_mut().expect("it lives");
+        let node = self.nodes[at].as_mut().expect("the node is running");
         node.shards.turns.iter_mut().map(|turn| &mut turn.shard)
     }
 
-    /// Connects a client that the test speaks for.
+    /// Opens a connection that the test drives directly.
     fn dial(&mut self, at: usize) -> Dialled {
         let (shard, conn) = self.open(at, Profile::default());
         Dialled { at, shard, conn }
     }
 
     fn wire_of(&mut self, Dialled { at, shard, .. }: Dialled) -> &mut SimulatedWire {
-        &mut self.nodes[at].as_mut().expect("it lives").shards.turns[shard].wire
+        &mut self.nodes[at].as_mut().expect("the node is running").shards.turns[shard].wire
     }
 
-    /// Sends inline requests, one a line.
+    /// Sends inline requests, one per line.
     fn send(&mut self, client: Dialled, requests: &str) {
         let bytes = Chunk::copied(format!("{requests}\nECHO end\n").as_bytes());
         self.wire_of(client).events.push_back(WireEvent::Received { conn: client.conn, bytes });
     }
 
-    /// Waits for the replies to one `send`, and returns them with blanks in place of line ends.
+    /// Waits for the replies to one `send`, and returns them with CRLF replaced by spaces.
     fn replies(&mut self, client: Dialled) -> String {
         let (mut heard, end_ms) = (Vec::new(), self.now_ms + RECOVERY_MS);
         loop {
@@ -301,7 +302,7 @@ impl<A: Actor> World<A> {
         world
     }
 
-    /// Brings back what a node has logged.
+    /// Replays a node's append-only log.
     fn load(&mut self, at: usize) {
         let (Some(logs), Some(node)) = (&mut self.logs, &mut self.nodes[at]) else { return };
         logs[at].resize(self.shard_count, Turns::new());
@@ -312,8 +313,11 @@ impl<A: Actor> World<A> {
             for records in log {
                 let note = |note: &[u8]| standings.borrow_mut().extend(Noted::read(note));
                 for effect in log::effects(records, note) {
-                    let effect = effect.expect("it was written here");
-                    shard.engine.load(&effect, self.now_ms).expect("there was room before");
+                    let effect = effect.expect("the record is valid");
+                    shard
+                        .engine
+                        .load(&effect, self.now_ms)
+                        .expect("the data fitted before the restart");
                 }
             }
             shard.copies.returned = standings.into_inner();
@@ -322,7 +326,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// All nodes lose power. Their logs are complete.
+    /// Cuts power to all nodes. Their append-only logs stay complete.
     fn black_out(&mut self) {
         for at in 0..self.nodes.len() {
             self.nodes[at] = None;
@@ -330,7 +334,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Starts a node without any memory, except what its log has.
+    /// Starts a new incarnation of a node, with no state but its append-only log.
     fn start(&mut self, at: usize) {
         let Self { shard_count: shards, ahead_ms, .. } = *self;
         let weather = Weather { shards, ahead_ms, ..Weather::default() };
@@ -374,7 +378,7 @@ impl<A: Actor> World<A> {
         apart.count() >= others
     }
 
-    /// What Raft's leader and its planner do.
+    /// Stands in for the Raft leader: detects failures and runs the planner.
     fn control(&mut self) {
         for at in 0..self.nodes.len() {
             let id = NodeId(at as u64 + 1);
@@ -396,7 +400,7 @@ impl<A: Actor> World<A> {
         self.link_up();
     }
 
-    /// Connects all nodes that can hear each other.
+    /// Links every pair of nodes that is not partitioned.
     fn link_up(&mut self) {
         for one in 0..self.nodes.len() {
             for other in one + 1..self.nodes.len() {
@@ -425,8 +429,8 @@ impl<A: Actor> World<A> {
         };
         let ends = [(one, members[1]), (other, members[0])].map(|(at, peer)| {
             self.generation += 1;
-            let node = self.nodes[at].as_mut().expect("it lives");
-            let place = node.free_places[number].pop().expect("room for links");
+            let node = self.nodes[at].as_mut().expect("the node is running");
+            let place = node.free_places[number].pop().expect("a free connection index");
             let conn = ConnId::new(self.generation, place);
             let turn = &mut node.shards.turns[number];
             turn.wire.open(conn);
@@ -441,7 +445,7 @@ impl<A: Actor> World<A> {
         self.nodes[at].as_ref().filter(|node| node.member == member).map(|_| at)
     }
 
-    /// Moves bytes along the links, and ends those that were closed or cut.
+    /// Moves bytes along the links, and closes those whose peer has died.
     fn carry(&mut self) {
         for at in 0..self.links.len() {
             let members = [self.links[at].ends[0].member, self.links[at].ends[1].member];
@@ -450,7 +454,9 @@ impl<A: Actor> World<A> {
                 let Some(node) = nodes[from] else { continue };
                 let End { shard, conn, .. } = self.links[at].ends[from];
                 let wire =
-                    &mut self.nodes[node].as_mut().expect("it lives").shards.turns[shard].wire;
+                    &mut self.nodes[node].as_mut().expect("the node is running").shards.turns
+                        [shard]
+                        .wire;
                 let bytes = wire.take(conn, self.rng.random_range(1..=self.taken_bytes_max));
                 if !bytes.is_empty() {
                     let delay_ms = self.rng.random_range(0..=self.delay_ms_max);
@@ -466,9 +472,11 @@ impl<A: Actor> World<A> {
                 let Some(node) = nodes[end] else { continue };
                 let End { shard, conn, ref mut arriving, .. } = self.links[at].ends[end];
                 let wire =
-                    &mut self.nodes[node].as_mut().expect("it lives").shards.turns[shard].wire;
+                    &mut self.nodes[node].as_mut().expect("the node is running").shards.turns
+                        [shard]
+                        .wire;
                 while arriving.front().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
-                    let (_, bytes) = arriving.pop_front().expect("it is there");
+                    let (_, bytes) = arriving.pop_front().expect("it exists");
                     if wire.reads(conn) {
                         let bytes = Chunk::copied(&bytes);
                         wire.events.push_back(WireEvent::Received { conn, bytes });
@@ -482,13 +490,13 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Reports ended links to their shards. The other end hears of it too.
+    /// Reports closed links to the shards at both ends.
     fn reap(&mut self) {
         for at in 0..self.links.len() {
             for end in 0..2 {
                 let End { member, shard, conn, .. } = self.links[at].ends[end];
                 let Some(node) = self.node_of(member) else { continue };
-                let node = self.nodes[node].as_mut().expect("it lives");
+                let node = self.nodes[node].as_mut().expect("the node is running");
                 let wire = &mut node.shards.turns[shard].wire;
                 if wire.reap(conn) {
                     wire.events.push_back(WireEvent::Closed { conn });
@@ -518,12 +526,12 @@ impl<A: Actor> World<A> {
             return;
         }
         while node.news.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
-            let (_, cluster) = node.news.pop_front().expect("it is there");
+            let (_, cluster) = node.news.pop_front().expect("it exists");
             for shard in 0..self.shard_count as u16 {
                 let news = control::News::Cluster { cluster: cluster.clone(), me: node.member };
                 assert!(
                     node.shards.mailboxes.tell(shard, News::Control(news)).is_ok(),
-                    "few news wait"
+                    "the mailbox has capacity"
                 );
             }
         }
@@ -548,7 +556,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Lets time go on by a millisecond or a few.
+    /// Advances time by up to 2 ms and runs everything that is due.
     fn step(&mut self) {
         self.now_ms += self.rng.random_range(0..3);
         if self.now_ms.is_multiple_of(CONTROL_MS) {
@@ -563,7 +571,7 @@ impl<A: Actor> World<A> {
             }
         }
         while self.commits.front().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
-            let (_, change) = self.commits.pop_front().expect("it is there");
+            let (_, change) = self.commits.pop_front().expect("it exists");
             self.commit(change);
         }
         self.carry();
@@ -592,7 +600,7 @@ impl<A: Actor> World<A> {
         };
         let wire = &mut host.shards.turns[client.shard].wire;
         if client.line == Line::Open && !wire.has(client.conn) {
-            // The node has started again since.
+            // The node has restarted since the client connected.
             client.line = Line::Cut;
             client.cut(at_ms);
         }
@@ -613,7 +621,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Connects a client to any node that lives.
+    /// Reconnects a client to a random node, if that node is running.
     fn connect_again(&mut self, number: usize) {
         let at = self.rng.random_range(0..self.nodes.len());
         if self.nodes[at].is_some() && !self.clients[number].1.done {
@@ -623,7 +631,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Connects a client to any node.
+    /// Connects a client to a random node.
     pub(super) fn connect(&mut self, actor: A) {
         let at = self.rng.random_range(0..self.nodes.len());
         let (shard, conn) = self.open(at, Profile::default());
@@ -633,13 +641,13 @@ impl<A: Actor> World<A> {
     fn open(&mut self, at: usize, profile: Profile) -> (usize, ConnId) {
         let shard = self.rng.random_range(0..self.shard_count);
         self.generation += 1;
-        let node = self.nodes[at].as_mut().expect("it lives");
-        let place = node.free_places[shard].pop().expect("room for clients");
+        let node = self.nodes[at].as_mut().expect("the node is running");
+        let place = node.free_places[shard].pop().expect("a free connection index");
         let conn = ConnId::new(self.generation, place);
         let turn = &mut node.shards.turns[shard];
         turn.wire.open(conn);
         turn.shard.open(conn, profile, Scope::Cluster);
-        let session = turn.shard.session(conn).expect("it is open");
+        let session = turn.shard.session(conn).expect("the connection is open");
         session.consistency = self.consistency;
         (shard, conn)
     }
@@ -656,7 +664,7 @@ impl<A: Actor> World<A> {
         self.exchange_over(at, line, requests, expected);
     }
 
-    /// The same over a connection to one of the node's shards.
+    /// Like `exchange`, over an existing connection to one of the node's shards.
     fn exchange_over(
         &mut self,
         at: usize,
@@ -667,7 +675,7 @@ impl<A: Actor> World<A> {
         let (mut heard, end_ms) = (Vec::new(), self.now_ms + RECOVERY_MS);
         let mut unsent = Some(Chunk::copied(requests.as_bytes()));
         while heard.len() < expected.len() && self.now_ms < end_ms {
-            let node = self.nodes[at].as_mut().expect("it lives");
+            let node = self.nodes[at].as_mut().expect("the node is running");
             let wire = &mut node.shards.turns[shard].wire;
             wire.events.extend(unsent.take().map(|bytes| WireEvent::Received { conn, bytes }));
             heard.extend(wire.take(conn, usize::MAX));
@@ -684,7 +692,7 @@ impl<A: Actor> World<A> {
                 self.nodes[at] = None;
                 self.back_ms[at] = self.now_ms + self.rng.random_range(1..2_000);
                 for log in self.logs.iter_mut().flat_map(|logs| &mut logs[at]) {
-                    // The last turns were not on the disk, or nothing ever was.
+                    // The last turns, or all of them, never reached the disk.
                     let lost = [0, 1, 3, usize::MAX][self.rng.random_range(0..4)];
                     log.truncate(log.len().saturating_sub(lost));
                 }
@@ -705,7 +713,7 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// Writes survive as long as no majority of a group's copies loses its memory together.
+    /// Writes survive only while no majority of a group's replicas loses its state at once.
     fn can_lose(&self, at: usize) -> bool {
         let Some(node) = &self.nodes[at] else { return false };
         (0..).zip(&self.cluster.groups).all(|(number, group)| {
@@ -722,23 +730,23 @@ impl<A: Actor> World<A> {
         })
     }
 
-    /// Lets all clients do their work. For so long nodes have troubles.
+    /// Runs all clients to completion, injecting faults for the first `ms` milliseconds.
     pub(super) fn work_amid_troubles(&mut self, ms: u64) {
         let are_done = |world: &Self| world.clients.iter().all(|(_, client)| client.done);
         let end_ms = self.now_ms + ms;
         self.troubles = true;
-        self.run_until("the work", |world| world.now_ms >= end_ms || are_done(world));
+        self.run_until("the fault phase", |world| world.now_ms >= end_ms || are_done(world));
         self.troubles = false;
         self.apart.clear();
-        self.run_until("the rest", are_done);
+        self.run_until("the clients to finish", are_done);
     }
 
-    /// Runs until `done`, or fails.
+    /// Runs until `done` returns true; panics after `RECOVERY_MS`.
     pub(super) fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         let end_ms = self.now_ms + RECOVERY_MS;
         while !done(self) {
             self.step();
-            assert!(self.now_ms < end_ms, "{what} takes too long: {}", self.state());
+            assert!(self.now_ms < end_ms, "timed out waiting for {what}: {}", self.state());
         }
     }
 
@@ -767,21 +775,23 @@ impl<A: Actor> World<A> {
         }
     }
 
-    /// How long the items of a node have to live.
+    /// The remaining TTL of each item on a node.
     fn lives_ms(&self, at: usize) -> BTreeMap<Vec<u8>, u64> {
         let mut lives_ms = BTreeMap::new();
-        for Turn { shard, .. } in &self.nodes[at].as_ref().expect("it lives").shards.turns {
+        for Turn { shard, .. } in
+            &self.nodes[at].as_ref().expect("the node is running").shards.turns
+        {
             let (now_ms, slots) = (shard.moment.now_ms, 0..SLOT_COUNT as u16);
             let rest = shard.engine.export_range(slots, 0, usize::MAX, now_ms, &mut |key, item| {
-                let deadline_ms = item.deadline_ms.expect("all have one").get();
+                let deadline_ms = item.deadline_ms.expect("every item has a TTL").get();
                 lives_ms.insert(key.bytes.to_vec(), deadline_ms - now_ms);
             });
-            assert_eq!(rest, None, "there are few");
+            assert_eq!(rest, None, "one export covers all items");
         }
         lives_ms
     }
 
-    /// Whether every group has all its copies, and nothing is moving.
+    /// Whether every group has a primary and three running replicas.
     pub(super) fn is_whole(&self) -> bool {
         self.cluster.groups.iter().all(|group| {
             let configuration = &group.configuration;
@@ -791,21 +801,21 @@ impl<A: Actor> World<A> {
         })
     }
 
-    /// The items of a node's copies.
+    /// The items of all replicas on a node.
     pub(super) fn items(&mut self, at: usize) -> Items {
-        items(&mut self.nodes[at].as_mut().expect("it lives").shards.turns)
+        items(&mut self.nodes[at].as_mut().expect("the node is running").shards.turns)
     }
 
-    /// After the troubles, all copies must become equal.
+    /// Waits for recovery, then checks that all replicas are identical.
     pub(super) fn recover_and_check_copies(&mut self) {
         self.run_until("recovery", World::is_whole);
-        // With tiny pieces, one copy may be many seconds behind the majority.
-        self.run_until("the last pieces", |world| {
+        // With tiny chunks, one replica may lag many seconds behind the majority.
+        self.run_until("the last chunks", |world| {
             let mut turns = world.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
             turns.all(|turn| turn.shard.links.lanes_bytes == 0)
         });
         let settled_ms = self.now_ms + 3_000;
-        self.run_until("settling", |world| world.now_ms >= settled_ms);
+        self.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
         self.check_copies();
     }
 
@@ -820,7 +830,7 @@ impl<A: Actor> World<A> {
             };
             let first = of(&copies[0]);
             for copy in &copies[1..] {
-                assert_eq!(first, of(copy), "copies of group {group} differ: {copies:?}");
+                assert_eq!(first, of(copy), "replicas of group {group} differ: {copies:?}");
             }
         }
     }
@@ -854,10 +864,10 @@ fn run(seed: u64, consistency: Option<Consistency>) -> bool {
 
 fn run_in(mut world: World<Historian>) -> bool {
     if world.old.is_some() && world.consistency.is_none() {
-        // The release before gives no leases.
+        // The previous release grants no leases.
         world.consistency = Some(Consistency::Quorum);
     }
-    world.run_until("the beginning", World::is_whole);
+    world.run_until("cluster formation", World::is_whole);
     let keys: Vec<String> = (0..KEYS).map(|key| format!("key:{key}")).collect();
     let book = Rc::new(RefCell::new(Vec::new()));
     let in_hashes = world.seed % 2 == 1;
@@ -868,30 +878,30 @@ fn run_in(mut world: World<Historian>) -> bool {
     world.troubles = true;
     if world.logs.is_some() {
         let blackout_ms = world.now_ms + world.rng.random_range(100..2_000);
-        world.run_until("a blackout", |world| world.now_ms >= blackout_ms);
+        world.run_until("the power loss", |world| world.now_ms >= blackout_ms);
         world.black_out();
-        // Before all are back, nobody else has what a node may lose.
+        // Until all nodes are back, a further crash could lose the only replica of a write.
         (world.troubles, world.apart) = (false, Vec::new());
-        world.run_until("the return", World::is_whole);
+        world.run_until("the restart", World::is_whole);
         world.troubles = true;
     }
     world.work_amid_troubles(6_000);
     world.recover_and_check_copies();
     let book = book.borrow();
-    assert!(book.iter().any(|event| event.heard.is_some()), "nobody was served");
+    assert!(book.iter().any(|event| event.heard.is_some()), "no request got a reply");
     is_serializable(&book, KEYS)
 }
 
 #[test]
-fn replies_have_a_serial_order_whatever_happens_to_the_nodes() {
+fn history_is_serializable_under_faults() {
     each_seed("cluster", 100, |seed| {
         assert!(run(seed, None), "no serial order explains the replies");
     });
 }
 
 #[test]
-fn replies_have_a_serial_order_even_after_a_blackout() {
-    each_seed("blackout", 60, |seed| {
+fn history_is_serializable_after_total_power_loss() {
+    each_seed("power loss", 60, |seed| {
         let world = World::durable(seed);
         assert!(run_in(world), "no serial order explains the replies");
     });
@@ -901,7 +911,7 @@ fn replies_have_a_serial_order_even_after_a_blackout() {
 fn every_protocol_reaches_the_keys_of_all_nodes() {
     each_seed("protocols", 5, |seed| {
         let mut world = World::<Historian>::new(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let all = |each: &dyn Fn(u32) -> String| (0..50).map(each).collect::<String>();
         let sets = all(&|key| format!("set key:{key} 0 0 2\r\n{key:02}\r\n"));
         world.exchange(0, true, &sets, &"STORED\r\n".repeat(50));
@@ -915,12 +925,12 @@ fn every_protocol_reaches_the_keys_of_all_nodes() {
     });
 }
 
-/// A client of the first node sets a long value on the second one, while links take few bytes at a time. Returns how
-/// many short requests for that node are answered meanwhile.
+/// A client of the first node writes a large value to the second over slow links. Returns how many
+/// small requests to that node complete in the meantime.
 fn answered_beside_a_long_value(seed: u64, old: Option<usize>) -> usize {
     let mut world = World::<Historian>::with(seed, false, 4_000);
     (world.old, world.delay_ms_max) = (old, 1);
-    world.run_until("the beginning", World::is_whole);
+    world.run_until("cluster formation", World::is_whole);
     world.taken_bytes_max = 4_000;
     let is_there = |key: &String| {
         let group = group_of(velodrome_ring::slot(key.as_bytes()));
@@ -937,7 +947,7 @@ fn answered_beside_a_long_value(seed: u64, old: Option<usize>) -> usize {
     let (mut requests, mut answered) = (vec![(setter, set), (getter, get.clone().into())], 0);
     let end_ms = world.now_ms + RECOVERY_MS;
     while world.now_ms < end_ms {
-        let node = world.nodes[0].as_mut().expect("it lives");
+        let node = world.nodes[0].as_mut().expect("the node is running");
         let wire = &mut node.shards.turns[shard].wire;
         for (conn, bytes) in requests.drain(..) {
             let bytes = Chunk::copied(&bytes);
@@ -954,28 +964,28 @@ fn answered_beside_a_long_value(seed: u64, old: Option<usize>) -> usize {
         }
         world.step();
     }
-    panic!("the value does not arrive");
+    panic!("the value did not arrive");
 }
 
 #[test]
-fn short_requests_do_not_wait_for_long_values() {
-    each_seed("long values", 5, |seed| {
+fn small_requests_do_not_wait_for_large_values() {
+    each_seed("large values", 5, |seed| {
         let answered = answered_beside_a_long_value(seed, None);
-        println!("{answered} answered meanwhile");
+        println!("{answered} replies in the meantime");
         assert!(answered >= 3);
     });
 }
 
-/// It would end its links if it got pieces.
+/// The previous release would close a link on which it received chunks.
 #[test]
-fn the_release_before_gets_long_values_whole() {
-    each_seed("long values, old node", 5, |seed| {
-        println!("{} answered meanwhile", answered_beside_a_long_value(seed, Some(1)));
+fn previous_release_gets_large_values_unchunked() {
+    each_seed("large values, old node", 5, |seed| {
+        println!("{} replies in the meantime", answered_beside_a_long_value(seed, Some(1)));
     });
 }
 
 #[test]
-fn pieces_that_make_no_sense_end_their_link() {
+fn malformed_chunks_close_their_link() {
     let frame = |to: u16, bytes: &[u8]| {
         let (len, to) = ((bytes.len() as u32).to_le_bytes(), to.to_le_bytes());
         [&len[..], &to, &[0; 2], bytes].concat()
@@ -990,30 +1000,31 @@ fn pieces_that_make_no_sense_end_their_link() {
     for bytes in nonsense {
         world.run_until("a link", |world| world.is_whole() && !world.links[0].is_cut);
         let End { member, shard, conn, .. } = world.links[0].ends[0];
-        let node = world.node_of(member).expect("it lives");
+        let node = world.node_of(member).expect("the node is running");
         let bytes = Chunk::copied(&bytes);
         let event = WireEvent::Received { conn, bytes };
-        world.nodes[node].as_mut().expect("it lives").shards.turns[shard]
+        world.nodes[node].as_mut().expect("the node is running").shards.turns[shard]
             .wire
             .events
             .push_back(event);
         world.turn(node, shard);
-        let wire = &world.nodes[node].as_ref().expect("it lives").shards.turns[shard].wire;
+        let wire =
+            &world.nodes[node].as_ref().expect("the node is running").shards.turns[shard].wire;
         assert!(!wire.reads(conn));
     }
 }
 
 #[test]
-fn copies_live_as_long_as_their_primaries_whatever_the_clocks_do() {
+fn replica_ttls_match_the_primary_across_clock_steps() {
     const HOUR_MS: i64 = 3_600_000;
     each_seed("clocks", 5, |seed| {
         let mut world = World::<Historian>::new(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let mut expected = BTreeMap::new();
         for (round, ahead_ms) in [0, HOUR_MS, -HOUR_MS, 0].into_iter().enumerate() {
             world.set_clocks(ahead_ms);
             let stepped_ms = world.now_ms + 500;
-            world.run_until("a look at the clocks", |world| world.now_ms >= stepped_ms);
+            world.run_until("the next clock check", |world| world.now_ms >= stepped_ms);
             let wall_ms = START_MS.saturating_add_signed(ahead_ms) + world.now_ms;
             let at = wall_ms / 1000 * 1000 + 7_200_000;
             let node = round % world.nodes.len();
@@ -1022,11 +1033,11 @@ fn copies_live_as_long_as_their_primaries_whatever_the_clocks_do() {
             world.exchange(node, false, &(set + &tell), &format!("+OK\r\n+OK\r\n:{at}\r\n"));
             expected.insert(format!("a{round}").into_bytes(), world.now_ms + 5_000_000);
             expected.insert(format!("b{round}").into_bytes(), world.now_ms + at - wall_ms);
-            // The next life of this node begins with today's wall clock.
+            // The next incarnation of this node starts from the stepped wall clock.
             world.nodes[node] = None;
-            world.run_until("another life", World::is_whole);
+            world.run_until("the restart", World::is_whole);
             let copied_ms = world.now_ms + 3_000;
-            world.run_until("copying", |world| world.now_ms >= copied_ms);
+            world.run_until("replication", |world| world.now_ms >= copied_ms);
             let lives: Vec<_> = (0..world.nodes.len()).map(|at| world.lives_ms(at)).collect();
             for (key, end_ms) in &expected {
                 let copies: Vec<u64> = lives.iter().filter_map(|it| it.get(key).copied()).collect();
@@ -1042,28 +1053,28 @@ fn copies_live_as_long_as_their_primaries_whatever_the_clocks_do() {
     });
 }
 
-/// After a power cut, machines may serve for a while before they know what time it is.
+/// After a power loss, machines may serve for a while before their clocks are synchronised.
 #[test]
-fn what_nodes_load_before_their_clocks_are_set_lives_no_longer_than_it_should() {
-    each_seed("first clocks", 5, |seed| {
+fn ttls_loaded_before_clock_synchronisation_are_not_extended() {
+    each_seed("unsynchronised clocks", 5, |seed| {
         let mut world = World::<Historian>::durable(seed);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         world.exchange(0, false, "SET old 1 PX 5000000\r\n", "+OK\r\n");
         let old_ms = world.now_ms + 5_000_000;
         let saved_ms = world.now_ms + 3_000;
-        world.run_until("copying", |world| world.now_ms >= saved_ms);
+        world.run_until("replication", |world| world.now_ms >= saved_ms);
         world.black_out();
-        // One node has lost its disk, so it gets copies of what the others have loaded.
-        world.logs.as_mut().expect("they have logs")[2].clear();
+        // One node has lost its disk, so it resynchronises from what the others have loaded.
+        world.logs.as_mut().expect("persistence is on")[2].clear();
         world.set_clocks(60_000 - START_MS as i64);
-        world.run_until("the return", World::is_whole);
+        world.run_until("the restart", World::is_whole);
         world.exchange(1, false, "SET new 1 PX 5000000\r\n", "+OK\r\n");
         let new_ms = world.now_ms + 5_000_000;
         let copied_ms = world.now_ms + 3_000;
-        world.run_until("copying", |world| world.now_ms >= copied_ms);
+        world.run_until("replication", |world| world.now_ms >= copied_ms);
         world.set_clocks(0);
         let settled_ms = world.now_ms + 3_000;
-        world.run_until("settling", |world| world.now_ms >= settled_ms);
+        world.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
         for (key, end_ms) in [(&b"old"[..], old_ms), (b"new", new_ms)] {
             let lives = (0..world.nodes.len()).map(|at| world.lives_ms(at).get(key).copied());
             let lives: Vec<u64> = lives.flatten().collect();
@@ -1075,14 +1086,15 @@ fn what_nodes_load_before_their_clocks_are_set_lives_no_longer_than_it_should() 
     });
 }
 
-/// A node may evict its own items to make room for copies, and their other copies must hear of that.
+/// A node may evict items of which it is the primary to free memory for replicated writes. Those
+/// evictions must be replicated too.
 #[test]
-fn copies_forget_what_their_primaries_evict() {
+fn evictions_are_replicated() {
     const ROUNDS: usize = 500;
     const TOGETHER: usize = 30;
     each_seed("evictions", 1, |seed| {
         let mut world = World::<Historian>::with(seed, false, PIECE_BYTES);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let (value, line) = ("v".repeat(100), world.open(0, Profile::default()));
         for round in 0..ROUNDS {
             let set = |number: usize| format!("SET {round}:{number} {value}\r\n");
@@ -1090,7 +1102,7 @@ fn copies_forget_what_their_primaries_evict() {
             world.exchange_over(0, line, &sets, &"+OK\r\n".repeat(TOGETHER));
         }
         let settled_ms = world.now_ms + 5_000;
-        world.run_until("settling", |world| world.now_ms >= settled_ms);
+        world.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
         world.check_copies();
         let items: usize = (0..world.nodes.len()).map(|at| world.items(at).len()).sum();
         assert!(items < 3 * ROUNDS * TOGETHER, "some were evicted");
@@ -1098,11 +1110,11 @@ fn copies_forget_what_their_primaries_evict() {
 }
 
 #[test]
-fn a_copy_nearby_answers_while_the_primary_sleeps() {
+fn local_replica_serves_reads_while_the_primary_is_paused() {
     let mut world = World::<Historian>::with(1, false, PIECE_BYTES);
     world.consistency = Some(Consistency::One);
-    world.run_until("the beginning", World::is_whole);
-    let node = world.nodes[0].as_mut().expect("it lives");
+    world.run_until("cluster formation", World::is_whole);
+    let node = world.nodes[0].as_mut().expect("the node is running");
     let turns = node.shards.turns.iter_mut();
     turns.for_each(|turn| turn.shard.config.read_preference = ReadPreference::Nearest);
     let has_copy = |group: u16| {
@@ -1114,19 +1126,19 @@ fn a_copy_nearby_answers_while_the_primary_sleeps() {
     let key = key.expect("there are many keys");
     world.exchange(1, false, &format!("SET {key} 1\r\n"), "+OK\r\n");
     let copied_ms = world.now_ms + 500;
-    world.run_until("copying", |world| world.now_ms >= copied_ms);
+    world.run_until("replication", |world| world.now_ms >= copied_ms);
     let now_ms = world.now_ms;
     world.nodes.iter_mut().skip(1).flatten().for_each(|it| it.paused_until_ms = now_ms + 500);
     world.exchange(0, false, &format!("GET {key}\r\n"), "$1\r\n1\r\n");
-    assert!(world.now_ms < now_ms + 500, "nobody else was awake");
+    assert!(world.now_ms < now_ms + 500, "the read waited for a paused node");
 }
 
-/// Whole collections go to copies that begin anew, and what changes meanwhile is not lost.
+/// A full resynchronisation transfers whole collections, and loses no concurrent change.
 #[test]
-fn long_collections_are_copied_slice_by_slice() {
-    each_seed("long collections", 5, |seed| {
+fn large_collections_are_replicated_in_slices() {
+    each_seed("large collections", 5, |seed| {
         let mut world = World::<Historian>::with(seed, false, 1_000);
-        world.run_until("the beginning", World::is_whole);
+        world.run_until("cluster formation", World::is_whole);
         let members = |range: std::ops::Range<u32>, each: &dyn Fn(u32) -> String| {
             range.map(each).collect::<String>()
         };
@@ -1143,7 +1155,7 @@ fn long_collections_are_copied_slice_by_slice() {
         for node in 0..world.nodes.len() {
             world.nodes[node] = None;
             let other = (node + 1) % world.nodes.len();
-            world.run_until("other primaries", |world| {
+            world.run_until("failover", |world| {
                 let mut groups = world.cluster.groups.iter();
                 groups.all(|it| {
                     it.configuration.primary.is_some_and(|it| world.node_of(it).is_some())
@@ -1157,24 +1169,24 @@ fn long_collections_are_copied_slice_by_slice() {
                 let replies = format!(":10\r\n${}\r\n{last}\r\n", last.len());
                 world.exchange(other, false, &changes, &replies);
             }
-            world.run_until("another life", World::is_whole);
+            world.run_until("the restart", World::is_whole);
         }
         let settled_ms = world.now_ms + 3_000;
-        world.run_until("settling", |world| world.now_ms >= settled_ms);
+        world.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
         world.check_copies();
         let lens =
             format!(":{}\r\n:{}\r\n", 900 + 200 * world.nodes.len(), 900 - 20 * world.nodes.len());
         world.exchange(0, false, "ZCARD sorted\r\nLLEN {k}list\r\n", &lens);
         let shards = world.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
         let sliced: u64 = shards.map(|turn| turn.shard.links.sliced).sum();
-        assert!(sliced > 0 || world.old.is_some(), "nothing was long");
+        assert!(sliced > 0 || world.old.is_some(), "no collection was sliced");
     });
 }
 
-/// What only the primary has confirmed gets lost at times. If this went unnoticed, the test above would
-/// prove nothing.
+/// Writes acknowledged by the primary alone are sometimes lost. If the checker missed that, the
+/// serializability tests would prove nothing.
 #[test]
-fn lost_writes_are_found_out() {
+fn checker_detects_lost_writes() {
     let found = (0..400).find(|seed| !run(*seed, Some(Consistency::One)));
     println!("the first lost write is that of seed {found:?}");
     assert!(found.is_some());

@@ -1,7 +1,7 @@
-//! Tests starting and stopping.
+//! Tests startup and shutdown.
 //!
-//! A node that cannot start explains why in one line on standard error and exits with 1. A node
-//! that is asked to stop answers the requests it has received, and exits with 0.
+//! A node that cannot start explains why in one line on standard error and exits with 1. On
+//! shutdown a node replies to the requests it has received and exits with 0.
 
 use std::net::{Ipv6Addr, TcpListener, TcpStream};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -11,14 +11,14 @@ use rustix::process::Signal;
 use velodrome_launcher::raw::{Peer, bulk, request};
 use velodrome_launcher::{
     Node, Shape, binary, binary_after, binary_without, connect, eventually, free_port, info,
-    on_every_shape, say,
+    on_every_topology, say,
 };
 
-on_every_shape! {
+on_every_topology! {
     signals_stop_a_node,
-    what_was_asked_is_answered_before_the_end,
-    clients_that_wait_do_not_keep_a_node,
-    a_client_stops_the_node,
+    received_requests_get_replies_before_shutdown,
+    waiting_clients_do_not_delay_shutdown,
+    shutdown_command_stops_the_node,
 }
 
 fn signals_stop_a_node(shape: Shape) {
@@ -39,7 +39,7 @@ fn signals_stop_a_node(shape: Shape) {
     }
 }
 
-fn what_was_asked_is_answered_before_the_end(shape: Shape) {
+fn received_requests_get_replies_before_shutdown(shape: Shape) {
     let mut node = Node::start(shape, &[]);
     let value = vec![b'v'; 8 << 20];
     let mut witness = node.connect();
@@ -68,7 +68,7 @@ fn what_was_asked_is_answered_before_the_end(shape: Shape) {
     assert!(say(&mut witness, "PING").starts_with("broken"));
 }
 
-fn clients_that_wait_do_not_keep_a_node(shape: Shape) {
+fn waiting_clients_do_not_delay_shutdown(shape: Shape) {
     let mut node = Node::start(shape, &[]);
     let mut inside = Peer::connect(node.address());
     inside.send(b"WATCH a b c\r\nMULTI\r\nSET a 1\r\n");
@@ -90,7 +90,7 @@ fn clients_that_wait_do_not_keep_a_node(shape: Shape) {
     assert_eq!((ended.code, &*ended.stderr), (Some(0), ""), "{ended:?}");
 }
 
-fn a_client_stops_the_node(shape: Shape) {
+fn shutdown_command_stops_the_node(shape: Shape) {
     for words in ["SHUTDOWN", "SHUTDOWN NOSAVE"] {
         let mut node = Node::start(shape, &[]);
         let mut other = Peer::connect(node.address());
@@ -104,7 +104,7 @@ fn a_client_stops_the_node(shape: Shape) {
 }
 
 #[test]
-fn a_port_that_is_taken() {
+fn port_in_use_fails_startup() {
     let taken = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
     let port = taken.local_addr().expect("a bound socket").port();
     let mut node = Node::spawn(binary(), Shape::PLAIN, &[], port);
@@ -113,23 +113,27 @@ fn a_port_that_is_taken() {
 }
 
 #[test]
-fn commands_ask_the_node_of_their_environment() {
+fn subcommands_find_the_node_through_the_environment() {
     let http = free_port().to_string();
     let node = Node::start(Shape::PLAIN, &["--http-port", &http]);
     let ports = [("VELODROME_RESP_PORT", node.port.to_string()), ("VELODROME_HTTP_PORT", http)];
     for words in [&["ready"][..], &["cluster", "status"]] {
-        let output =
-            binary().args(words).env_clear().envs(ports.clone()).output().expect("it runs");
+        let output = binary()
+            .args(words)
+            .env_clear()
+            .envs(ports.clone())
+            .output()
+            .expect("the process runs");
         assert_eq!(output.status.code(), Some(0), "{words:?}: {output:?}");
     }
     let output = binary().args(["cluster", "status", "--connect", "33000"]).output();
-    let output = output.expect("it runs");
+    let output = output.expect("the process runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("127.0.0.1:33000"), "{output:?}");
 }
 
 #[test]
-fn a_unix_socket_that_is_taken_or_left_behind() {
+fn unix_socket_in_use_fails_startup_and_a_stale_one_is_replaced() {
     let mut first = Node::start(Shape::PLAIN, &[]);
     let path = first.unix_socket().display().to_string();
     let common = ["--resp-port=0", "--memcached-port=0", "--http-port=0", "--log-format=json"];
@@ -145,7 +149,7 @@ fn a_unix_socket_that_is_taken_or_left_behind() {
 }
 
 #[test]
-fn a_unix_socket_is_for_its_owner() {
+fn unix_socket_is_owner_only() {
     let node = Node::start_as(&|| binary_after("umask 0"), Shape::PLAIN, &[]);
     let metadata = std::fs::metadata(node.unix_socket()).expect("a socket");
     assert!(metadata.file_type().is_socket());
@@ -157,7 +161,7 @@ fn a_unix_socket_is_for_its_owner() {
 }
 
 #[test]
-fn several_addresses_of_both_families() {
+fn binds_ipv4_and_ipv6_addresses() {
     if let Err(error) = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)) {
         println!("skipped: no ::1 on this host: {error}");
         return;
@@ -174,7 +178,7 @@ fn several_addresses_of_both_families() {
 }
 
 #[test]
-fn settings_that_keep_a_node_from_starting() {
+fn invalid_settings_fail_startup() {
     let ports = ["--memcached-port=0", "--http-port=0"];
     let refused = |args: &[&str], parts: &[&str]| {
         let ended = Node::bare(&[&ports[..], args].concat()).ended();
@@ -200,7 +204,7 @@ fn settings_that_keep_a_node_from_starting() {
 }
 
 #[test]
-fn beyond_loopback_with_a_password_or_on_request() {
+fn non_loopback_bind_works_with_a_password_or_insecure() {
     for args in [["--bind=*", "--requirepass=secret"], ["--bind=0.0.0.0", "--insecure"]] {
         let node = Node::start(Shape::PLAIN, &args);
         let mut client = connect(
@@ -212,8 +216,8 @@ fn beyond_loopback_with_a_password_or_on_request() {
 }
 
 #[test]
-fn a_member_of_a_cluster_on_every_address() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn cluster_member_binds_all_addresses() {
+    let folder = tempfile::tempdir().expect("a directory");
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "0123456789abcdef").expect("a file");
     let port = free_port();
@@ -225,7 +229,7 @@ fn a_member_of_a_cluster_on_every_address() {
 }
 
 #[test]
-fn looking_without_starting() {
+fn check_config_and_help_exit_without_starting() {
     let ended = Node::bare(&["--check-config", "--shards=3"]).ended();
     assert_eq!((ended.code, &*ended.stderr), (Some(0), ""), "{ended:?}");
     assert!(ended.stdout.contains("shards"), "{ended:?}");
@@ -236,7 +240,7 @@ fn looking_without_starting() {
 
 /// If no memory may be locked, the node works or explains in one line why it cannot.
 #[test]
-fn memory_that_may_not_be_locked() {
+fn zero_memlock_limit_is_handled() {
     let command = || binary_without("ipc_lock", "ulimit -l 0");
     for shards in [1, 2] {
         let node = Node::start_as(&command, Shape { shards, driver: "auto" }, &[]);
@@ -258,7 +262,7 @@ fn memory_that_may_not_be_locked() {
 }
 
 #[test]
-fn memory_that_is_short() {
+fn low_address_space_limit_fails_startup() {
     let command: Command = binary_after("ulimit -v 400000");
     let args = ["--max-memory=8gb"];
     let mut node = Node::spawn(command, Shape { shards: 2, driver: "epoll" }, &args, free_port());
@@ -266,7 +270,7 @@ fn memory_that_is_short() {
 }
 
 #[test]
-fn descriptors_that_are_short() {
+fn low_file_descriptor_limit_logs_a_warning() {
     let command = || binary_without("sys_resource", "ulimit -n 64");
     let node = Node::start_as(&command, Shape::PLAIN, &[]);
     node.wait_for_log("fewer file descriptors");
@@ -275,7 +279,7 @@ fn descriptors_that_are_short() {
 
 /// Starts nodes one after the other on the same port. A stopped or killed node must not block it.
 #[test]
-fn a_port_is_free_again_at_once() {
+fn port_is_reusable_immediately() {
     let mut node = Node::start(Shape::PLAIN, &[]);
     let port = node.port;
     for round in 0..10 {
@@ -295,12 +299,12 @@ fn a_port_is_free_again_at_once() {
     eventually("it listens", || say(&mut node.connect(), "PING") == "+PONG");
 }
 
-/// A log driver that hangs must not take the node with it.
+/// A stalled log driver must not block the node.
 #[test]
-fn nobody_has_to_read_the_log() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn unread_server_log_does_not_block_the_node() {
+    let folder = tempfile::tempdir().expect("a directory");
     let pipe = folder.path().join("pipe").display().to_string();
-    // Whoever has opened both ends of a pipe does not wait for a reader.
+    // Opening the FIFO for both reading and writing does not block waiting for a reader.
     let command = binary_after(&format!("mkfifo '{pipe}' && exec 3<>'{pipe}' >&3 2>&3"));
     let mut node = Node::spawn(command, Shape::PLAIN, &[], free_port());
     eventually("it listens", || TcpStream::connect(node.address()).is_ok());
@@ -312,7 +316,7 @@ fn nobody_has_to_read_the_log() {
 }
 
 #[test]
-fn a_paused_node_can_be_watched_and_stopped() {
+fn paused_node_can_be_monitored_and_stopped() {
     let mut node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &[]);
     let mut connection = node.connect();
     assert_eq!(say(&mut connection, "CLIENT PAUSE 60000"), "+OK");

@@ -1,7 +1,7 @@
-//! Tests a host that refuses io_uring: the node reports it, falls back to epoll, and serves.
+//! Tests a host that forbids io_uring: the node reports it, falls back to epoll, and serves.
 //!
-//! A filter between fork and exec forbids the three system calls to the node only, as container
-//! runtimes do by default.
+//! A seccomp filter, installed between fork and exec, blocks the three system calls for the node
+//! only, as container runtimes do by default.
 
 #![allow(unsafe_code)]
 
@@ -19,7 +19,7 @@ const ENOSYS: u32 = 38;
 /// The binary, with these system calls failing with `error`.
 fn refused(error: u32) -> Command {
     let rules = CALLS.iter().map(|(_, number)| (*number, Vec::new())).collect();
-    let arch = TargetArch::try_from(std::env::consts::ARCH).expect("a known processor");
+    let arch = TargetArch::try_from(std::env::consts::ARCH).expect("a supported architecture");
     let (others, these) = (SeccompAction::Allow, SeccompAction::Errno(error));
     let filter = SeccompFilter::new(rules, others, these, arch).expect("a filter");
     let program = BpfProgram::try_from(filter).expect("a program");
@@ -64,7 +64,7 @@ fn a_node_that_must_have_io_uring_does_not_start() {
 }
 
 #[test]
-fn a_node_that_wants_epoll_never_asks() {
+fn node_configured_for_epoll_never_probes_io_uring() {
     let node = Node::start_as(&|| refused(EPERM), Shape { shards: 2, driver: "epoll" }, &[]);
     let server = info(&mut node.connect(), "server");
     assert_eq!(server["multiplexing_api"], "epoll");

@@ -1,15 +1,17 @@
-//! Tests what the node measures: how long commands wait and run, what clients do, what more memory would bring.
+//! Tests the node's metrics: command latency, per-client activity and the hit-ratio curve.
 
-use velodrome_launcher::{Node, Shape, binary, eventually, info, info_number, on_every_shape, say};
+use velodrome_launcher::{
+    Node, Shape, binary, eventually, info, info_number, on_every_topology, say,
+};
 
-on_every_shape! {
-    commands_are_timed_with_their_wait,
-    a_client_learns_where_its_commands_ran,
-    a_busy_client_is_found_and_slowed_down,
-    the_advised_memory_brings_the_promised_hits,
+on_every_topology! {
+    latency_metrics_include_queue_time,
+    client_cost_reports_where_commands_ran,
+    busy_client_is_identified_and_throttled,
+    advised_memory_achieves_the_predicted_hit_ratio,
 }
 
-/// What `CLIENT COST GET` answers for each core: its number, and the queued and executed time.
+/// The reply of `CLIENT COST GET`: for each core, its index, queue time and execution time.
 fn costs(connection: &mut redis::Connection) -> Vec<(usize, f64, f64)> {
     let parts: Vec<(String, usize, f64, f64)> =
         redis::cmd("CLIENT").arg("COST").arg("GET").query(connection).expect("costs");
@@ -19,7 +21,7 @@ fn costs(connection: &mut redis::Connection) -> Vec<(usize, f64, f64)> {
         .collect()
 }
 
-fn commands_are_timed_with_their_wait(shape: Shape) {
+fn latency_metrics_include_queue_time(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut client = node.connect();
     (0..100).for_each(|key| assert_eq!(say(&mut client, &format!("SET {key} x")), "+OK"));
@@ -28,7 +30,7 @@ fn commands_are_timed_with_their_wait(shape: Shape) {
     assert!(fields["total_latency_percentiles_usec_set"].contains(",p99.9="), "{fields:?}");
 }
 
-fn a_client_learns_where_its_commands_ran(shape: Shape) {
+fn client_cost_reports_where_commands_ran(shape: Shape) {
     let node = Node::start(shape, &[]);
     let mut client = node.connect();
     assert_eq!(say(&mut client, "SET a 1"), "+OK");
@@ -52,7 +54,7 @@ fn a_client_learns_where_its_commands_ran(shape: Shape) {
     eventually("nothing is recorded any more", || costs(&mut client).is_empty());
 }
 
-fn a_busy_client_is_found_and_slowed_down(shape: Shape) {
+fn busy_client_is_identified_and_throttled(shape: Shape) {
     let node = Node::start(shape, &[]);
     let (mut admin, mut busy) = (node.connect(), node.connect());
     let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut busy).expect("an id");
@@ -73,11 +75,12 @@ fn a_busy_client_is_found_and_slowed_down(shape: Shape) {
     (3..=500).for_each(|count| assert_eq!(next(), redis::Value::Int(count)));
 }
 
-fn the_advised_memory_brings_the_promised_hits(shape: Shape) {
-    // With the segments of a large node, a shard may be left with a single one, from which no forecast sees so far.
+fn advised_memory_achieves_the_predicted_hit_ratio(shape: Shape) {
+    // With the segment size of a large node, a shard could be left with one segment, too little to
+    // extrapolate the curve this far.
     let node = Node::start(shape, &["--max-memory=64mb"]);
     let mut client = node.connect();
-    // Two rounds over 30 MB, of which the second one counts.
+    // Two passes over 30 MB, of which only the second is measured.
     let mut hits_with = |limit: u64| {
         assert_eq!(say(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
         for first in (0..30_000).step_by(500) {
@@ -94,11 +97,12 @@ fn the_advised_memory_brings_the_promised_hits(shape: Shape) {
     };
     assert!(hits_with(16 << 20) < 1500);
     let words = ["top", "--sizes", "--json", "--connect", &node.address().to_string()];
-    let told = binary().args(words).output().expect("it runs");
+    let told = binary().args(words).output().expect("the process runs");
     let sizes: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
     let advised = sizes["goals"][2]["bytes"].as_u64().expect("a size for 99 %");
     assert!((28 << 20..=44 << 20).contains(&advised), "{sizes}");
     assert_eq!(sizes["prefixes"][0]["prefix"], "page:");
-    // The sample may err by some percent, and this load hits all or nothing.
+    // The sampled estimate may be off by a few percent, and this cyclic workload hits either always
+    // or never.
     assert!(hits_with(advised + advised / 4) > 14_850);
 }
