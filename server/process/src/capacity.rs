@@ -1,4 +1,4 @@
-//! What the machine allows: the default memory limit and the number of file descriptors.
+//! Resource limits of the machine: the default memory limit and the number of file descriptors.
 
 use rustix::process::{Resource, getrlimit};
 use velodrome_config::{Config, RESERVE_BYTES};
@@ -8,24 +8,25 @@ use velodrome_tuning::{self as tuning, Host};
 /// File descriptors for everything but clients: listeners, rings, wake-ups and log files.
 const DESCRIPTORS_BESIDE_CLIENTS: u64 = 128;
 
-/// The memory that the node may use: the machine's, or less in a container. `None` if the host does not tell.
+/// The memory available to the node: the machine's, or the container's limit. `None` if unknown.
 pub fn room(host: &Host) -> Option<u64> {
     host.memory_bytes.into_iter().chain(host.cgroup.memory_bytes_max).min()
 }
 
-/// Default memory limit for the data of a node with this many shards. In a small container, the node itself and its
-/// clients need more than what is left otherwise. Nodes that know of each other on one machine divide it.
+/// The default memory limit for the data of a node with this many shards. In a small container it
+/// is lowered to leave enough for the process and its client buffers. Nodes known to share a
+/// machine split it.
 pub fn memory_default(host: &Host, config: &Config, shards: u64) -> u64 {
     let beside = |room: u64| room.saturating_sub(RESERVE_BYTES + room / 8).max(room / 4);
     let share = tuning::memory_default(host).min(room(host).map_or(u64::MAX, beside));
     (share / config.nodes_here()).min(shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX))
 }
 
-/// Checks a memory limit for data, of which the clients' buffers are another part. Warns if the system may end the node
-/// for it.
+/// Validates the memory limit for data, to which the client buffers are added. Warns if the total
+/// risks the OOM killer.
 ///
 /// # Errors
-/// If the shards or the process could never address so much.
+/// If the shards or the process cannot address that much.
 pub fn check(
     memory_bytes: u64,
     client_bytes: u64,
@@ -36,23 +37,23 @@ pub fn check(
     if memory_bytes > most {
         let (wanted, most) = (memory_bytes >> 30, most >> 30);
         return Err(format!(
-            "--max-memory: {wanted} GiB are too much for the node's shards, of which there are {shards}: expected at \
-             most {most}gb"
+            "--max-memory: {wanted} GiB is more than the node's shards ({shards}) can address: \
+             expected at most {most}gb"
         ));
     }
-    // The shards would find out, too, but their threads may lack the memory to say so.
+    // The shards would detect this too, but their threads might lack the memory to report it.
     if let Some(allowed) = getrlimit(Resource::As).current.filter(|it| memory_bytes > *it) {
         let (wanted, allowed) = (memory_bytes >> 20, allowed >> 20);
         return Err(format!(
-            "--max-memory: {wanted} MiB are more than the {allowed} MiB of virtual memory that this process may \
-             have: lower it, or raise ulimit -v"
+            "--max-memory: {wanted} MiB exceeds this process's virtual memory limit of {allowed} \
+             MiB: lower it, or raise ulimit -v"
         ));
     }
     let needed = memory_bytes.saturating_add(client_bytes).saturating_add(RESERVE_BYTES);
     if let Some(room) = room.filter(|room| needed > *room) {
         tracing::warn!(
-            "--max-memory of {} MiB and {} MiB for clients do not fit into the {} MiB that there are: the \
-             system may end the node when they are full",
+            "--max-memory of {} MiB plus {} MiB for clients exceeds the {} MiB available, so the \
+             OOM killer may end the node: lower --max-memory",
             memory_bytes >> 20,
             client_bytes >> 20,
             room >> 20
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_by_default_fits_into_the_shards() {
+    fn default_memory_is_addressable_by_the_shards() {
         let mut host = Host::read_here();
         for bytes in [8_u64 << 30, 512 << 30, 8 << 40] {
             host.memory_bytes = Some(bytes);
@@ -99,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn more_than_shards_can_use_is_refused() {
+    fn unaddressable_memory_limit_is_rejected() {
         assert_eq!(check(100 << 30, 0, Some(16 << 30), 1), Ok(()));
         let refusal = check(10 << 40, 0, Some(16 << 30), 2).unwrap_err();
         assert!(refusal.contains("expected at most 256gb"), "{refusal}");
     }
 
     #[test]
-    fn descriptors_that_cannot_be_had_are_counted() {
+    fn descriptor_shortage_reports_available_count() {
         assert_eq!(raise_descriptors(1), Ok(()));
         assert!(raise_descriptors(usize::MAX >> 1).is_err_and(|descriptors| descriptors > 1));
     }

@@ -1,17 +1,17 @@
-//! The node's own time: the wall clock's at the start, then advanced by the boot clock.
+//! Node time: the wall time at startup, advanced by the monotonic boot clock.
 //!
-//! Lifetimes follow it. If they followed the system's wall clock, setting that clock a day ahead
-//! would expire the whole cache. Shards know how far the wall clock is ahead, and translate the times
-//! that clients, logs and people read; see `Moment`.
+//! TTLs follow node time. If they followed the wall clock, setting that a day ahead would expire
+//! the whole cache. Shards track the wall clock's offset, and convert the times that they exchange
+//! with clients, the disk and operators; see `Moment`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-/// Time that nobody can set.
+/// A clock that is unaffected by changes to the system time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// Wall time of the boot, in milliseconds since 1970, as known when the node started.
+    /// Wall time of the boot in milliseconds since the Unix epoch, as known when the node started.
     boot_at_ms: u64,
 }
 
@@ -26,19 +26,19 @@ impl Clock {
         Self { boot_at_ms: wall_ms.saturating_sub(boot_ns / 1_000_000) }
     }
 
-    /// Milliseconds since 1970, if the wall clock was right at the start.
+    /// Milliseconds since the Unix epoch, assuming that the wall clock was right at startup.
     pub fn now_ms(self) -> u64 {
         self.ms_at(boot_ns())
     }
 
-    /// The same, `boot_ns` after the boot.
+    /// Node time at `boot_ns` after the boot.
     #[inline]
     pub fn ms_at(self, boot_ns: u64) -> u64 {
         self.boot_at_ms + boot_ns / 1_000_000
     }
 }
 
-/// What the system's wall clock shows, in milliseconds since 1970.
+/// Wall time in milliseconds since the Unix epoch.
 pub fn wall_ms() -> u64 {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     wall.as_millis() as u64
@@ -50,7 +50,7 @@ pub fn boot_ns() -> u64 {
     ns(clock_gettime(ClockId::Boottime))
 }
 
-/// Processor time of the calling thread in nanoseconds. Costs one system call.
+/// CPU time of the calling thread in nanoseconds. Costs one system call.
 pub fn thread_cpu_ns() -> u64 {
     ns(clock_gettime(ClockId::ThreadCPUTime))
 }
@@ -65,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_tells_the_wall_time_of_its_start_and_goes_forward() {
+    fn starts_at_wall_time_and_is_monotonic() {
         let clock = Clock::anchor();
         assert!(clock.ms_at(boot_ns()).abs_diff(wall_ms()) < 1000);
         assert!(boot_ns() <= boot_ns() && thread_cpu_ns() <= thread_cpu_ns());
     }
 
     #[test]
-    fn a_step_of_the_wall_clock_moves_only_nodes_that_start_after_it() {
+    fn wall_clock_step_affects_only_nodes_started_later() {
         const DAY_MS: u64 = 86_400_000;
         let (start_ms, boot_ns) = (1_800_000_000_000, 3_600_000_000_000);
         let before = Clock::anchored(start_ms, boot_ns);

@@ -1,22 +1,21 @@
-//! Why a node or a sub-command ended: one line for its operator, and the exit code for the program that
-//! started it.
+//! Why a node or a subcommand exited: a one-line message for the operator, and an exit code.
 
 use std::fmt;
 
-/// Nothing is wrong: somebody has stopped the node while it started.
+/// Not an error: the node was stopped during startup.
 pub const STOPPED: u8 = 0;
-/// Anything that has no code of its own.
+/// Any failure without a more specific code.
 pub const FAILED: u8 = 1;
 /// Another node uses the data directory.
 pub const IN_USE: u8 = 3;
-/// The disk has lost a part of the log.
+/// The append-only log or the snapshot is corrupt.
 pub const DAMAGED: u8 = 4;
 /// The data directory cannot be read or written.
 pub const UNUSABLE: u8 = 5;
-/// The settings have no room for what the log holds.
+/// The data on disk exceeds the configured limits.
 pub const TOO_SMALL: u8 = 6;
 
-/// Why a node or a sub-command ended.
+/// Why a node or a subcommand exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The exit code.
@@ -26,6 +25,7 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// Creates a failure with this exit code and message.
     pub fn new(code: u8, text: String) -> Self {
         Self { code, text }
     }
@@ -45,7 +45,7 @@ impl From<&str> for Failure {
 
 impl From<serde_json::Error> for Failure {
     fn from(error: serde_json::Error) -> Self {
-        format!("the answer is not understood: {error}").into()
+        format!("cannot parse the response: {error}").into()
     }
 }
 

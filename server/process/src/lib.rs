@@ -1,4 +1,5 @@
-//! What every part of the node needs from its process: clocks, signals, log lines, and how it ends.
+//! Process-level services for a node: clocks, signals, the server log, resource limits and exit
+//! codes.
 
 pub mod capacity;
 pub mod clock;

@@ -1,8 +1,8 @@
-//! The log, on standard output.
+//! The server log, on standard output.
 //!
-//! It has pretty lines on a terminal and one JSON object per line elsewhere. Redis also logs to
-//! standard output, and container runtimes collect it. Errors that end the node go to standard error.
-//! Nothing on the path of a request logs above `debug`, and nobody waits until a line is read.
+//! It is human-readable on a terminal, and one JSON object per line otherwise. Redis also logs to
+//! standard output, and container runtimes collect it. Fatal errors go to standard error. Nothing
+//! on the request path logs above `debug`, and logging never blocks on the reader.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
@@ -19,28 +19,28 @@ use velodrome_config::{LogFormat, LogLevel};
 
 use crate::output::{Output, say_last};
 
-/// Set once the process logs.
+/// Set once logging has started.
 static STARTED: OnceLock<Logging> = OnceLock::new();
 
-/// The log of this process.
+/// The server log of this process.
 struct Logging {
     level: Level,
     output: Output,
 }
 
-/// Changes what is logged.
+/// A handle for changing the log level.
 type Level = reload::Handle<Targets, Registry>;
 
-/// Changes the log level, if the process logs.
+/// Changes the log level, if logging has started.
 pub fn set_level(level: LogLevel) {
     if let Some(logging) = STARTED.get() {
-        // This fails only if the subscriber is gone, and then nobody reads the log.
+        // This fails only if the subscriber has been dropped, and then nothing is logged anyway.
         let _ = logging.level.reload(filter(level));
     }
 }
 
-/// Prints the log to its end, and then why the process ends, if there is a reason. Waits only a moment if nobody
-/// reads.
+/// Flushes the server log, then prints `reason`, if any, to standard error. Waits only briefly for
+/// a stalled reader.
 pub fn end(reason: &str) {
     STARTED.get().into_iter().for_each(|logging| logging.output.finish());
     say_last(reason);
@@ -49,9 +49,9 @@ pub fn end(reason: &str) {
 /// Starts logging to standard output.
 ///
 /// # Errors
-/// If the process already logs, or can have no thread for it.
+/// If logging has already started, or its thread cannot be spawned.
 pub fn start(format: LogFormat, level: LogLevel) -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| format!("logs cannot be started: {error}");
+    let failed = |error: &dyn std::fmt::Display| format!("cannot start logging: {error}");
     let pretty = is_pretty(format, std::io::stdout().is_terminal());
     let output = Output::default();
     let (subscriber, level) = subscriber(pretty, level, output.clone());
@@ -60,7 +60,7 @@ pub fn start(format: LogFormat, level: LogLevel) -> Result<(), String> {
     let (printing, mut stdout) =
         (output.clone(), File::from(stdout.map_err(|error| failed(&error))?));
     let tell_lost =
-        |lines| tracing::warn!(lines, "nobody has read this log for a while: lines are missing");
+        |lines| tracing::warn!(lines, "log lines were dropped: stdout is not being read");
     let thread = std::thread::Builder::new().name("output".to_owned());
     let started = thread.spawn(move || printing.print(&mut stdout, tell_lost));
     started.map_err(|error| failed(&error))?;
@@ -77,7 +77,7 @@ pub fn start(format: LogFormat, level: LogLevel) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether lines are formatted for people.
+/// Whether to use the human-readable format.
 fn is_pretty(format: LogFormat, terminal: bool) -> bool {
     match format {
         LogFormat::Auto => terminal,
@@ -95,8 +95,8 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // These libraries tell their every step, or call an error what is none. What matters of it is logged by those
-    // who use them.
+    // These libraries log every step, or log routine events as errors. Their callers log what
+    // matters.
     let library = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
     let libraries = ["openraft", "foca", "glommio"].map(|name| (name, library));
     Targets::new().with_default(level).with_targets(libraries)
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_hold_the_fields() {
+    fn json_lines_contain_the_fields() {
         let lines = logged(false, LogLevel::Info, |_| {
             tracing::info!(port = 6379, "listening");
             tracing::debug!("not shown");
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_follows_the_terminal_unless_told() {
+    fn format_follows_the_terminal_unless_configured() {
         for (format, terminal, pretty) in [
             (LogFormat::Auto, true, true),
             (LogFormat::Auto, false, false),

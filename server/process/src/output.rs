@@ -1,7 +1,7 @@
-//! What the node prints, without ever waiting for a reader.
+//! Non-blocking output for the server log.
 //!
-//! Writing to a pipe blocks when it is full, and somebody who has stopped reading must not stop the node. So
-//! a thread of its own prints the lines. Those that find no room meanwhile are lost, and counted.
+//! Writing to a full pipe blocks, and a stalled reader must not stall the node. A dedicated thread
+//! therefore prints the lines. Lines that overflow the buffer meanwhile are dropped and counted.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// Bytes of the log's lines that may wait until somebody reads them.
+/// Bytes of log lines that may be buffered.
 const OUTPUT_WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// How long a process that ends waits until its last lines are read.
+/// How long an exiting process waits for its last lines to be read.
 const OUTPUT_END_MAX: Duration = Duration::from_secs(1);
 
-/// A pipe that is ready for more takes so many bytes without blocking.
+/// A writable pipe accepts this many bytes without blocking (`PIPE_BUF`).
 const PIPE_BYTES: usize = 4096;
 
 /// Lines on their way to the thread that prints them.
@@ -32,7 +32,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     waiting: Vec<u8>,
-    /// Lines that found no room since the thread last came.
+    /// Lines dropped since the thread last took the buffer.
     lost: u64,
     is_printing: bool,
 }
@@ -42,7 +42,8 @@ impl Output {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Prints everything, one batch after the other. `tell_lost` hears how many lines are missing after a batch.
+    /// Prints batches of lines forever. `report_dropped` receives the number of lines dropped after
+    /// a batch.
     pub(super) fn print(&self, to: &mut (impl Write + AsFd), tell_lost: impl Fn(u64)) {
         loop {
             let mut state = self.state();
@@ -62,7 +63,7 @@ impl Output {
         }
     }
 
-    /// Waits until everything is printed, but not for long.
+    /// Waits until everything is printed, or for `OUTPUT_END_MAX`.
     pub(super) fn finish(&self) {
         let is_busy = |state: &mut State| state.is_printing || !state.waiting.is_empty();
         let _ = self.0.changed.wait_timeout_while(self.state(), OUTPUT_END_MAX, is_busy);
@@ -70,7 +71,7 @@ impl Output {
 }
 
 impl Write for Output {
-    /// Takes a whole line or loses it.
+    /// Buffers a whole line or drops it.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.state();
         if state.waiting.len() + line.len() > OUTPUT_WAITING_BYTES_MAX {
@@ -87,20 +88,20 @@ impl Write for Output {
     }
 }
 
-/// Writes everything, however long that takes. If nobody can ever read it, it is lost.
+/// Writes everything, however long that takes. On a permanent error the rest is dropped.
 fn write_all(to: &mut (impl Write + AsFd), mut bytes: &[u8]) {
     while !bytes.is_empty() {
         match to.write(bytes) {
             Ok(count) => bytes = &bytes[count..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // Whoever started the node may have made the pipe so.
+            // The parent process may have made the pipe non-blocking.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => _ = is_ready(to, None),
             Err(_) => return,
         }
     }
 }
 
-/// Writes the last words of a process to standard error, unless nobody reads them.
+/// Writes a final message to standard error, and gives up if that is not being read.
 pub(super) fn say_last(words: &str) {
     let mut to = io::stderr();
     for part in words.as_bytes().chunks(PIPE_BYTES) {
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_waits_for_a_reader_and_lost_lines_are_counted() {
+    fn writes_never_block_and_dropped_lines_are_counted() {
         let (reader, mut writer) = pipe().expect("a pipe");
         let output = Output::default();
         let (printing, telling) = (output.clone(), output.clone());

@@ -6,16 +6,16 @@ use rustix::process::{Signal, getpid, kill_process};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-/// SIGTERM and SIGINT, blocked from the moment this is created.
+/// Catches SIGTERM and SIGINT from the moment it is created.
 pub struct StopSignals(Signals);
 
 impl StopSignals {
-    /// Blocks the signals. Before this call they end the process.
+    /// Installs the handlers. Before this call the signals terminate the process.
     pub fn hold() -> io::Result<Self> {
         Signals::new([SIGTERM, SIGINT]).map(Self)
     }
 
-    /// Whether one of the signals has come.
+    /// Whether one of the signals has arrived.
     pub fn have_come(&mut self) -> bool {
         self.0.pending().next().is_some()
     }

@@ -1,22 +1,25 @@
-//! What the kernel says about this process.
+//! Resource usage of this process, from /proc.
 
-/// Ticks per second of the processor times in /proc.
+/// Ticks per second of the CPU times in /proc.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Figures of this process.
+/// Resource usage of this process.
 #[derive(Clone, Debug, Default)]
 pub struct Process {
-    /// Current and highest resident memory.
+    /// Current resident memory.
     pub resident_bytes: u64,
+    /// Peak resident memory.
     pub resident_bytes_peak: u64,
-    /// Processor time of all threads in the kernel and in user space.
+    /// CPU time of all threads in the kernel.
     pub system_s: f64,
+    /// CPU time of all threads in user space.
     pub user_s: f64,
     /// Name and release of the kernel.
     pub system: String,
 }
 
 impl Process {
+    /// Reads the current usage. Values that are unavailable are zero.
     pub fn read() -> Self {
         let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let status = file("/proc/self/status");

@@ -1,7 +1,8 @@
-//! Files that are written past the system's page cache. So a snapshot pushes nothing out of memory, and the
-//! log's syncs do not queue behind it.
+//! Direct I/O for snapshots. Bypassing the page cache keeps a snapshot from evicting cached pages,
+//! and keeps the append-only log's fsyncs from queueing behind it.
 //!
-//! glommio writes them. Where the host refuses direct I/O, they are written like all others.
+//! glommio does the writes. If the host does not support direct I/O, ordinary buffered writes are
+//! used.
 
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
@@ -20,21 +21,23 @@ use crate::limits::DIRECT_WRITE_BYTES;
 /// Direct I/O writes whole blocks of this length.
 const BLOCK_BYTES: usize = 4096;
 
-/// glommio's smallest queue that has room for its own requests beside one write.
+/// The smallest ring that fits glommio's own requests and one write.
 const RING_ENTRIES: usize = 16;
 
-/// A data directory whose new files are written from their beginning to their end. Zeros may follow.
+/// A data directory whose new files must be written sequentially, and may be padded with zeros.
 pub struct DirectFolder {
     folder: Folder,
     is_allowed: Cell<bool>,
-    /// Started for the first file. It stays, because each one that ends leaks a file descriptor.
+    /// Started for the first file and then kept, because each executor leaks a file descriptor when
+    /// it ends.
     executor: RefCell<Option<Rc<LocalExecutor>>>,
 }
 
+/// A file in a [`DirectDataDir`].
 pub struct DirectFile {
     /// For everything but writing.
     plain: File,
-    /// `None` if the host refuses it.
+    /// `None` if direct I/O is unavailable.
     direct: Option<Direct>,
 }
 
@@ -47,7 +50,8 @@ struct Direct {
 }
 
 impl DirectFolder {
-    /// glommio panics without io_uring, so `has_io_uring` must be known.
+    /// Wraps a data directory. `has_io_uring` must be accurate, because glommio panics without
+    /// io_uring.
     pub fn new(folder: Folder, has_io_uring: bool) -> Self {
         Self { folder, is_allowed: Cell::new(has_io_uring), executor: RefCell::default() }
     }
@@ -66,8 +70,8 @@ impl DirectFolder {
             }
         };
         let path = self.folder.path().join(name);
-        // Only for writing: glommio then sleeps until the disk is done. If it can read from its first file, it
-        // polls the disk instead, and takes a core from the shards.
+        // Write-only, so that glommio sleeps until the disk is done. If its first file is readable,
+        // it polls the disk instead and takes a core from the shards.
         let mut options = OpenOptions::new();
         let file = executor.run(options.read(false).write(true).dma_open(&path))?;
         let executor = Rc::clone(executor);
@@ -75,10 +79,10 @@ impl DirectFolder {
     }
 }
 
-/// Whether glommio can open files on this disk. It reads in /sys how the disk works, and panics if it does
-/// not find there what it expects.
+/// Whether glommio can open files on this disk. It reads the disk's properties from /sys, and
+/// panics on unexpected values.
 fn is_known_disk(file: &File) -> io::Result<bool> {
-    // It always looks at the first disk of the same driver.
+    // glommio always inspects minor device 0 of the same driver.
     let major = rustix::fs::major(file.metadata()?.dev());
     match fs::canonicalize(Path::new("/sys/dev/block").join(format!("{major}:0"))) {
         Ok(disk) => {
@@ -86,7 +90,7 @@ fn is_known_disk(file: &File) -> io::Result<bool> {
             let is_known = ["write back", "write through"].contains(&cache.trim_end());
             Ok(is_known && fs::read_dir(disk.join("slaves")).is_ok())
         }
-        // It then assumes the usual.
+        // Without an entry, glommio assumes defaults.
         Err(error) => Ok(error.kind() == io::ErrorKind::NotFound),
     }
 }
@@ -157,7 +161,7 @@ impl Disk for DirectFolder {
 }
 
 impl Direct {
-    /// Writes at the end of the file, and fills its last block with zeros.
+    /// Appends to the file, padding its last block with zeros.
     fn append(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut begun = self.begun.borrow_mut();
@@ -173,7 +177,7 @@ impl Direct {
                 padding.fill(0);
                 let whole = buffer.len();
                 if file.write_at(buffer, at).await? != whole {
-                    // A disk takes a part only if it has no room for the rest.
+                    // A short write means that the disk is full.
                     return Err(Errno::NOSPC.into());
                 }
                 let full = begun.len() / BLOCK_BYTES * BLOCK_BYTES;
@@ -187,7 +191,8 @@ impl Direct {
 
 impl Drop for Direct {
     fn drop(&mut self) {
-        // Dropped, it would stay open until the next snapshot, and keep its space if it was removed.
+        // If merely dropped, the file would stay open until the next snapshot, and keep its space
+        // even after removal.
         if let Some(file) = self.file.take()
             && let Err(error) = self.executor.run(file.close())
         {
@@ -214,10 +219,10 @@ mod tests {
     ];
 
     #[test]
-    fn a_file_has_what_was_appended_with_and_without_direct_io() {
+    fn appends_are_read_back_with_and_without_direct_io() {
         for is_allowed in [true, false] {
-            let folder = tempfile::tempdir().expect("a folder");
-            let plain = Folder::open(folder.path()).expect("nobody uses it");
+            let folder = tempfile::tempdir().expect("a directory");
+            let plain = Folder::open(folder.path()).expect("it is unlocked");
             let disk = DirectFolder::new(plain.clone(), is_allowed);
             let (file, mut expected) = (disk.create("a").unwrap(), Vec::new());
             for (at, len) in LENS.into_iter().enumerate() {
@@ -230,7 +235,7 @@ mod tests {
             drop(file);
             let mut found = fs::read(folder.path().join("b")).unwrap();
             assert!(found.len() - expected.len() < BLOCK_BYTES);
-            // The last block is filled up.
+            // The last block is padded.
             let rest = found.split_off(expected.len());
             assert!(found == expected && rest.iter().all(|byte| *byte == 0), "other bytes");
         }

@@ -1,8 +1,9 @@
-//! Files as the log and snapshots need them. The crash tests replace the real ones.
+//! The file operations that the append-only log and snapshots need. Crash tests substitute a
+//! simulated disk.
 //!
-//! `00000000000000000007.log` begins with frame 7. `00000000000000000007.snapshot` has what all frames
-//! before 7 did. While it is written, its name ends with `.new`. `end` tells where the log ended when the node was
-//! last stopped in order.
+//! `00000000000000000007.log` begins with frame 7. `00000000000000000007.snapshot` contains the
+//! result of all frames before 7; while it is being written, its extension is `.new`. `end` records
+//! where the append-only log ended at the last clean shutdown.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -14,62 +15,71 @@ use rustix::fs::FlockOperation;
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use velodrome_process::failure::{Failure, IN_USE, UNUSABLE};
 
-/// The last parts of names.
+/// The extension of append-only log files.
 pub const LOG: &str = "log";
+/// The extension of complete snapshots.
 pub const SNAPSHOT: &str = "snapshot";
+/// The extension of a snapshot that is being written.
 pub const NEW: &str = "new";
-/// The file with the end of the log. Nodes that know nothing of it leave it alone.
+/// The name of the end marker of the append-only log. Older releases ignore this file.
 pub const END: &str = "end";
 
-/// The name of a file that stands at this frame.
+/// The name of the file with this first frame and extension.
 pub fn name_of(first: u64, kind: &str) -> String {
     format!("{first:020}.{kind}")
 }
 
-/// The frame at which the file of this name stands, if it is of this kind.
+/// Parses the first frame from a file name, if it has this extension.
 pub fn first_of(name: &str, kind: &str) -> Option<u64> {
     let first = name.split_once('.')?.0.parse().ok()?;
     (first > 0 && name_of(first, kind) == name).then_some(first)
 }
 
-/// A folder with files.
+/// A directory of files.
 pub trait Disk {
+    /// An open file.
     type File;
 
+    /// Lists the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// Makes an empty file in the place of any that has this name.
+    /// Creates an empty file, replacing any of the same name.
     fn create(&self, name: &str) -> io::Result<Self::File>;
+    /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Self::File>;
+    /// The size of a file in bytes.
     fn len(&self, file: &Self::File) -> io::Result<u64>;
     /// Fills `bytes` from this offset on.
     fn read(&self, file: &Self::File, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
-    /// Writes to the system's memory. A power failure may keep any part of it.
+    /// Writes to the page cache. Any part of it may or may not survive a power failure.
     fn write(&self, file: &Self::File, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Writes these bytes to the disk itself.
+    /// Writes these bytes durably.
     fn write_through(&self, file: &Self::File, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Brings everything in the file to the disk.
+    /// Makes the whole file durable (`fdatasync`).
     fn sync(&self, file: &Self::File) -> io::Result<()>;
+    /// Sets the size of a file.
     fn truncate(&self, file: &Self::File, len: u64) -> io::Result<()>;
+    /// Renames a file, replacing any called `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Deletes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Brings to the disk which files there are.
+    /// Makes file creations, renames and deletions durable.
     fn sync_names(&self) -> io::Result<()>;
 }
 
-/// A node's data directory. No other node can open it meanwhile.
+/// A node's data directory, locked against other nodes.
 #[derive(Clone, Debug)]
 pub struct Folder {
     path: PathBuf,
     handle: Arc<File>,
     is_read_only: bool,
-    /// The system unlocks it when the process ends, however that happens.
+    /// The kernel releases the lock when the process exits, even by a crash.
     _lock: Option<Arc<File>>,
 }
 
 const LOCK: &str = "lock";
 
 impl Folder {
-    /// Opens the directory, and makes it if there is none.
+    /// Opens and locks the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, Failure> {
         let shown = path.display();
         let unusable = |error: io::Error| {
@@ -93,7 +103,7 @@ impl Folder {
         })
     }
 
-    /// Opens a directory only to read it. It may be a backup that nobody can write to.
+    /// Opens a directory read-only, such as a backup without write permission.
     pub fn open_to_read(path: &Path) -> io::Result<Self> {
         let lock = match File::open(path.join(LOCK)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -111,11 +121,12 @@ impl Folder {
         Ok(Self { path: path.to_owned(), handle, is_read_only, _lock: lock.map(Arc::new) })
     }
 
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The size of the disk.
+    /// The size of the file system.
     pub fn disk_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::fstatvfs(&self.handle)?;
         Ok(disk.f_blocks * disk.f_frsize)
@@ -198,10 +209,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_has_one_user() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn data_dir_is_locked_exclusively() {
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("data");
-        let first = Folder::open(&path).expect("nobody uses it");
+        let first = Folder::open(&path).expect("it is unlocked");
         let refused = Folder::open(&path).expect_err("it is in use");
         assert_eq!(refused.code, IN_USE);
         drop(first);
@@ -209,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let disk = Folder::open(folder.path()).expect("nobody uses it");
+    fn writes_are_read_back() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let disk = Folder::open(folder.path()).expect("it is unlocked");
         let file = disk.create("a").unwrap();
         disk.write(&file, 3, b"def").unwrap();
         disk.write_through(&file, 0, b"abc").unwrap();

@@ -2,13 +2,13 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `direct.rs` | the files of snapshots, past the system's page cache |
-//! | `disk.rs` | the files themselves |
-//! | `recovery.rs` | files into frames, and the end of a log that was interrupted |
-//! | `saved.rs` | snapshots that a user has given a name |
-//! | `writer.rs` | frames into files |
+//! | `direct.rs` | direct I/O for snapshots |
+//! | `disk.rs` | file names and operations |
+//! | `recovery.rs` | reads frames back, and truncates a torn append-only log |
+//! | `saved.rs` | named snapshots |
+//! | `writer.rs` | appends frames to the append-only log |
 //!
-//! `engine/src/log.rs` describes the bytes.
+//! `engine/src/aof.rs` describes the format.
 
 pub mod direct;
 pub mod disk;

@@ -1,9 +1,9 @@
-//! Reads what an earlier run of the node has left.
+//! Recovery: reads the snapshot and append-only log of an earlier run.
 //!
-//! The log ends at its first unreadable frame. If that frame was never finished, because the machine went
-//! down meanwhile, it is cut off and nothing is missing that anybody was promised. If it was once on the
-//! disk, the disk has lost data, and an operator has to decide. Damage before the place where the snapshot stands
-//! costs nothing.
+//! The append-only log ends at its first unreadable frame. If that frame was torn by a crash, it is
+//! truncated, and nothing that was promised to be durable is lost. If it had been synced, the disk
+//! has lost data and an operator must decide. Damage to frames that the snapshot covers is
+//! harmless.
 
 use std::io;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead, Found};
 use crate::disk::{Disk, END, LOG, NEW, SNAPSHOT, first_of, name_of};
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
 
-/// Some frames, as they were read.
+/// Consecutive frames from one read.
 #[derive(Debug)]
 pub struct Piece {
     bytes: Vec<u8>,
@@ -23,7 +23,8 @@ pub struct Piece {
 }
 
 impl Piece {
-    /// The changes in their order; `None` where the content makes no sense. `note` gets all notes.
+    /// The changes in order, with `None` for a record that cannot be decoded. Metadata records are
+    /// passed to `on_metadata`.
     pub fn effects<'a>(
         &'a self,
         note: &'a dyn Fn(&'a [u8]),
@@ -32,38 +33,42 @@ impl Piece {
     }
 }
 
-/// Where the last run has ended.
+/// The result of recovery.
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// The number of the next frame.
     pub next: u64,
-    /// Length of the log since the last snapshot, and of the snapshot.
+    /// The size of the append-only log since the last snapshot.
     pub log_bytes: u64,
+    /// The size of the last snapshot.
     pub snapshot_bytes: u64,
-    /// Bytes at the end of the log that were never finished.
+    /// Bytes of a torn write at the end of the append-only log.
     pub torn_bytes: u64,
-    /// What the disk has lost, if it has.
+    /// Data that the disk has lost, if any.
     pub damage: Option<Damage>,
-    /// Log files from before the snapshot that an interruption has left over, oldest first.
+    /// Obsolete append-only log files that a crash left behind, oldest first.
     replaced: Vec<String>,
-    /// What has to go before the log can continue.
+    /// What must be removed before appending can continue.
     rest: Option<Rest>,
 }
 
-/// A file lacks frames that were once in it.
+/// A file is missing frames that had been synced.
 #[derive(Debug)]
 pub struct Damage {
+    /// The name of the damaged file.
     pub name: String,
+    /// The first missing frame.
     pub frame: u64,
-    /// Without it the snapshot is of no single moment, so that only a node can replace both.
+    /// The snapshot is inconsistent without the missing frames, so truncation is not enough: a
+    /// running node must replace both it and the append-only log.
     pub is_of_snapshot: bool,
 }
 
-/// Everything after the last frame that counts.
+/// Everything after the last valid frame.
 #[derive(Debug)]
 struct Rest {
     name: String,
-    /// The length that remains of this file; `None` if nothing in it counts.
+    /// The length to truncate this file to; `None` to remove it.
     len: Option<u64>,
     /// Files after it.
     later: Vec<String>,
@@ -71,8 +76,8 @@ struct Rest {
 
 type Take<'a> = dyn FnMut(Piece, u64) -> io::Result<()> + 'a;
 
-/// Reads the last snapshot and the log after it, and changes nothing. `take` gets the frames and how many
-/// bytes have been read. An error of it ends the reading.
+/// Reads the last snapshot and the append-only log after it, without modifying either. `on_chunk`
+/// receives the frames and the bytes read so far; an error from it aborts recovery.
 pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> {
     let names = disk.names()?;
     let mut found = Recovered::default();
@@ -84,7 +89,7 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
     };
     let mut files: Vec<u64> = names.iter().filter_map(|name| first_of(name, LOG)).collect();
     files.sort_unstable();
-    // The last file that begins before the snapshot may go on after it. Older ones are only left over.
+    // The last file that begins before the snapshot may extend past it. Older ones are obsolete.
     let replaced = files.drain(..files.iter().rposition(|first| *first <= from).unwrap_or(0));
     found.replaced = replaced.map(|first| name_of(first, LOG)).collect();
     files.retain(|first| first / FRAMES_PER_ERA == from / FRAMES_PER_ERA);
@@ -102,7 +107,7 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
             reader.read_frames(head.run, from, &mut next, &mut |piece, bytes| {
                 take(piece, before + bytes)
             })?;
-            // The snapshot has everything before it, so what is damaged there can be passed over.
+            // The snapshot covers all earlier frames, so damage among them can be skipped.
             while next < from && reader.pass_over(head.run, from, &mut next)? {
                 reader.read_frames(head.run, from, &mut next, &mut |piece, bytes| {
                     take(piece, before + bytes)
@@ -118,7 +123,7 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
         lost = !is_last
             || match head {
                 Some(head) => log::was_synced(head.run, next.max(from), &rest),
-                // The head is on the disk before the first frame is written.
+                // The header is synced before the first frame is written.
                 None => next != *first || torn_len > 0,
             };
         found.torn_bytes = torn_len as u64;
@@ -126,12 +131,13 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
         found.rest = Some(Rest { name, len: head.map(|_| reader.offset), later });
         break;
     }
-    // The disk had everything up to `needed`. The log may have no file yet if that was before the snapshot.
+    // Everything up to `needed` had been synced. If that precedes the snapshot, there may be no log
+    // file yet.
     let is_mixed = next <= needed && needed >= from;
     lost |= is_mixed || next <= needed && !files.is_empty();
     let last = files.last().copied();
     if let Some(end) = read_end(disk, &names)?.filter(|end| {
-        // A later run may have gone on from somewhere else.
+        // A later run may have continued from a different frame.
         let is_latest = run.map_or(last.is_none_or(|last| last < end.first), |run| run == end.run);
         is_latest && end.first > needed && end.first / FRAMES_PER_ERA == from / FRAMES_PER_ERA
     }) {
@@ -139,7 +145,7 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
         lost = end.first > from && (lost || end.first > next && had_data);
     }
     if next < from && !files.is_empty() {
-        // What the snapshot has anyway would leave a gap before the next file.
+        // Keeping frames that the snapshot covers would leave a gap before the next file.
         found.torn_bytes = 0;
         let mut names = files.iter().map(|first| name_of(*first, LOG));
         found.rest = names.next().map(|name| Rest { name, len: None, later: names.collect() });
@@ -156,7 +162,8 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
     Ok(found)
 }
 
-/// Where the log has ended in order: `first` is the frame that would have followed.
+/// Reads the end marker of a clean shutdown, in which `first` is the frame that would have
+/// followed.
 fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHead>> {
     if !names.iter().any(|name| name == END) {
         return Ok(None);
@@ -165,8 +172,8 @@ fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHead>>
     Reader::new(disk, &file)?.head()
 }
 
-/// Reads the snapshot that stands at frame `first`. Returns the last frame of the log without which it is
-/// a mixture of different moments.
+/// Reads the snapshot taken at frame `first`. Returns the last frame that must be replayed to make
+/// it consistent.
 fn read_snapshot<D: Disk>(
     disk: &D,
     first: u64,
@@ -191,9 +198,9 @@ fn read_snapshot<D: Disk>(
     }
 }
 
-/// Removes what does not count, so that the log can continue.
+/// Removes invalid and obsolete data, so that the append-only log can continue.
 pub fn clean<D: Disk>(disk: &D, found: &Recovered) -> io::Result<()> {
-    // A log that was turned on, but whose first snapshot was never finished.
+    // Files from enabling the append-only log, whose first snapshot was never finished.
     let is_later = |first: u64| first / FRAMES_PER_ERA > found.next / FRAMES_PER_ERA;
     let is_unfinished =
         |name: &&String| first_of(name, NEW).is_some() || first_of(name, LOG).is_some_and(is_later);
@@ -201,17 +208,17 @@ pub fn clean<D: Disk>(disk: &D, found: &Recovered) -> io::Result<()> {
         disk.remove(unfinished)?;
     }
     if found.damage.is_some() && disk.names()?.iter().any(|name| name == END) {
-        // From now on the log ends earlier.
+        // The end marker points past the truncation.
         disk.remove(END)?;
         disk.sync_names()?;
     }
     if !found.replaced.is_empty() {
-        // Without what follows them, they would look like a log that has lost its end.
+        // Without their successors, they would look like a log that has lost its tail.
         found.replaced.iter().try_for_each(|name| disk.remove(name))?;
         disk.sync_names()?;
     }
     let Some(rest) = &found.rest else { return Ok(()) };
-    // From the end, so that an interruption leaves no gap.
+    // Newest first, so that a crash leaves no gap.
     for later in rest.later.iter().rev() {
         disk.remove(later)?;
         disk.sync_names()?;
@@ -235,12 +242,12 @@ struct End {
     synced: u64,
 }
 
-/// Reads one file, a piece at a time.
+/// Reads one file in chunks.
 struct Reader<'a, D: Disk> {
     disk: &'a D,
     file: &'a D::File,
     len: u64,
-    /// Everything before this place has been understood.
+    /// Everything before this offset has been parsed.
     offset: u64,
 }
 
@@ -257,8 +264,8 @@ impl<'a, D: Disk> Reader<'a, D> {
         Ok(head)
     }
 
-    /// Reads frames up to the first that is not `next`, and counts `next` up. Only those from `from` on
-    /// are taken. Returns the last one.
+    /// Reads frames while their number matches `next`, incrementing it. Only frames from `from` on
+    /// are passed to `on_chunk`. Returns the last frame.
     fn read_frames(
         &mut self,
         run: u64,
@@ -303,7 +310,7 @@ impl<'a, D: Disk> Reader<'a, D> {
         }
     }
 
-    /// Goes to the next frame that can be read, if it is not after `last`.
+    /// Skips to the next readable frame, unless that is after `last`.
     fn pass_over(&mut self, run: u64, last: u64, next: &mut u64) -> io::Result<bool> {
         let found = log::find(run, *next + 1..=last, &self.rest()?);
         if let Some((at, number)) = found {
@@ -312,7 +319,7 @@ impl<'a, D: Disk> Reader<'a, D> {
         Ok(found.is_some())
     }
 
-    /// What has not been understood.
+    /// The unparsed rest of the file.
     fn rest(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (self.len - self.offset) as usize];
         self.disk.read(self.file, self.offset, &mut bytes)?;

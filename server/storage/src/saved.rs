@@ -1,7 +1,8 @@
-//! Snapshots that a user has given a name, and the items in them.
+//! Named snapshots, and reading the items of a snapshot.
 //!
-//! They are links to snapshots that the node has written, in a folder of their own. So no name can be one
-//! that the node uses, and what replaces a snapshot leaves them alone.
+//! A named snapshot is a hard link to one that the node has written, in a separate directory. Its
+//! name therefore cannot collide with the node's files, and it survives when the node replaces its
+//! snapshot.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
@@ -13,7 +14,7 @@ use velodrome_engine::log::{FRAME_HEAD_LEN, FileHead, Found};
 
 use crate::disk::{LOG, SNAPSHOT, first_of};
 
-/// Where snapshots with names are.
+/// The directory of named snapshots.
 pub fn folder(directory: &Path) -> PathBuf {
     directory.join("saved")
 }
@@ -22,11 +23,13 @@ pub fn folder(directory: &Path) -> PathBuf {
 pub struct Saved {
     /// `None` for the latest one, which the node replaces.
     pub name: Option<String>,
+    /// The size of the file.
     pub bytes: u64,
+    /// When it was written.
     pub at: SystemTime,
 }
 
-/// Lists the latest snapshot, if there is one, and then those with names.
+/// Lists the latest snapshot, if there is one, and then the named ones.
 pub fn list(directory: &Path) -> io::Result<Vec<Saved>> {
     let mut found = Vec::new();
     if let Some(path) = latest(directory)? {
@@ -42,7 +45,7 @@ pub fn list(directory: &Path) -> io::Result<Vec<Saved>> {
     saved.collect()
 }
 
-/// When the latest snapshot was written, if there is one, and how long the log is that continues it.
+/// When the latest snapshot was written, if there is one, and the size of the append-only log.
 pub fn state(directory: &Path) -> io::Result<(Option<SystemTime>, u64)> {
     let saved = latest(directory)?.map(|path| fs::metadata(path)?.modified()).transpose()?;
     let mut log_bytes = 0;
@@ -52,12 +55,12 @@ pub fn state(directory: &Path) -> io::Result<(Option<SystemTime>, u64)> {
     Ok((saved, log_bytes))
 }
 
-/// Gives the latest snapshot a name, in the place of any that had it. Returns its path.
+/// Saves the latest snapshot under a name, replacing any of that name. Returns its path.
 pub fn keep(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let folder = folder(directory);
     DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
     let (snapshot, new) = (latest(directory)?.ok_or(io::ErrorKind::NotFound)?, folder.join(".new"));
-    // An interruption may have left it, and so does renaming a link to the same file.
+    // A crash may have left it behind, as does renaming a link onto the same file.
     let _ = fs::remove_file(&new);
     fs::hard_link(snapshot, &new)?;
     let path = folder.join(name);
@@ -73,7 +76,7 @@ fn latest(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(snapshots.max().map(|name| directory.join(name)))
 }
 
-/// The files in a folder, if it exists. Hidden ones are unfinished.
+/// The files in a directory, if it exists, except hidden ones, which are unfinished.
 fn names(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -86,7 +89,7 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// The rest of a snapshot that is being read.
+/// Reads a snapshot frame by frame.
 pub struct Items {
     file: File,
     run: u64,
@@ -106,7 +109,7 @@ impl Items {
         Ok(Self { file, run: head.run, next: 1 })
     }
 
-    /// The records of the next frame, for `log::effects`; `None` at the end.
+    /// The records of the next frame, for `aof::effects`; `None` at the end.
     pub fn read(mut self) -> io::Result<Option<(Vec<u8>, Self)>> {
         let mut frame = Vec::new();
         let records = loop {

@@ -1,6 +1,6 @@
-//! Appends frames to the files of the log.
+//! Appends frames to the append-only log.
 //!
-//! A file is complete on the disk before the next one begins, so only the last one can be torn. Files are
+//! Each file is synced before the next one begins, so only the last one can be torn. Files are
 //! named after their first frame.
 
 use std::io;
@@ -11,13 +11,13 @@ use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead};
 use crate::disk::{Disk, END, LOG, name_of};
 use crate::limits::{FILL_BYTES, FRAMES_PER_ERA, LOG_BUFFER_KEPT_BYTES};
 
-/// Why a frame is not in the log.
+/// Why a write or sync failed.
 #[derive(Debug)]
 pub enum Trouble {
-    /// There is no room. Trying again is safe.
+    /// The disk is full. Retrying is safe.
     Full,
-    /// Nobody knows what the disk has. Trying again would hide the loss, because the system forgets that it
-    /// could not write.
+    /// The state of the disk is unknown. Retrying would hide the loss, because the kernel reports a
+    /// failed writeback only once.
     Broken(io::Error),
 }
 
@@ -30,14 +30,15 @@ impl From<io::Error> for Trouble {
     }
 }
 
-/// The end of the log.
+/// The writer of the append-only log.
 pub struct Writer<D: Disk> {
+    /// The directory that contains the files.
     pub disk: D,
     run: u64,
     file: Option<Open<D::File>>,
     /// The number of the next frame.
     next: u64,
-    /// The last frame that is on the disk.
+    /// The last synced frame.
     synced: u64,
     /// The first frame of this run, or after a gap.
     first: u64,
@@ -53,7 +54,7 @@ struct Open<F> {
 }
 
 impl<D: Disk> Writer<D> {
-    /// Continues a log with frame `next`, in a new file. `run` must be random.
+    /// Continues the append-only log at frame `next`, in a new file. `run` must be random.
     pub fn new(disk: D, run: u64, next: u64, file_bytes_max: u64) -> Self {
         let frame = Vec::new();
         Self { disk, run, file: None, next, synced: next - 1, first: next, frame, file_bytes_max }
@@ -64,17 +65,17 @@ impl<D: Disk> Writer<D> {
         self.next
     }
 
-    /// The last frame that is on the disk; 0 if there is none since the last gap.
+    /// The last synced frame; 0 if there is none since the last gap.
     pub fn synced(&self) -> u64 {
         if self.synced < self.first { 0 } else { self.synced }
     }
 
-    /// Whether frames are not on the disk yet.
+    /// Whether any frame has not been synced yet.
     pub fn is_unsynced(&self) -> bool {
         self.synced + 1 < self.next
     }
 
-    /// Appends one frame with these records, and brings it to the disk if `through` is set.
+    /// Appends one frame with these records, durably if `write_through` is set.
     pub fn append<'a>(
         &mut self,
         records: impl Iterator<Item = &'a [u8]>,
@@ -111,28 +112,28 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Goes on in another file, though the last frames may be lost.
+    /// Continues in a new file, accepting that the last frames may be lost.
     pub fn begin_anew(&mut self) {
         (self.file, self.synced, self.first) = (None, self.next - 1, self.next);
     }
 
-    /// Goes on after changes that are in no log.
+    /// Continues after a period in which changes were not logged.
     pub fn begin_era(&mut self) {
         self.next = (self.next / FRAMES_PER_ERA + 1) * FRAMES_PER_ERA;
         self.begin_anew();
     }
 
-    /// Brings all frames to the disk.
+    /// Makes all frames durable.
     pub fn sync(&mut self) -> Result<(), Trouble> {
         if let Some(open) = &self.file {
-            // Even for lack of room: what was written before may be lost.
+            // Even ENOSPC is not retryable here: earlier writes may have been lost.
             self.disk.sync(&open.file).map_err(Trouble::Broken)?;
         }
         self.synced = self.next - 1;
         Ok(())
     }
 
-    /// Notes where the log ends. If a part of it is missing later, the disk has lost it.
+    /// Records where the append-only log ends, so that recovery can detect a lost tail.
     pub fn note_end(&self) -> io::Result<()> {
         let file = self.disk.create(END)?;
         self.disk.write(&file, 0, &FileHead { run: self.run, first: self.next }.encode())?;
@@ -156,8 +157,8 @@ impl<D: Disk> Writer<D> {
 }
 
 impl<F> Open<F> {
-    /// Makes sure that the next `len` bytes have their place on the disk. A write that only replaces zeros
-    /// takes the disk less time than one that makes the file longer.
+    /// Preallocates the next `len` bytes with zeros. A synchronous overwrite is faster than a write
+    /// that extends the file.
     fn fill<D: Disk<File = F>>(
         &mut self,
         disk: &D,
