@@ -1,4 +1,4 @@
-//! What active defragmentation and long replies between shards need of the process's allocator, mimalloc.
+//! Hooks into mimalloc, for active defragmentation and for large replies between shards.
 
 #![allow(unsafe_code)]
 
@@ -11,17 +11,17 @@ use velodrome_engine::{Allocator, HeapPage};
 
 pub(crate) const MIMALLOC: Allocator = Allocator { purge, partial_pages };
 
-/// How many pages the first attempt to list them has capacity for, and by what factor each further one has more.
+/// The initial capacity of the page list, and its growth factor on each retry.
 const PAGES_EXPECTED: usize = 1024;
 const PAGES_GROWTH: usize = 8;
 
-/// Buffers are reclaimed when they sum up to one part in this many of the memory limit, and at least to these bytes.
+/// Buffers are reclaimed when they total 1/64 of the memory limit, and at least the minimum.
 /// Reclaiming visits every page of the heap, so it must be rarer on a large node.
 const RECLAIM_SHARE: u64 = 64;
 const RECLAIM_BYTES_MIN: u64 = 16 << 20;
 
-/// Counts long buffers that this thread has allocated and another will free. mimalloc by itself reuses them only after
-/// a hundred further allocations, however long they are.
+/// Counts large buffers that this thread allocated and another will free. By itself, mimalloc
+/// reuses them only after a hundred further allocations, however large they are.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteFrees {
     bytes: u64,
@@ -64,7 +64,7 @@ fn partial_pages() -> Vec<HeapPage> {
 /// Adds a page to the list if it is partly used. Returns whether the list has capacity for another.
 ///
 /// # Safety
-/// `area` must be valid, and `pages` must point to a `Vec<HeapPage>` that nobody else uses.
+/// `area` must be valid, and `pages` must point to a `Vec<HeapPage>` that is not aliased.
 unsafe extern "C" fn visit(
     _: *const mi_heap_t,
     area: *const mi_heap_area_t,

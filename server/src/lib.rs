@@ -1,5 +1,5 @@
-//! The server: connects the engine, the network, the ring and the protocols to a node.
-//! ARCHITECTURE.md says what each module is for.
+//! The server: joins the engine, the network, the ring and the protocols into a node.
+//! ARCHITECTURE.md describes each module.
 
 mod admin;
 mod allocator;

@@ -58,10 +58,10 @@ fn start() -> Result<(), Failure> {
     }
 }
 
-/// Replaces this process by the same node in a cluster with others. Returns only if that fails.
+/// Re-executes this process as a member of the cluster of `nodes`. Returns only on failure.
 fn start_again(nodes: &str) -> Failure {
     logging::end("");
     let args = std::env::args_os().skip(1);
     let error = Command::new("/proc/self/exe").args(args).env(INVITATION, nodes).exec();
-    format!("the node could not start again in its cluster: {error}").into()
+    format!("cannot restart the node to join its cluster: {error}").into()
 }

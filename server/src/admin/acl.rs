@@ -1,4 +1,4 @@
-//! ACL: users and their rights.
+//! ACL: users and their permissions.
 
 use velodrome_access::new_secret;
 use velodrome_access::user::{Denied, User, every_command};
@@ -10,14 +10,14 @@ use crate::admin::container_help;
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Runs a sub-command that the client's own shard answers.
+/// Runs a subcommand on the client's own shard.
 pub(super) fn acl(
     shard: &Shard,
     session: &mut Session,
     command: &AclCommand<'_>,
     out: &mut Encoder<'_>,
 ) {
-    // Not those of the shard, which lack what the same transaction has just changed.
+    // Not the shard's copy, which lacks changes made earlier in the same transaction.
     let users = &shard.facts.users.get();
     match command {
         AclCommand::WhoAmI => out.bulk_str(session.user.as_ref().map_or("", |user| &user.name)),
@@ -47,9 +47,7 @@ pub(super) fn acl(
         AclCommand::Act { name } => shard.act_as(session, name, out),
         _ => match Edit::of(command) {
             Some(_) if shard.config.is_clustered() => {
-                out.error(
-                    "ERR The nodes of a cluster change their users only outside a transaction",
-                );
+                out.error("ERR In a cluster, users can only be changed outside a transaction");
             }
             Some(edit) => match shard.facts.users.edit(&edit) {
                 Ok(done) => done.write(out),

@@ -1,4 +1,4 @@
-//! CLIENT: what a connection may read and change about itself and about other connections.
+//! CLIENT: inspects and configures the calling connection and other connections.
 
 use velodrome_access::Rate;
 use velodrome_config::Consistency;
@@ -167,7 +167,7 @@ pub(crate) fn everybody(
     }
 }
 
-/// Closes the matching sessions, the caller's own after its reply, and answers how many.
+/// Closes the matching sessions, the caller's own after its reply, and replies with their number.
 fn kill(
     shard: &mut Shard,
     caller: &Caller,
@@ -190,7 +190,7 @@ fn exists(shard: &Shard, user: &[u8]) -> bool {
     std::str::from_utf8(user).is_ok_and(|user| shard.access.users.get(user).is_some())
 }
 
-/// The type of a session. Other nodes are no clients.
+/// The client type of a session. Links to other nodes are not clients.
 fn kind_of(session: &Session) -> ClientKind {
     if session.topics.is_some() { ClientKind::PubSub } else { ClientKind::Normal }
 }
@@ -224,7 +224,7 @@ mod tests {
     use crate::simulation::conversation::Conversation;
 
     #[test]
-    fn a_connection_knows_and_changes_itself() {
+    fn connection_reads_and_sets_its_own_attributes() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("CLIENT ID", ":7"),
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(
             conversation.shard.sessions.to_kill.len(),
             4,
-            "the caller goes once it is answered"
+            "the caller is closed after its reply"
         );
         assert!(conversation.shard.sessions().any(|session| session.closing));
     }

@@ -1,16 +1,17 @@
-//! CLUSTER: what cluster clients are told, and what operators ask.
+//! CLUSTER: the topology reported to cluster-aware clients, and the commands for operators.
 //!
-//! Clients see each node once, as the primary of its slots, and no replicas: redis-py would otherwise
-//! take some nodes for replicas and leave them out of FLUSHALL. With `--port-per-core` they see each
-//! core as a node. The table never has holes, because Jedis refuses those, and any node can answer
-//! any key.
+//! Clients see each node once, as the primary of its slots, and no replicas: redis-py would
+//! otherwise treat some nodes as replicas and leave them out of FLUSHALL. With `--port-per-core`
+//! they see each core as a node. The slot map never has gaps, because Jedis rejects those, and any
+//! node can serve any key.
 //!
-//! A node alone is a cluster for those who were told to use one, and none for those who look for one by
-//! themselves: these would give up databases and commands across slots. It depends on the library:
+//! A standalone node acts as a cluster for clients configured to use one, but not for clients that
+//! auto-detect one, which would then disable databases and cross-slot commands. The two are
+//! distinguished by library:
 //!
-//! | library | asks | is answered |
+//! | library | sends | gets |
 //! |---|---|---|
-//! | redis-py, go-redis, ioredis, node-redis, Lettuce, Jedis, Redisson, redis-rs, GLIDE, Predis, phpredis | only if told: SLOTS or NODES, before any INFO of the server | the slots |
+//! | redis-py, go-redis, ioredis, node-redis, Lettuce, Jedis, Redisson, redis-rs, GLIDE, Predis, phpredis | only if configured: SLOTS or NODES, before any INFO of the server | the slots |
 //! | rueidis, valkey-go | always: SLOTS or SHARDS, right after it has named itself | an error |
 //! | StackExchange.Redis | always: NODES, after `INFO server` | an error |
 //! | Redis Insight | always: INFO, after it has named its connection | an error |
@@ -33,15 +34,15 @@ use crate::admin::{NO_CLUSTER, container_help};
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Redis's offset of the gossip port. Clients parse that port but never connect to it.
+/// Redis's offset of the cluster bus port. Clients parse that port but never connect to it.
 const BUS_PORT_OFFSET: u16 = 10_000;
-/// Digits of an identity in CLUSTER's replies.
+/// Digits of a node id in CLUSTER replies.
 const ID_LEN: usize = 40;
 
-/// What a node alone answers to operators.
-const ALONE: &str = "ERR this node is alone: --peers or --join makes it part of a cluster";
+/// A standalone node's reply to cluster operations.
+const ALONE: &str = "ERR this node is standalone: use --peers or --join to form a cluster";
 
-/// What cluster clients take for a node: a node, or one of its cores if each has a port.
+/// What cluster-aware clients see as a node: a node, or one of its cores if each has a port.
 type Place = (NodeId, Option<u16>);
 
 /// The cluster as one client sees it.
@@ -53,7 +54,7 @@ pub(crate) struct View<'a> {
     reached: Option<&'a str>,
     /// The port through which the client reached this node; 0 for a Unix socket.
     port: u16,
-    /// The client came over TLS, and is sent to ports that speak it.
+    /// The client uses TLS, and is directed to TLS ports.
     is_encrypted: bool,
 }
 
@@ -69,15 +70,15 @@ impl<'a> View<'a> {
         Self { cluster, me, reached, port, is_encrypted: session.profile.is_encrypted }
     }
 
-    /// Where to ask for a slot; `None` if nobody but this node could answer.
+    /// The MOVED error for a slot; `None` if this node is the best one to serve it.
     fn moved(&self, slot: u16) -> Option<String> {
         let place = self.place(self.cluster.group(slot));
         let (host, port) = self.address(place);
         (place.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
     }
 
-    /// Where clients shall send requests for a group: to its primary; while there is none, to a copy that
-    /// answers; otherwise here.
+    /// Where clients should send requests for a group: to its primary, else to a live replica, else
+    /// to this node.
     fn place(&self, group: &Group) -> Place {
         let answers = |node: &NodeId| self.cluster.nodes.get(node).is_some_and(|n| !n.is_down);
         let configuration = &group.configuration;
@@ -91,7 +92,7 @@ impl<'a> View<'a> {
         self.cluster.nodes.get(&node).map(|state| &state.info)
     }
 
-    /// The ports of a node's cores, none of which speaks TLS.
+    /// A node's per-core ports. They do not support TLS.
     fn core_ports<'i>(&self, info: &'i NodeInfo) -> &'i [u16] {
         if self.is_encrypted { &[] } else { &info.core_ports }
     }
@@ -112,12 +113,12 @@ impl<'a> View<'a> {
         (host, *port.unwrap_or(whole))
     }
 
-    /// The slots in order, without holes, as the longest ranges that lie in one place.
+    /// All slots in order, without gaps, as maximal ranges with one endpoint each.
     fn ranges(&self) -> Vec<(RangeInclusive<u16>, Place)> {
         self.cluster.ranges_by(|group| Some(self.place(group)))
     }
 
-    /// Every place with its ranges, those without any included.
+    /// Every endpoint with its ranges, including those without any.
     fn places(&self) -> Vec<(Place, Vec<RangeInclusive<u16>>)> {
         let mut places = Vec::new();
         for (node, state) in &self.cluster.nodes {
@@ -135,7 +136,7 @@ impl<'a> View<'a> {
         places
     }
 
-    /// The place that the client is connected to.
+    /// The endpoint that the client is connected to.
     fn own_place(&self) -> Place {
         let ports = self.info(self.me).map_or(&[][..], |info| self.core_ports(info));
         let core = ports.iter().position(|port| *port == self.port).unwrap_or(0);
@@ -255,23 +256,23 @@ impl<'a> View<'a> {
     }
 }
 
-/// The answer to a cluster client that asked the wrong node; `None` if no other is better.
+/// The MOVED error for a client that contacted the wrong node; `None` if no other node is better.
 pub(crate) fn moved(shard: &Shard, session: &Session, slot: u16) -> Option<String> {
     View::of(shard, session).moved(slot)
 }
 
-/// Writes the reply to CLUSTER STATS from what the shards of all nodes have told.
+/// Writes the reply to CLUSTER STATS from the replies of all shards of all nodes.
 pub(crate) fn cluster_stats(shard: &Shard, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
     let told = parts.iter().map(|part| part.bulk());
     out.bulk_str(&of_cluster(&known(shard).0, told));
 }
 
-/// The cluster as clients are told, and this node.
+/// The cluster as reported to clients, and this node's id.
 pub(crate) fn known(shard: &Shard) -> (Arc<Cluster>, NodeId) {
     (shard.facts.cluster(&shard.config), shard.facts.node)
 }
 
-/// The identity that clients are told: 40 digits, of which the first 16 are the node's.
+/// The node id reported to clients: 40 digits, of which the first 16 are the node's own id.
 fn id((node, core): Place) -> String {
     match core {
         None => format!("{node}{node}{:.8}", node.to_string()),
@@ -279,8 +280,8 @@ fn id((node, core): Place) -> String {
     }
 }
 
-/// What the control thread has to do for a sub-command, if anything. Nodes may be given by name or as
-/// CLUSTER NODES shows them.
+/// The control thread's operation for a subcommand, if any. Nodes may be given by name or by their
+/// id in CLUSTER NODES.
 pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
     let name = |node: &[u8]| {
         let text = String::from_utf8_lossy(node).into_owned();
@@ -299,7 +300,8 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
     }
 }
 
-/// Hears which sections of INFO a client wants. Who asks what kind of server this is was not told.
+/// Infers the client's mode from its INFO sections: one that queries the server type is
+/// auto-detecting, not configured for a cluster.
 pub(crate) fn heed_info(session: &mut Session, sections: Args<'_>) {
     let tells_kind = |section: &[u8]| {
         section.eq_ignore_ascii_case(b"server") || section.eq_ignore_ascii_case(b"cluster")
@@ -309,7 +311,7 @@ pub(crate) fn heed_info(session: &mut Session, sections: Args<'_>) {
     }
 }
 
-/// Whether a client that asks for the nodes was told that there are some. The table above says who was.
+/// Whether a client that requests the topology was configured for a cluster; see the table above.
 fn expects_cluster(session: &mut Session) -> bool {
     let profile = &mut session.profile;
     let library = profile.lib_name.split('(').next().unwrap_or_default();
@@ -318,7 +320,7 @@ fn expects_cluster(session: &mut Session) -> bool {
     !always_looks && *profile.expects_cluster.get_or_insert(true)
 }
 
-/// Answers a sub-command that needs neither data nor the control thread.
+/// Runs a subcommand that needs neither data nor the control thread.
 ///
 /// # Panics
 /// If the sub-command needs a slot's data.
@@ -372,12 +374,13 @@ pub(crate) fn cluster(
         ClusterCommand::CountKeysInSlot { .. }
         | ClusterCommand::GetKeysInSlot { .. }
         | ClusterCommand::Stats => {
-            unreachable!("other shards answer, too")
+            unreachable!("it involves other shards")
         }
     }
 }
 
-/// Has this node start again together with others. Its keys would lie elsewhere then, so it must have none.
+/// CLUSTER JOIN: restarts this node as a cluster member. It must be empty, because its keys would
+/// then belong to other nodes.
 fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     let facts = &shard.facts;
     if facts.is_member() {
@@ -413,7 +416,7 @@ mod tests {
     use crate::simulation::conversation::Conversation;
 
     #[test]
-    fn a_node_alone_has_every_slot_where_its_client_reached_it() {
+    fn standalone_node_reports_all_slots_at_the_address_reached() {
         let mut conversation = Conversation::new();
         let id = conversation.shard.facts.node_id.clone();
         let node = format!("{id} 127.0.0.1:6379@16379 myself,master - 0 0 2 connected 0-16383\n");
@@ -441,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_is_no_cluster_for_those_who_wonder() {
+    fn standalone_node_hides_cluster_from_auto_detecting_clients() {
         let refusal = format!("-{NO_CLUSTER}");
         for (requests, is_told) in [
             (&["CLIENT SETINFO LIB-NAME rueidis", "CLUSTER SLOTS"][..], false),
@@ -464,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_told_so_offers_no_cluster() {
+    fn cluster_mode_off_rejects_cluster_commands() {
         let mut conversation = Conversation::new();
         conversation.shard.config.cluster_mode = ClusterMode::Off;
         for command in ["CLUSTER SLOTS", "CLUSTER KEYSLOT a", "READONLY", "ASKING", "READWRITE"] {
@@ -490,7 +493,7 @@ mod tests {
         }
     }
 
-    /// Three nodes with two copies of each group, where the placement wants them.
+    /// Three nodes with two replicas of each group, at their target placement.
     fn three(core_ports: &[u16]) -> Cluster {
         let layout = Layout { copies: 2, virtual_nodes: 150 };
         let mut cluster = Cluster::new(layout);
@@ -523,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_is_told_once_as_a_primary() {
+    fn every_node_is_listed_once_as_a_primary() {
         let mut cluster = three(&[]);
         check_no_holes(&view(&cluster).ranges());
         let nodes = view(&cluster).nodes();
@@ -536,7 +539,7 @@ mod tests {
         cluster.apply(Change::Down { member: down, is_down: true });
         let ranges = view(&cluster).ranges();
         check_no_holes(&ranges);
-        assert!(ranges.iter().all(|(_, place)| place.0 != NodeId(2)), "a dead node is not told");
+        assert!(ranges.iter().all(|(_, place)| place.0 != NodeId(2)), "a dead node has no slots");
         assert!(view(&cluster).nodes().contains("master,fail"));
 
         let revision = cluster.groups[5].configuration.revision;
@@ -548,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_do_not_answer_are_told_as_down_though_nobody_can_decide_it() {
+    fn unreachable_nodes_are_reported_down_without_quorum() {
         let (facts, config) = (Facts::new(2, 0), Config::default());
         facts.set_cluster(&Arc::new(three(&[])), Member { node: NodeId(1), incarnation: 1 });
         let told = || facts.cluster(&config);
@@ -563,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_with_ports_are_told_as_nodes() {
+    fn cores_with_ports_are_listed_as_nodes() {
         let cluster = three(&[27900, 27901]);
         let mut view = view(&cluster);
         view.port = 27901;
@@ -581,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn before_it_has_joined_a_node_names_itself() {
+    fn node_reports_itself_before_joining() {
         let cluster = Cluster::new(Layout { copies: 3, virtual_nodes: 150 });
         let view = view(&cluster);
         check_no_holes(&view.ranges());
@@ -592,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_name_nodes_in_either_way() {
+    fn nodes_are_addressed_by_name_or_id() {
         let long = id((NodeId(0xabc), None));
         for (node, expected) in [("n1", "n1"), (&long, "0000000000000abc")] {
             let command = ClusterCommand::Leave { node: node.as_bytes(), dry_run: false };

@@ -1,5 +1,5 @@
-//! CLUSTER STATS: the figures of each node, as JSON. Every shard of the cluster tells its own, and the
-//! shard that was asked sums them up.
+//! CLUSTER STATS: each node's metrics as JSON. Every shard of the cluster reports its own, and the
+//! client's shard sums them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use velodrome_ring::cluster::Cluster;
 
 use crate::shard::Shard;
 
-/// What this shard tells.
+/// This shard's metrics.
 pub(crate) fn of_shard(shard: &mut Shard) -> String {
     shard.publish();
     let facts = &shard.facts;
@@ -39,7 +39,7 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
     json(&NodeStats { name, id, answers: true, figures: Some(figures) })
 }
 
-/// Sums up what shards have told, and lists the nodes of which none did.
+/// Sums the shards' metrics by node, and also lists the nodes that did not reply.
 pub(crate) fn of_cluster<'a>(cluster: &Cluster, parts: impl Iterator<Item = &'a [u8]>) -> String {
     let silent = cluster.nodes.values().map(|state| {
         let (name, id) = (state.info.name.clone(), state.info.member.node.to_string());
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_shows_at_once() {
+    fn write_is_counted_immediately() {
         let mut conversation = crate::simulation::conversation::Conversation::new();
         conversation.check(&[("SET k v", "+OK")]);
         let told = conversation.say("CLUSTER STATS");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_summed_up_by_node_and_silent_nodes_are_listed() {
+    fn shards_are_summed_by_node_and_unreachable_nodes_are_listed() {
         let mut cluster = Cluster::new(Layout { copies: 2, virtual_nodes: 150 });
         for number in 1..=2 {
             cluster.apply(Change::Join(NodeInfo {
@@ -98,7 +98,7 @@ mod tests {
             let (name, id) = (format!("n{number}"), NodeId(number).to_string());
             json(&NodeStats { name, id, answers: true, figures: Some(figures) })
         };
-        // Node 3 has just joined, and this node has not heard of it.
+        // Node 3 has just joined and is not in this node's cluster state yet.
         let parts = [part(1, 10), part(3, 7), part(1, 20)];
         let told = of_cluster(&cluster, parts.iter().map(|part| part.as_bytes()));
         assert!(

@@ -13,7 +13,7 @@ use crate::mail::parcel::{Caller, Scope};
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Runs a sub-command that the client's own shard answers.
+/// Runs a subcommand on the client's own shard.
 pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
     let answered = match command {
         FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
@@ -28,7 +28,7 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
         }
         _ => match lesson_of(shard, command) {
             Ok(_) if shard.config.is_clustered() => {
-                Err("ERR The nodes of a cluster change their functions only outside a transaction"
+                Err("ERR In a cluster, functions can only be changed outside a transaction"
                     .to_owned())
             }
             Ok((lesson, done)) => match shard.facts.programs.learn(lesson) {
@@ -46,7 +46,8 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
     }
 }
 
-/// What a command does to the functions and scripts of all nodes, if it changes any. An error is its reply.
+/// The cluster-wide operation for a command that changes functions or scripts. An `Err` is the
+/// error reply.
 pub(crate) fn change_of(
     shard: &mut Shard,
     session: &Session,
@@ -69,7 +70,8 @@ pub(crate) fn change_of(
     );
     changes.then(|| {
         let (lesson, done) = lesson_of(shard, command)?;
-        // Cluster clients send the command to every node, so the cluster accepts a change that it has already made.
+        // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
+        // change. For other clients, conflicts are checked here.
         let is_plain =
             session.scope == Scope::Cluster && shard.config.cluster_client_port != Some(0);
         if is_plain && shard.config.is_clustered() {
@@ -80,9 +82,11 @@ pub(crate) fn change_of(
     })
 }
 
-/// Has a script kept that somebody has loaded, so that other nodes and the next start know it. The client does not wait.
+/// Persists and replicates a loaded script in the background, so that other nodes and the next
+/// start have it.
 pub(super) fn keep(shard: &mut Shard, caller: &Caller, sha1: &str, text: &[u8]) {
-    // Only the client's node does it, so that it cannot come after the client's SCRIPT FLUSH.
+    // Only the client's node does this, so that it cannot be reordered after the client's SCRIPT
+    // FLUSH.
     let is_first = shard.routes.own().first() == Some(&shard.id) && is_own_client(caller.client);
     if is_first && !shard.facts.programs.get().scripts.contains_key(sha1) {
         let lesson = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
@@ -122,7 +126,7 @@ fn lesson_of(shard: &mut Shard, command: &FunctionCommand<'_>) -> Result<(Lesson
     }
 }
 
-/// Checks libraries, and returns their names as well.
+/// Validates libraries, and returns the change that loads them along with their names.
 fn load(
     shard: &mut Shard,
     texts: &[&[u8]],
@@ -132,7 +136,7 @@ fn load(
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(texts.iter().map(|text| text.to_vec())).collect();
     let functions = shard.scripts.functions(&shard.facts)?;
-    // Whether it is the same library decides the node, or the cluster.
+    // A duplicate library name is reported by the script store or the cluster instead.
     let is_new = |name| !functions.programs().libraries.contains_key(name);
     if (before != Before::Stay || names.iter().all(is_new))
         && let Some(name) = functions.conflict(&added, before == Before::Go)
@@ -183,7 +187,8 @@ fn list(
     Ok(())
 }
 
-/// FUNCTION STATS, as one shard answers it. Only one that runs something says more than the others.
+/// One shard's reply to FUNCTION STATS. Only a shard that is running a script has a longer reply
+/// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     let running = shard.running_script();
     let (libraries, functions) = match shard.scripts.functions(&shard.facts) {

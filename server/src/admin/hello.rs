@@ -1,6 +1,6 @@
-//! HELLO and AUTH: who a connection is and which protocol it speaks.
+//! HELLO and AUTH: authentication and protocol negotiation.
 //!
-//! After a failed AUTH the connection keeps the rights it had.
+//! After a failed AUTH the connection keeps its previous permissions.
 
 use velodrome_access::audit::Denial;
 use velodrome_access::user::DEFAULT;
@@ -35,7 +35,7 @@ pub(crate) fn auth(
     }
 }
 
-/// Gives the connection the rights of a user if the password is right. `command` is on record if not.
+/// Authenticates the connection as a user. A failure is recorded in the ACL log under `command`.
 pub(super) fn log_in(
     shard: &mut Shard,
     session: &mut Session,
@@ -77,7 +77,7 @@ pub(crate) fn hello(
     out.set_proto(session.proto);
     out.map(7);
     out.bulk_str("server");
-    // redis-py offers some features only to servers of this name. INFO tells who we are.
+    // redis-py enables some features only for servers of this name. INFO identifies Velodrome.
     out.bulk_str("redis");
     out.bulk_str("version");
     out.bulk_str(REDIS_VERSION);
@@ -100,7 +100,7 @@ mod tests {
     use velodrome_access::users::Users;
 
     #[test]
-    fn a_connection_says_who_it_is() {
+    fn auth_and_hello_authenticate_the_connection() {
         let mut open = Conversation::new();
         open.check(&[
             ("AUTH secret", &format!("-{NO_PASSWORD}")),

@@ -1,6 +1,7 @@
 //! INFO: its sections and their order.
 //!
-//! The order is fixed, whatever order the client asks in. Unknown names are ignored, as in Redis.
+//! The order is fixed, regardless of the order of the arguments. Unknown names are ignored, as in
+//! Redis.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +39,8 @@ const SECTIONS: [Section; 16] = [
     ("shards", true, sections::shards),
 ];
 
-/// Writes the wanted sections. `parts` brings the turn times, subscriptions and errors of each shard;
-/// everything else comes from the figures that the shards publish.
+/// Writes the requested sections. `parts` contains each shard's turn times, subscriptions and
+/// errors; everything else comes from the published metrics.
 pub(crate) fn info(
     shard: &Shard,
     wanted: &[Vec<u8>],

@@ -42,13 +42,13 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
             shard.publish();
             out.ok();
         }
-        LatencyCommand::Commands => unreachable!("the client's shard answers it"),
+        LatencyCommand::Commands => unreachable!("the client's shard handles it"),
         LatencyCommand::Help => container_help(b"latency", out),
     }
 }
 
-/// LATENCY HISTOGRAM of the named commands, or of all if none is named. All shards have published
-/// their figures.
+/// LATENCY HISTOGRAM of the named commands, or of all if none is named. All shards must have
+/// published their metrics.
 pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>) {
     let wanted = |spec| names.is_empty() || names.iter().any(|name| means(name, spec));
     let commands = by_command(&shard.facts.gauges).filter(|command| wanted(command.spec));
@@ -96,7 +96,7 @@ mod tests {
     use velodrome_metrics::slow_log::Slow;
 
     #[test]
-    fn the_slow_log_is_as_long_as_said_over_all_shards() {
+    fn slow_log_length_limit_spans_all_shards() {
         let mut conversation = Conversation::new();
         conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
         let (args, spec) = (Args::new(b"", &[]), find(b"get").unwrap());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn spikes_are_shown_until_they_are_forgotten() {
+    fn spikes_are_reported_until_reset() {
         let mut conversation = Conversation::new();
         conversation.shard.metrics.latency_events.add(Spike::Turn, 7, 3);
         conversation.check(&[
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_double_and_stand_for_all_calls() {
+    fn histogram_buckets_double_and_scale_to_all_calls() {
         let mut conversation = Conversation::new();
         let (get, metrics) = (find(b"get").unwrap(), &mut conversation.shard.metrics);
         (0..24).for_each(|_| metrics.calls.count(get));

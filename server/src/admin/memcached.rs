@@ -1,4 +1,4 @@
-//! What memcached's clients ask about the server: `version`, `stats`, who they are, the nodes.
+//! memcached's server commands: `version`, `stats`, authentication and node discovery.
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
@@ -16,10 +16,10 @@ use crate::admin::hello::log_in;
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// The version that clients are told. Some enable features by it.
+/// The version reported to clients. Some enable features based on it.
 const MEMCACHED_VERSION: &str = "1.6.45";
 
-/// Answers a question that does not concern other shards.
+/// Runs a command that does not involve other shards.
 pub(crate) fn own(
     shard: &mut Shard,
     session: &mut Session,
@@ -60,8 +60,8 @@ pub(crate) fn own(
     After::Nothing
 }
 
-/// The nodes, as ElastiCache tells clients that look for them: a number that rises with each change, and
-/// `host|address|port` of every node.
+/// ElastiCache auto-discovery: a version that increases with each change, and `host|address|port`
+/// of every node.
 fn nodes(shard: &Shard, view: &View<'_>, out: &mut Vec<u8>) {
     let (cluster, _) = known(shard);
     let nodes = cluster.nodes.iter();
@@ -75,7 +75,8 @@ fn nodes(shard: &Shard, view: &View<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(answer.as_bytes());
 }
 
-/// Answers `stats`, once every shard has published its figures. `parts` are the shards' [`Counts`].
+/// Replies to `stats`, once every shard has published its metrics. `parts` are the shards'
+/// [`Counts`].
 pub(crate) fn stats(
     shard: &Shard,
     form: Form,

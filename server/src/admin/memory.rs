@@ -1,6 +1,6 @@
 //! MEMORY sub-commands about the node: STATS, MAP, FORECAST, DOCTOR, MALLOC-STATS, PURGE.
 //!
-//! They report the figures that each shard last published; only MAP and FORECAST look into the shard.
+//! They report each shard's last published metrics; only MAP and FORECAST inspect the engine.
 
 use std::sync::atomic::Ordering;
 
@@ -18,10 +18,10 @@ use crate::shard::Shard;
 /// `RESIDENT_BYTES_EXTRA`.
 const RESIDENT_PERCENT_MAX: u64 = 105;
 const RESIDENT_BYTES_EXTRA: u64 = 64 << 20;
-/// With less data than this the doctor has nothing to say.
+/// With less data than this, MEMORY DOCTOR gives no diagnosis.
 const DIAGNOSED_BYTES_MIN: u64 = 5 << 20;
 
-/// Publishes this shard's figures and writes the reply. Every shard does so; the client gets the
+/// Publishes this shard's metrics and writes the reply. Every shard does so; the client gets the
 /// reply of its own shard, which is written after all others have published.
 pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut Encoder<'_>) {
     shard.publish();
@@ -30,7 +30,7 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
             let part = Part { limit_bytes: limits(shard).0, forecast: shard.engine.forecast() };
-            out.bulk_str(&serde_json::to_string(&part).expect("figures are JSON"));
+            out.bulk_str(&serde_json::to_string(&part).expect("numbers are JSON"));
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);
@@ -122,47 +122,43 @@ fn map(shard: &Shard) -> String {
 /// Describes each problem in one line.
 fn diagnosis(sum: &Snapshot, process: &Process, limit: u64, limit_clients: u64) -> String {
     if sum.accounted_bytes < DIAGNOSED_BYTES_MIN {
-        return "This node holds too little to say anything about its memory.\n".into();
+        return "This node stores too little data for a memory diagnosis.\n".into();
     }
     let resident_max = (limit + sum.client_bytes) / 100 * RESIDENT_PERCENT_MAX;
     let in_segments = (sum.live_bytes + sum.dead_bytes).max(1);
     let findings = [
         (
             sum.accounted_bytes > limit,
-            "More is held than the limit, which was lowered: it is \
-          approached step by step.",
+            "Memory usage is above the limit, which was lowered; it is being reduced gradually.",
         ),
         (
             sum.evicted > 0,
-            "Items were evicted: what is asked for again has been lost. More \
-          memory (CONFIG SET maxmemory) keeps more.",
+            "Keys were evicted, which causes misses if they are read again. Raise the limit \
+          (CONFIG SET maxmemory) to keep more.",
         ),
         (
             sum.dead_bytes > in_segments / 3,
-            "More than a third of the segments is dead: writes \
-          come faster than compaction; it goes on between them.",
+            "More than a third of segment memory is dead: writes are outpacing compaction, which \
+          continues between them.",
         ),
         (
             sum.stalls > sum.evicted / 100 && sum.stalls > 0,
-            "Writes had to make more room than \
-          their own share: values are large for this limit.",
+            "Writes stalled to free memory: values are large relative to the memory limit.",
         ),
         (
             sum.client_bytes > limit_clients / 2,
-            "Clients' buffers take more than half of \
-          client-memory-max: their commands run one at a time. Look for clients that do not \
-          read (CLIENT LIST).",
+            "Client buffers use more than half of client-memory-max, so clients are throttled. \
+          Look for clients that do not read their replies (CLIENT LIST).",
         ),
         (
             process.resident_bytes > resident_max + RESIDENT_BYTES_EXTRA,
-            "The process takes more \
-          memory than its data and buffers explain.",
+            "Resident memory is higher than data and buffers account for.",
         ),
     ];
     let lines: Vec<&str> =
         findings.into_iter().filter_map(|(found, text)| found.then_some(text)).collect();
     if lines.is_empty() {
-        return "Nothing about this node's memory deserves attention.\n".into();
+        return "No memory problems detected on this node.\n".into();
     }
     lines.iter().map(|line| format!("* {line}\n")).collect()
 }
@@ -170,10 +166,10 @@ fn diagnosis(sum: &Snapshot, process: &Process, limit: u64, limit_clients: u64) 
 /// Describes what uses the memory.
 fn sources(sum: &Snapshot) -> String {
     format!(
-        "Items lie in segments of one reserved range a shard, large values in mappings of their \
-         own;\neverything else comes from mimalloc.\n\
+        "Items are stored in segments of one reserved range per shard, large values in their own \
+         mappings;\neverything else comes from mimalloc.\n\
          segments: {} with {} bytes live and {} dead\nindex: {} bytes\n\
-         large values: {} bytes\nclients' buffers: {} bytes\n",
+         large values: {} bytes\nclient buffers: {} bytes\n",
         sum.segments,
         sum.live_bytes,
         sum.dead_bytes,
@@ -189,7 +185,7 @@ mod tests {
     use crate::simulation::conversation::Conversation;
 
     #[test]
-    fn the_map_is_whole() {
+    fn stats_reply_has_all_fields() {
         let mut conversation = Conversation::new();
         let reply = conversation.say("MEMORY STATS");
         assert!(reply.starts_with("*40 "), "{reply}");
@@ -198,12 +194,12 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_says_what_deserves_attention() {
+    fn doctor_reports_problems() {
         let process = Process::default();
         let say = |sum: &Snapshot| diagnosis(sum, &process, 100 << 20, 64 << 20);
         let healthy = Snapshot { accounted_bytes: 50 << 20, live_bytes: 1, ..Snapshot::default() };
         assert!(say(&Snapshot::default()).contains("too little"));
-        assert!(say(&healthy).starts_with("Nothing"));
+        assert!(say(&healthy).starts_with("No memory problems"));
         let full = Snapshot { evicted: 5, client_bytes: 33 << 20, ..healthy };
         let text = say(&full);
         assert_eq!(text.lines().count(), 2, "{text}");
@@ -211,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_tells_about_its_memory() {
+    fn memory_subcommands_reply() {
         let mut conversation = Conversation::new();
         assert!(conversation.say("MEMORY DOCTOR").contains("too little"));
         assert!(conversation.say("MEMORY MALLOC-STATS").contains("mimalloc"));

@@ -58,7 +58,7 @@ pub(crate) enum After {
 /// The reply to CLUSTER when cluster support is off.
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 
-/// Runs a command that the client's own shard answers.
+/// Runs a command on the client's own shard.
 ///
 /// # Panics
 /// If the command's route is neither `Route::Connection` nor that of a script.
@@ -135,7 +135,7 @@ pub(crate) fn connection(
     After::Nothing
 }
 
-/// Answers a script that asks about the node; false if it may not.
+/// Runs a command about the node for a script. Returns false if scripts may not call it.
 pub(crate) fn answers_scripts(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) -> bool {
     match command {
         Command::Ping { message: None } => out.simple("PONG"),
@@ -167,7 +167,7 @@ pub(crate) fn answers_scripts(shard: &Shard, command: &Command<'_>, out: &mut En
     true
 }
 
-/// Answers commands whose reply does not depend on the connection.
+/// Runs commands whose reply does not depend on the connection.
 fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     match command {
         Command::Time => {
@@ -339,7 +339,7 @@ pub(crate) fn on_every_shard(
         Command::Function(_) => functions::stats(shard, out),
         Command::SwapDb { .. } if shard.copies.are_kept() => {
             out.error(
-                "ERR SWAPDB needs a node that is alone: a cluster cannot swap everywhere at once",
+                "ERR SWAPDB needs a standalone node: a cluster cannot swap databases atomically",
             );
         }
         Command::SwapDb { .. } if shard.log.is_some() => {

@@ -1,7 +1,7 @@
 //! INFO: the lines of each section.
 //!
-//! Monitoring tools expect Redis's field names. Fields without a meaning here say so by their value
-//! (nothing saved, no replicas). Velodrome's own fields stand beside them.
+//! Monitoring tools expect Redis's field names. Fields that do not apply have neutral values
+//! (nothing saved, no replicas). Velodrome adds fields of its own.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -31,11 +31,11 @@ pub(crate) struct Facets<'a> {
     pub(crate) moment: Moment,
     pub(crate) process: Process,
     pub(crate) shards: &'a [Snapshot],
-    /// The sum of all shards' figures.
+    /// The sum of all shards' metrics.
     pub(crate) sum: &'a Snapshot,
     /// Error replies by error code.
     pub(crate) errors: &'a BTreeMap<String, u64>,
-    /// Processor time of the turns of all shards, in microseconds.
+    /// CPU time of the turns of all shards, in microseconds.
     pub(crate) turns: &'a Histogram<u64>,
     /// Channels, patterns and shard channels with subscribers.
     pub(crate) subscribed: [usize; 3],
@@ -115,7 +115,7 @@ pub(crate) fn clients(text: &mut String, facets: &Facets<'_>) {
 
 pub(crate) fn memory(text: &mut String, facets: &Facets<'_>) {
     let (sum, process) = (facets.sum, &facets.process);
-    // As in Redis, the limit applies to this figure minus `mem_not_counted_for_evict`.
+    // As in Redis, the limit applies to this value minus `mem_not_counted_for_evict`.
     let used = sum.accounted_bytes + sum.client_bytes;
     let limit = facets.facts.memory_bytes_max.load(Ordering::Relaxed);
     let overhead = sum.index_bytes + sum.codec_bytes + sum.client_bytes;
@@ -179,7 +179,7 @@ pub(crate) fn persistence(text: &mut String, facets: &Facets<'_>) {
     field(text, "rdb_last_bgsave_time_sec", took_s);
     field(text, "rdb_current_bgsave_time_sec", -1);
     field(text, "aof_enabled", u8::from(log.is_some()));
-    // A snapshot replaces the log.
+    // A snapshot is the equivalent of an AOF rewrite.
     let rewrites = log.is_some_and(|log| saves || log.is_incomplete());
     field(text, "aof_rewrite_in_progress", u8::from(rewrites));
     field(text, "aof_rewrite_scheduled", 0);
@@ -264,7 +264,7 @@ pub(crate) fn turns(text: &mut String, facets: &Facets<'_>) {
 pub(crate) fn replication(text: &mut String, facets: &Facets<'_>) {
     head(text, "Replication");
     field(text, "role", "master");
-    // Every node is primary of some slots and keeps copies of others.
+    // Every node is the primary of some slots and a replica of others.
     field(text, "connected_slaves", facets.cluster.peers(facets.me).filter(|p| !p.is_down).count());
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", &facets.facts.run_id);
@@ -316,7 +316,7 @@ pub(crate) fn latencies(text: &mut String, facets: &Facets<'_>) {
         if executed.calls() == 0 {
             continue;
         }
-        // Redis's field is about running a command; its clients also wait before.
+        // Redis's field is execution time only; `total_` includes queueing.
         for (prefix, times) in [("", executed), ("total_", total)] {
             let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| times.quantile_us(share) as f64);
             let value = format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}");
@@ -364,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_for_people() {
+    fn bytes_are_human_readable() {
         for (bytes, shown) in
             [(0, "0B"), (1023, "1023B"), (1536, "1.50K"), (5 << 40, "5.00T"), (1 << 20, "1.00M")]
         {

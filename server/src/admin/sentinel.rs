@@ -1,4 +1,5 @@
-//! SENTINEL: clients that were set up with Sentinel ask it where their server is. Any node answers with itself.
+//! SENTINEL: emulation for clients that discover their server through Sentinel. Every node reports
+//! itself as the primary.
 
 use velodrome_protocol::command::SentinelCommand;
 use velodrome_protocol::resp::Encoder;
@@ -37,14 +38,15 @@ pub(crate) fn sentinel(
     }
 }
 
-/// Whether a client asks for the list because it was set up with Sentinel. StackExchange.Redis and RedisInsight ask
-/// every server, and would take one that answers for a Sentinel without data. They name themselves before.
+/// Whether a client sends SENTINEL MASTERS because it is configured for Sentinel.
+/// StackExchange.Redis and RedisInsight probe every server with it, and would treat one that
+/// replies as a Sentinel without data. Both identify themselves first.
 fn looks_for_masters(Profile { name, lib_name, .. }: &Profile) -> bool {
     let is_anonymous = name.is_empty() && lib_name.is_empty();
     is_anonymous || ["redis-py", "redis-rs"].iter().any(|known| lib_name.starts_with(known))
 }
 
-/// Where clients reach this node: as it was told to announce itself, or as this client did.
+/// This node's address: the announced one, or else the one that this client connected to.
 fn address(shard: &Shard, session: &Session) -> (String, String) {
     let local = session.profile.local.rsplit_once(':').filter(|(_, port)| *port != "0");
     let (host, port) = local.unwrap_or(("127.0.0.1", ""));
@@ -94,7 +96,7 @@ mod tests {
     use crate::simulation::conversation::Conversation;
 
     #[test]
-    fn a_client_of_sentinel_finds_this_node() {
+    fn sentinel_client_finds_this_node() {
         let mut conversation = Conversation::new();
         let here = "*2 $9 127.0.0.1 $4 6379";
         conversation.check(&[

@@ -1,7 +1,7 @@
 //! CONFIG: settings read and changed while the node runs.
 //!
-//! Every shard has its own copy of the configuration and applies a change itself, all shards at the
-//! same moment. They must all accept or all refuse a change; a refused change has no effect.
+//! Every shard has its own copy of the configuration and applies a change itself, all at the same
+//! time. They must all accept or all reject a change; a rejected change has no effect.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +16,7 @@ use crate::shard::Shard;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     let bytes = shard.facts.memory_bytes_max.load(Ordering::Relaxed);
-    // Who has set 0 reads 0, as in Redis; INFO tells the limit that this means.
+    // As in Redis, a limit set to 0 reads back as 0; INFO shows the effective limit.
     let max_memory = match shard.config.max_memory {
         MemoryLimit::Bytes(0) => MemoryLimit::Bytes(0),
         _ => MemoryLimit::Bytes(bytes),
@@ -39,7 +39,7 @@ pub(crate) fn rewrite(shard: &Shard, out: &mut Encoder<'_>) {
     if shard.facts.config_file.is_empty() {
         out.error("ERR The server is running without a config file");
     } else {
-        out.error("ERR Rewriting config file: this version leaves it to people");
+        out.error("ERR Rewriting config file: not supported; edit the file instead");
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
         })
         .collect::<Result<_, std::str::Utf8Error>>();
     let Ok(texts) = texts else {
-        return out.error("ERR CONFIG SET failed - a setting is text");
+        return out.error("ERR CONFIG SET failed - names and values must be UTF-8");
     };
     let mut config = shard.config.clone();
     let changed = redis_names::set(&mut config, &texts);
@@ -72,12 +72,12 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     {
         return Err(format!(
             "ERR CONFIG SET failed (possibly related to argument 'maxclients') - {clients} \
-             clients need more than the {descriptors} file descriptors that there are"
+             clients need more than the {descriptors} file descriptors available"
         ));
     }
     if config.appendonly && !before.appendonly && shard.facts.log.is_none() {
         let text = "ERR CONFIG SET failed (possibly related to argument 'appendonly') - this node cannot \
-                    begin a log now: start it with --data-dir and --appendonly";
+                    enable the append-only log now: start it with --data-dir and --appendonly";
         return Err(text.into());
     }
     if config.requirepass != before.requirepass && config.is_clustered() {
@@ -128,7 +128,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     Ok(())
 }
 
-/// The node's memory limit in bytes. `auto` gives the same limit as at a start.
+/// The node's memory limit in bytes. `auto` gives the same limit as at startup.
 fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
     let machine_bytes = shard.facts.machine_memory_bytes.min(shard.facts.room_bytes);
     match config.max_memory {
@@ -162,7 +162,7 @@ mod tests {
     use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
     #[test]
-    fn settings_are_shown_under_the_names_of_redis() {
+    fn config_get_uses_redis_names() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("CONFIG GET databases", "*2 $9 databases $2 16"),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_below_the_least_leaves_a_shard_what_it_needs() {
+    fn limit_below_minimum_leaves_a_shard_its_minimum() {
         let mut conversation = Conversation::new();
         conversation.check(&[
             ("CONFIG SET maxmemory 100", "+OK"),

@@ -1,4 +1,5 @@
-//! A shard's end of the log, and what waits until changes are durable.
+//! A shard's side of persistence: its handle to the append-only log, what waits for an fsync, and
+//! its snapshot progress.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,44 +10,46 @@ use velodrome_ring::replication::Member;
 use crate::durability::log::{Log, Share};
 use crate::mail::copies::GroupMail;
 
-/// The reply to writes that cannot be logged. Clients know the code from Redis.
+/// The reply to writes that cannot be logged, with the error code that Redis uses.
 pub(crate) const UNLOGGED: &str =
-    "MISCONF Writes are refused, because the disk with the log is full or has failed";
+    "MISCONF Writes are rejected: the disk of the append-only log is full or has failed";
 
-/// A shard's end of the log.
+/// A shard's handle to the append-only log.
 pub(crate) struct LogEnd {
     pub(crate) log: Arc<Log>,
     /// How many buffers were handed over.
     pub(crate) handed: u64,
     /// How many bytes of the current buffer have been counted.
     pub(crate) counted_bytes: usize,
-    /// Since when the buffer waits for the end of a transaction.
+    /// Since when the buffer has been waiting for a transaction to end.
     pub(crate) waits_since_ms: Option<u64>,
-    /// For how many turns transactions have been amid their commands.
+    /// For how many consecutive turns a transaction has been in progress.
     pub(crate) turns_waited: u32,
 }
 
-/// What outlives the log when that is turned off.
+/// State that waits for the append-only log, and remains after that is disabled.
 #[derive(Default)]
 pub(crate) struct Undurable {
-    /// Transactions that end in the current buffer and have changed other shards as well. The log waits for the
-    /// parts of all shards, even of those that log no longer.
+    /// Multi-shard transactions that end in the current buffer. The append-only log waits for the
+    /// part of every shard, even of those that have stopped logging.
     pub(crate) shares: Vec<Share>,
-    /// Answers, oldest first: the buffer with their changes, and their number in `HeldAnswers`.
+    /// Deferred replies, oldest first: the buffer with their changes, and their id in
+    /// `DeferredReplies`.
     pub(crate) answers: VecDeque<(u64, u64)>,
-    /// What copies here have to confirm to other nodes, and the buffer with it, oldest first.
+    /// Replica acknowledgements for other nodes, each with the buffer that it waits for, oldest
+    /// first.
     pub(crate) confirmations: VecDeque<(u64, Member, GroupMail)>,
 }
 
-/// How far a shard has written its items.
+/// A shard's progress through a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Walk {
     pub(crate) snapshot: u64,
     /// Where to continue; `None` at the end.
     pub(crate) next: Option<u64>,
-    /// The next items wait until then if there are clients to serve.
+    /// While the shard is busy, the next step waits until this time.
     pub(crate) rests_until_ns: u64,
-    /// By how much the log has grown more than the snapshot. Negative if it has grown less.
+    /// How much more the append-only log has grown than the snapshot; negative if less.
     pub(crate) owed_bytes: i64,
 }
 
@@ -61,7 +64,7 @@ impl LogEnd {
         }
     }
 
-    /// Sets when answers may leave.
+    /// Sets the fsync policy.
     pub(crate) fn set_sync(&self, sync: SyncChoice) {
         self.log.set_sync(sync);
     }

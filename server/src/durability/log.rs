@@ -1,14 +1,14 @@
-//! The log as the shards and its thread share it.
+//! The append-only log (AOF): its thread, and the state shared with the shards.
 //!
 //! ```text
 //! shard 0 ─► buffers of changes ─┐
-//! shard 1 ─► buffers of changes ─┼─► one frame ─► file ─► sync ─► shards: answers leave
+//! shard 1 ─► buffers of changes ─┼─► one frame ─► file ─► fsync ─► shards release replies
 //! shard 2 ─► buffers of changes ─┘
 //! ```
 //!
-//! Each shard hands over a buffer at the end of a turn. Whatever has come while the last frame was
-//! written goes into the next, so one sync serves all clients of all shards. A buffer is never divided:
-//! what a shard does in one turn is recovered as a whole.
+//! Each shard hands over a buffer at the end of a turn. Everything that arrives while one frame is
+//! being written goes into the next, so one fsync serves all clients of all shards (group commit).
+//! A buffer is never split: what a shard does in one turn is recovered atomically.
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,47 +37,48 @@ use crate::limits::{
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::parcel::TransactionId;
 
-/// What the log allows shards to do.
+/// Backpressure from the append-only log on writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Pace {
     #[default]
     Open,
     /// The disk is too slow: writes wait.
     Behind,
-    /// The disk is full or has failed: writes are refused.
+    /// The disk is full or has failed: writes are rejected.
     Stuck,
 }
 
+/// The state of the append-only log that the shards share with its thread.
 pub(crate) struct Log {
-    /// By shard.
+    /// Indexed by shard.
     streams: Vec<CachePadded<Stream>>,
     mailboxes: Arc<Mailboxes>,
-    /// Whether shards hand over what they change.
+    /// Whether the append-only log is enabled.
     is_on: AtomicBool,
-    /// How often shards have begun to do so on a running node. All begin together.
+    /// Incremented by each shard when logging is enabled at run time. All shards do so together.
     begun: AtomicU64,
-    /// When frames are synced; a `SyncChoice`.
+    /// The `FsyncPolicy`.
     sync: AtomicU8,
     /// Bytes that were handed over and are not in the file yet.
     waiting_bytes: AtomicU64,
-    /// A shard has a lot that it cannot hand over.
+    /// A shard has a large buffer that it cannot hand over.
     is_crowded: AtomicBool,
-    /// Since when the oldest change has not been on the disk; 0 if all are.
+    /// When the oldest unsynced change was written; 0 if there is none.
     unsynced_since_ns: AtomicU64,
     is_full: AtomicBool,
-    /// How many times all shards have begun, as the thread has noted it.
+    /// How many times all shards have enabled logging, as processed by the thread.
     eras: AtomicU64,
-    /// How often the log has lacked something: it was off, or the disk may have lost changes.
+    /// The number of gaps: times when logging was disabled, or the disk may have lost changes.
     gaps: AtomicU64,
-    /// How many of these gaps snapshots have made up for.
+    /// How many of these gaps are covered by a snapshot.
     filled: AtomicU64,
-    /// The thread has given up.
+    /// The thread has exited after an error.
     has_ended: AtomicBool,
     /// The number of the next frame.
     next_frame: AtomicU64,
-    /// The last frame that is on the disk.
+    /// The last synced frame.
     synced_frame: AtomicU64,
-    /// Somebody needs everything on the disk.
+    /// An fsync has been requested.
     is_sync_wanted: AtomicBool,
     /// Bytes written since the start.
     written_bytes: AtomicU64,
@@ -94,23 +95,23 @@ struct Buffer {
     shares: Vec<Share>,
 }
 
-/// A transaction that ends in some turn of each of its shards. The log gets all these turns at once or
-/// none.
+/// A transaction that ends in some turn of each of its shards. All of these turns are written
+/// atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) transaction: TransactionId,
-    /// How many shards there are.
+    /// The number of shards involved.
     pub(crate) shards: u16,
 }
 
-/// What one shard hands over.
+/// The queue from one shard to the thread.
 struct Stream {
     buffers: ArrayQueue<Buffer>,
     /// How many buffers were handed over.
     handed: AtomicU64,
-    /// Empty buffers on their way back.
+    /// Empty buffers returned for reuse.
     empties: ArrayQueue<Vec<u8>>,
-    /// How many buffers are on the disk.
+    /// How many buffers have been synced.
     durable: AtomicU64,
 }
 
@@ -147,31 +148,31 @@ impl Log {
         })
     }
 
-    /// Starts the thread, which continues the log at the writer's place.
+    /// Starts the thread, which continues at the writer's position.
     pub(crate) fn start<D>(self: &Arc<Self>, writer: Writer<D>) -> io::Result<()>
     where
         D: Disk + Send + 'static,
         D::File: Send,
     {
         let mut keeper = Keeper::new(Arc::clone(self), writer);
-        let thread = std::thread::Builder::new().name("log".into());
+        let thread = std::thread::Builder::new().name("aof".into());
         let handle = thread.spawn(move || keeper.run())?;
         let known = self.thread.set(handle.thread().clone());
-        assert!(known.is_ok(), "the log starts once");
+        assert!(known.is_ok(), "the thread starts once");
         *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         Ok(())
     }
 
-    /// Stops the thread after it has written everything. Fails if the disk has lost something.
+    /// Stops the thread after it has written everything. Fails if changes may have been lost.
     pub(crate) fn stop(&self) -> io::Result<()> {
         self.stopping.store(true, Ordering::SeqCst);
         self.thread.get().into_iter().for_each(Thread::unpark);
         let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
         let ended = handle.map_or(Ok(Ok(())), JoinHandle::join);
-        ended.unwrap_or_else(|_| Err(io::Error::other("the log's thread has panicked")))
+        ended.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
-    /// Takes a shard's changes and leaves an empty buffer; false if too many buffers wait.
+    /// Takes a shard's changes and leaves an empty buffer. Returns false if the queue is full.
     pub(crate) fn hand_over(
         &self,
         shard: u16,
@@ -179,7 +180,7 @@ impl Log {
         shares: &mut Vec<Share>,
     ) -> bool {
         if self.has_ended.load(Ordering::Relaxed) {
-            // The node stops, and tells that changes are lost.
+            // The node is stopping, and will report that changes were lost.
             records.clear();
             shares.clear();
             return true;
@@ -199,7 +200,8 @@ impl Log {
         true
     }
 
-    /// Wakes the thread if it sleeps. It looks for work after it has said that it does.
+    /// Wakes the thread if it is asleep. No wake-up is lost, because the thread checks for work
+    /// after setting `is_asleep`.
     fn wake(&self) {
         fence(Ordering::SeqCst);
         if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
@@ -207,18 +209,19 @@ impl Log {
         }
     }
 
-    /// Has everything brought to the disk that was handed over, whatever `--appendfsync` says.
+    /// Requests an fsync of everything handed over, regardless of `--appendfsync`.
     pub(crate) fn ask_for_sync(&self) {
         self.is_sync_wanted.store(true, Ordering::SeqCst);
         self.wake();
     }
 
-    /// The last frame that is on the disk; 0 if there is none since the last gap.
+    /// The last synced frame; 0 if there is none since the last gap.
     pub(crate) fn synced_frame(&self) -> u64 {
         self.synced_frame.load(Ordering::Acquire)
     }
 
-    /// The number of the next frame. What is in earlier ones was handed over before.
+    /// The number of the next frame. Earlier frames contain only changes that have already been
+    /// handed over.
     pub(crate) fn next_frame(&self) -> u64 {
         self.next_frame.load(Ordering::Acquire)
     }
@@ -232,7 +235,7 @@ impl Log {
         self.is_on.store(is_on, Ordering::SeqCst);
     }
 
-    /// A shard will hand over its changes from now on, but has not before.
+    /// Records that a shard has enabled logging at run time.
     pub(crate) fn begins(&self) {
         self.begun.fetch_add(1, Ordering::SeqCst);
         self.ask_for_sync();
@@ -243,7 +246,7 @@ impl Log {
         self.streams[usize::from(shard)].handed.load(Ordering::Relaxed)
     }
 
-    /// How many of a shard's buffers are on the disk.
+    /// How many of a shard's buffers have been synced.
     pub(crate) fn durable(&self, shard: u16) -> u64 {
         self.streams[usize::from(shard)].durable.load(Ordering::Acquire)
     }
@@ -258,7 +261,7 @@ impl Log {
         self.sync.store(sync as u8, Ordering::Relaxed);
     }
 
-    /// What shards may do at this time.
+    /// The current backpressure on writes.
     pub(crate) fn pace(&self, now_ns: u64) -> Pace {
         if self.is_stuck() {
             return Pace::Stuck;
@@ -274,34 +277,34 @@ impl Log {
         }
     }
 
-    /// Whether the disk has no room for the log, or has failed.
+    /// Whether the disk is full or has failed.
     pub(crate) fn is_stuck(&self) -> bool {
         self.is_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
     }
 
-    /// Wakes shards whose answers wait for the log.
+    /// Wakes the shards, whose replies may be waiting for an fsync.
     fn wake_shards(&self) {
         let shards = 0..self.streams.len() as u16;
         shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
     }
 
-    /// How many gaps there were. A snapshot that begins now makes up for them.
+    /// The number of gaps so far. A snapshot that begins now covers them.
     pub(crate) fn gaps(&self) -> u64 {
         self.gaps.load(Ordering::SeqCst)
     }
 
-    /// Whether a snapshot must replace the log.
+    /// Whether a snapshot must replace the append-only log.
     pub(crate) fn has_gap(&self) -> bool {
         self.filled.load(Ordering::SeqCst) < self.gaps()
     }
 
-    /// Whether a restart would not bring back what is logged.
+    /// Whether replaying the append-only log would not restore all data.
     pub(crate) fn is_incomplete(&self) -> bool {
         let noted = self.eras.load(Ordering::SeqCst) * self.streams.len() as u64;
         self.begun.load(Ordering::SeqCst) > noted || self.has_gap()
     }
 
-    /// A snapshot has made up for so many gaps.
+    /// Records that a snapshot covers this many gaps.
     pub(crate) fn fill(&self, gaps: u64) {
         self.filled.store(gaps, Ordering::SeqCst);
     }
@@ -311,7 +314,7 @@ impl Log {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that shards have handed over and that are not in the log yet.
+    /// Bytes that shards have handed over and that have not been written yet.
     pub(crate) fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes.load(Ordering::Relaxed)
     }
@@ -325,26 +328,26 @@ impl Log {
 /// What the thread has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// More at once.
+    /// Continue immediately.
     Go,
-    /// More after this time.
+    /// Continue after this delay.
     Rest(Duration),
-    /// Nothing until a shard hands something over, or until this time has passed.
+    /// Sleep until a shard hands something over, or until the timeout.
     Sleep(Option<Duration>),
 }
 
-/// Writes the log.
+/// The thread that writes the append-only log.
 pub(crate) struct Keeper<D: Disk> {
     log: Arc<Log>,
     writer: Writer<D>,
-    /// By shard, what the log does not have yet, oldest first.
+    /// Unwritten buffers by shard, oldest first.
     waiting: Vec<VecDeque<Buffer>>,
     /// What goes into the next frame.
     batch: Vec<(usize, Vec<u8>)>,
     /// How many buffers of each shard are in the file.
     written: Vec<u64>,
     synced_ns: u64,
-    /// How often the log was turned on.
+    /// How many times logging was enabled.
     eras: u64,
 }
 
@@ -363,7 +366,7 @@ impl<D: Disk> Keeper<D> {
                 Err(error) => {
                     self.log.has_ended.store(true, Ordering::SeqCst);
                     self.log.wake_shards();
-                    tracing::error!(%error, "the disk may have lost changes: the node stops");
+                    tracing::error!(%error, "the disk may have lost changes: stopping the node");
                     signals::ask_to_stop();
                     return Err(error);
                 }
@@ -371,7 +374,7 @@ impl<D: Disk> Keeper<D> {
                 Ok(_) if stopping && self.log.is_idle() && self.batch.is_empty() => {
                     return self.end();
                 }
-                // Nobody writes any more, and nobody will make room.
+                // The node is stopping, so do not wait for disk space.
                 Ok(_) if stopping && !self.batch.is_empty() => {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
@@ -382,7 +385,7 @@ impl<D: Disk> Keeper<D> {
         }
     }
 
-    /// Brings everything to the disk, and notes that nothing follows.
+    /// Syncs everything and writes the end marker.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         self.sync().map_err(cause)?;
         let has_written = self.written.iter().any(|count| *count > 0);
@@ -390,7 +393,7 @@ impl<D: Disk> Keeper<D> {
             && !self.log.is_incomplete()
             && let Err(error) = self.writer.note_end()
         {
-            tracing::warn!(%error, "the end of the log is not marked: nobody would notice if the disk lost it");
+            tracing::warn!(%error, "cannot mark the end of the append-only log: a lost tail would go undetected");
         }
         Ok(())
     }
@@ -404,13 +407,13 @@ impl<D: Disk> Keeper<D> {
         self.log.is_asleep.store(false, Ordering::SeqCst);
     }
 
-    /// Does what is to do now. Fails if changes may be lost and clients have been promised that they are
-    /// not, or if the disk fails again before a snapshot has replaced the log.
+    /// Performs one round of work. Fails if changes that were acknowledged as durable may be lost,
+    /// or if the disk fails again before a snapshot has replaced the append-only log.
     pub(crate) fn work(&mut self, now_ns: u64) -> io::Result<Next> {
         match self.write(now_ns) {
             Err(error) if self.log.sync() != SyncChoice::Always && !self.log.has_gap() => {
                 self.log.gaps.fetch_add(1, Ordering::SeqCst);
-                tracing::error!(%error, "the disk may have lost changes: a snapshot replaces the log");
+                tracing::error!(%error, "the disk may have lost changes: replacing the append-only log with a snapshot");
                 self.writer.begin_anew();
                 Ok(Next::Go)
             }
@@ -418,7 +421,8 @@ impl<D: Disk> Keeper<D> {
         }
     }
 
-    /// Leaves a gap where the log was off. Once all shards take part, a snapshot makes up for it.
+    /// Leaves a gap for the time in which logging was disabled. Once all shards are logging, a
+    /// snapshot covers it.
     fn begin_era(&mut self) {
         let (begun, shards) = (self.log.begun.load(Ordering::SeqCst), self.written.len() as u64);
         if self.eras < begun.div_ceil(shards) {
@@ -433,7 +437,8 @@ impl<D: Disk> Keeper<D> {
         }
     }
 
-    /// Writes one frame with what waits, and syncs if it is time. An error means that changes may be lost.
+    /// Writes the waiting changes as one frame, and syncs if that is due. An error means that
+    /// changes may be lost.
     fn write(&mut self, now_ns: u64) -> io::Result<Next> {
         if self.batch.is_empty() {
             self.begin_era();
@@ -448,7 +453,7 @@ impl<D: Disk> Keeper<D> {
                 Err(Trouble::Full) => {
                     if !self.log.is_full.swap(true, Ordering::Relaxed) {
                         tracing::error!(
-                            "no space left for the log: writes are refused until there is"
+                            "no space left for the append-only log: rejecting writes until space is freed"
                         );
                         self.log.wake_shards();
                     }
@@ -484,7 +489,8 @@ impl<D: Disk> Keeper<D> {
         if all.clone().map(<[u8]>::len).sum::<usize>() <= FRAME_BYTES_MAX {
             return writer.append(all, through);
         }
-        // Somebody has written gigabytes at once. Changes that are written twice after an error do no harm.
+        // The batch exceeds the maximum frame size. Writing changes twice after an error is
+        // harmless.
         for mut rest in all {
             while !rest.is_empty() {
                 let (records, later) = rest.split_at(log::fitting(rest));
@@ -495,8 +501,8 @@ impl<D: Disk> Keeper<D> {
         Ok(())
     }
 
-    /// Takes what the shards have handed over, in turns, so that none has to wait for another. Returns
-    /// whether there is enough for another frame.
+    /// Takes the shards' buffers round-robin, so that no shard starves. Returns whether there is
+    /// enough for another frame.
     fn gather(&mut self) -> bool {
         let mut bytes = 0;
         self.log.is_crowded.store(false, Ordering::Relaxed);
@@ -504,7 +510,7 @@ impl<D: Disk> Keeper<D> {
             let before = bytes;
             for (stream, waiting) in self.log.streams.iter().zip(&mut self.waiting) {
                 if let Some(buffer) = stream.buffers.pop() {
-                    // One without records counts as well.
+                    // The + 1 makes an empty buffer count as progress.
                     bytes += buffer.records.len() + 1;
                     waiting.push_back(buffer);
                 }
@@ -517,7 +523,7 @@ impl<D: Disk> Keeper<D> {
             for Buffer { records, .. } in self.waiting[shard].drain(..count) {
                 let expected = records.len();
                 let records = records.into_bytes();
-                // It was told about how many bytes would come.
+                // `waiting_bytes` was based on an estimate.
                 let more = (records.len() - expected) as u64;
                 self.log.waiting_bytes.fetch_add(more, Ordering::Relaxed);
                 self.batch.push((shard, records));
@@ -526,12 +532,12 @@ impl<D: Disk> Keeper<D> {
         bytes >= FRAME_BYTES_WANTED
     }
 
-    /// How many buffers of each shard can be written now. Whatever a transaction has changed on several
-    /// shards goes into one frame, so it waits until all of them have handed it over, and later changes
-    /// wait behind it.
+    /// How many buffers of each shard can be written now. A multi-shard transaction must go into
+    /// one frame, so it waits until all its shards have handed it over, and later changes wait
+    /// behind it.
     fn whole(&self) -> Vec<usize> {
         let mut counts: Vec<usize> = self.waiting.iter().map(VecDeque::len).collect();
-        // The shards have ended: nothing more will come.
+        // When stopping, the shards have exited and nothing more will arrive.
         while !self.log.stopping.load(Ordering::SeqCst) {
             let mut found: HashMap<TransactionId, u16> = HashMap::new();
             let all = self
@@ -558,7 +564,7 @@ impl<D: Disk> Keeper<D> {
         counts
     }
 
-    /// The batch is in the file.
+    /// Updates the counters and recycles the buffers of a batch that has been written.
     fn is_written(&mut self, now_ns: u64) {
         let mut bytes = 0;
         for (shard, mut records) in self.batch.drain(..) {
@@ -577,11 +583,11 @@ impl<D: Disk> Keeper<D> {
             self.log.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
         }
         if self.log.is_full.swap(false, Ordering::Relaxed) {
-            tracing::info!("there is space for the log again: writes are accepted");
+            tracing::info!("the append-only log has disk space again: accepting writes");
         }
     }
 
-    /// Brings everything to the disk, and tells the shards.
+    /// Syncs everything and notifies the shards.
     fn sync(&mut self) -> Result<(), Trouble> {
         if self.writer.is_unsynced() {
             self.writer.sync()?;

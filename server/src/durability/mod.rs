@@ -1,11 +1,12 @@
-//! What survives a restart: snapshots of all items, and the log of what has changed since.
+//! Persistence: snapshots of all items, and the append-only log of changes since the last one.
 //!
 //! | file | |
 //! |---|---|
-//! | `handover.rs` | a shard's end of the log, and what waits for it |
-//! | `log.rs` | the thread that writes the log, and what shards share with it |
-//! | `snapshot.rs` | the thread that writes snapshots, and what shards share with it |
-//! | `standings.rs` | how far the copies of a cluster's slots are |
+//! | `aof.rs` | the thread that writes the append-only log, and the state shared with it |
+//! | `handover.rs` | a shard's handle to the append-only log, and what waits for an fsync |
+//! | `positions.rs` | persisted replication positions |
+//! | `records.rs` | encoded changes on their way to the disk |
+//! | `snapshot.rs` | the thread that writes snapshots, and the state shared with it |
 //!
 //! `velodrome_storage` reads and writes the files.
 

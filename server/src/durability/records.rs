@@ -5,11 +5,12 @@ use velodrome_engine::{Effect, LongWrite};
 
 use crate::limits::LONG_COLLECTION_BYTES;
 
-/// Records of a frame. Those of long collections are put together by whoever writes the frame.
+/// The records of a frame. Large collections are encoded later, by the thread that writes the
+/// frame.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     bytes: Vec<u8>,
-    /// Each with its place among the bytes.
+    /// Each with its offset in `bytes`.
     long: Vec<(usize, LongWrite)>,
 }
 
@@ -22,12 +23,12 @@ impl Records {
         }
     }
 
-    /// For notes.
+    /// For appending metadata records.
     pub(crate) fn bytes_mut(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// About how many bytes they take in the frame.
+    /// Their approximate size in the frame.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() + self.long.iter().map(|(_, write)| write.value_len()).sum::<usize>()
     }

@@ -1,16 +1,18 @@
-//! Snapshots: all items in one file, written while the node works.
+//! Snapshots: all items in one file, written while the node serves clients.
 //!
 //! ```text
 //! shard 0 ─► buffers of items ─┐
-//! shard 1 ─► buffers of items ─┴─► 00…7.new ─► sync ─► 00…7.snapshot ─► older files go
+//! shard 1 ─► buffers of items ─┴─► 00…7.new ─► fsync ─► 00…7.snapshot ─► older files removed
 //! ```
 //!
-//! No memory is copied and nothing stands still: each shard walks over its items, a few each turn, and
-//! changes go on meanwhile. So the items are not of one moment. The log makes up for that: what it has
-//! from frame 7 on is repeated after the snapshot, and the newest version of each item wins. That is why
-//! a snapshot counts only when the log is on the disk up to the turn of the last item.
+//! There is no fork and no pause: each shard iterates over its items, a few per turn, while writes
+//! continue. The snapshot is therefore fuzzy, not point-in-time. The append-only log makes it
+//! consistent: frames from 7 on are replayed after it, and the newest version of each item wins.
+//! That is why a snapshot is published only once the append-only log is synced up to the turn of
+//! its last item.
 //!
-//! Without a log, each key comes back with a value that it had while the snapshot was written.
+//! Without the append-only log, each key is restored to a value that it had at some time during the
+//! snapshot.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -39,51 +41,51 @@ use crate::mail::mailbox::Mailboxes;
 use crate::mail::news::News;
 use crate::mail::parcel::Ticket;
 
-/// The node, as far as its snapshots need to know it.
+/// What the snapshot thread needs from the node.
 pub(crate) trait Owner: Send + Sync {
-    /// The settings as they are now.
+    /// The current configuration.
     fn config(&self) -> Arc<Config>;
     /// How many commands have changed data since the start.
     fn changes(&self) -> u64;
 }
 
-/// Snapshots as the shards and their thread share them.
+/// The snapshot state that the shards share with the snapshot thread.
 pub(crate) struct Snapshots {
-    /// The snapshot that the shards write items for, counted from 1.
+    /// The id of the snapshot that the shards write items for, counted from 1.
     wanted: AtomicU64,
-    /// By shard.
+    /// Indexed by shard.
     streams: Vec<CachePadded<ArrayQueue<Part>>>,
     mailboxes: Arc<Mailboxes>,
     log: Option<Arc<Log>>,
     is_asked: AtomicBool,
     is_running: AtomicBool,
-    /// Items of the current snapshot may be in the wrong database or have wrong deadlines.
+    /// Items of the current snapshot may be in the wrong database or have wrong expiry times.
     is_mixed: AtomicBool,
-    /// The last one could not be written.
+    /// The last snapshot failed.
     has_failed: AtomicBool,
-    /// How the node ends; an `Ending`.
+    /// A `ShutdownMode`.
     ending: AtomicU8,
-    /// What SHUTDOWN said about a last snapshot.
+    /// The SAVE or NOSAVE argument of SHUTDOWN.
     pub(crate) saves_at_end: OnceLock<bool>,
-    /// Clients that wait for the end, with their shards.
+    /// Clients waiting for the snapshot to finish, with their shards.
     waiting: Mutex<Vec<(u16, Ticket)>>,
     pub(crate) last: Last,
     thread: OnceLock<Thread>,
     handle: Mutex<Option<JoinHandle<Result<(), String>>>>,
 }
 
-/// What a stopping node does about its data.
+/// Whether the node is stopping, and if so whether it saves first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
-    /// It does not stop.
+    /// The node is not stopping.
     Not,
     /// Nothing more is written.
     Unsaved,
-    /// One more snapshot is written. Meanwhile clients can only read.
+    /// A final snapshot is written. Meanwhile clients can only read.
     Saved,
 }
 
-/// Figures about the last snapshot.
+/// Statistics of the last snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Last {
     /// Wall time of its end; 0 if there was none.
@@ -92,21 +94,21 @@ pub(crate) struct Last {
     pub(crate) took_ms: AtomicU64,
     /// How many commands had changed data when it began, since the start of the node.
     changes: AtomicU64,
-    /// How long the log was then.
+    /// The size of the append-only log at that time.
     log_bytes: AtomicU64,
 }
 
-/// Some items of a shard.
+/// A chunk of one shard's items.
 #[derive(Debug)]
 pub(crate) struct Part {
-    /// The snapshot for which they are.
+    /// The id of their snapshot.
     pub(crate) snapshot: u64,
     pub(crate) items: Records,
-    /// With the last ones: how many buffers of changes the shard has given to the log by then.
+    /// Set on the last chunk: how many buffers the shard had given to the append-only log by then.
     pub(crate) end: Option<u64>,
 }
 
-/// Why no snapshot begins.
+/// The error that a snapshot is already in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IsRunning;
 
@@ -135,7 +137,7 @@ impl Snapshots {
         })
     }
 
-    /// Starts the thread, which opens its disk itself. `recovered` tells where the last run has ended.
+    /// Starts the thread, which calls `open` to get its disk.
     pub(crate) fn start<D: Disk>(
         self: &Arc<Self>,
         open: impl FnOnce() -> D + Send + 'static,
@@ -147,7 +149,7 @@ impl Snapshots {
             (disk_bytes / LOG_GROWTH_DISK_SHARE).clamp(LOG_GROWTH_BYTES_MIN, LOG_GROWTH_BYTES_MAX);
         self.last.bytes.store(recovered.snapshot_bytes, Ordering::Relaxed);
         let old_bytes = recovered.log_bytes;
-        // What is damaged, but was accepted, must not stay.
+        // Damaged files that were accepted at startup must be replaced.
         self.is_asked.store(recovered.damage.is_some(), Ordering::SeqCst);
         let (shared, next_frame) = (Arc::clone(self), recovered.next);
         let thread = std::thread::Builder::new().name("snapshots".into());
@@ -160,8 +162,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Ends the thread, after one more snapshot if SHUTDOWN or the rules of `--save` want it, or if the log
-    /// alone would not bring everything back. The shards must still run.
+    /// Stops the thread. It writes a final snapshot if SHUTDOWN or the `--save` rules require one,
+    /// or if the append-only log is incomplete. The shards must still be running.
     pub(crate) fn stop(&self, owner: &dyn Owner) -> Result<(), String> {
         let by_rule = match self.log() {
             Some(log) => log.is_incomplete(),
@@ -173,15 +175,15 @@ impl Snapshots {
         self.thread.get().into_iter().for_each(Thread::unpark);
         let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
         let ended = handle.map_or(Ok(Ok(())), JoinHandle::join);
-        ended.unwrap_or_else(|_| Err("the snapshots' thread has panicked".into()))
+        ended.unwrap_or_else(|_| Err("the snapshot thread panicked".into()))
     }
 
-    /// The log, if it is on.
+    /// The append-only log, if it is enabled.
     fn log(&self) -> Option<&Arc<Log>> {
         self.log.as_ref().filter(|log| log.is_on())
     }
 
-    /// Whether the last snapshot of the node is being written, which lets clients only read.
+    /// Whether the final snapshot is being written, during which clients can only read.
     pub(crate) fn is_last(&self) -> bool {
         self.ending.load(Ordering::Relaxed) == Ending::Saved as u8
     }
@@ -191,7 +193,7 @@ impl Snapshots {
         owner.changes().saturating_sub(self.last.changes.load(Ordering::Relaxed))
     }
 
-    /// Asks for a snapshot.
+    /// Requests a snapshot.
     pub(crate) fn ask(&self) -> Result<(), IsRunning> {
         if self.is_running() || self.is_asked.swap(true, Ordering::SeqCst) {
             return Err(IsRunning);
@@ -200,7 +202,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Asks for a snapshot, and for news to this shard when it is done.
+    /// Requests a snapshot, and a reply to `ticket` on this shard when it is done.
     pub(crate) fn ask_for(&self, shard: u16, ticket: Ticket) -> Result<(), IsRunning> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= SAVES_WAITING_MAX {
@@ -211,7 +213,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Whether one is being written, or will be at once.
+    /// Whether a snapshot is in progress or has been requested.
     pub(crate) fn is_running(&self) -> bool {
         self.is_running.load(Ordering::SeqCst) || self.is_asked.load(Ordering::SeqCst)
     }
@@ -220,36 +222,36 @@ impl Snapshots {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    /// Databases have changed places on a shard: what it has written for a snapshot is wrong.
+    /// Invalidates the current snapshot, because SWAPDB has run on a shard.
     pub(crate) fn swapped(&self) {
         self.is_mixed.store(true, Ordering::SeqCst);
     }
 
-    /// The system's clock was set: the deadlines that are on the disk are wrong.
+    /// Requests a fresh snapshot, because a clock step has made the expiry times on disk wrong.
     pub(crate) fn begin_anew(&self) {
         self.is_mixed.store(true, Ordering::SeqCst);
-        // One that is running begins again.
+        // A snapshot in progress restarts by itself.
         let _ = self.ask();
     }
 
-    /// The snapshot for which shards write items.
+    /// The id of the snapshot that the shards write items for.
     pub(crate) fn wanted(&self) -> u64 {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// Whether there is room for more items of this shard. If not, the shard is woken when there is.
+    /// Whether this shard's queue can take more items. If not, the shard is woken when it can.
     pub(crate) fn has_room(&self, shard: u16) -> bool {
         !self.streams[usize::from(shard)].is_full()
     }
 
-    /// Takes items of a shard.
+    /// Queues a chunk of a shard's items.
     pub(crate) fn hand_over(&self, shard: u16, part: Part) {
         let pushed = self.streams[usize::from(shard)].push(part);
-        assert!(pushed.is_ok(), "the shard has asked for room");
+        assert!(pushed.is_ok(), "the shard checked for capacity");
         self.thread.get().into_iter().for_each(Thread::unpark);
     }
 
-    /// Whether one of the rules of `--save` asks for a snapshot. The last one is `age_s` old.
+    /// Whether a `--save` rule is due. The last snapshot is `age_s` old.
     fn is_due(&self, owner: &dyn Owner, age_s: u64) -> bool {
         let config = owner.config();
         !config.save.0.is_empty() && {
@@ -258,7 +260,8 @@ impl Snapshots {
         }
     }
 
-    /// Whether a snapshot should replace the log: it has become long, or lacks something.
+    /// Whether a snapshot should replace the append-only log, because that has grown large or has a
+    /// gap.
     fn must_replace_log(&self, log_bytes: u64, growth_min: u64) -> bool {
         let Some(log) = self.log() else { return false };
         let grown = log_bytes.saturating_sub(self.last.log_bytes.load(Ordering::Relaxed));
@@ -270,11 +273,11 @@ impl Snapshots {
         shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
     }
 
-    /// Tells those who wait how it ended.
+    /// Reports the outcome to the waiting clients.
     fn ended(&self, outcome: Result<(), String>) {
         self.has_failed.store(outcome.is_err(), Ordering::Relaxed);
         let waiting = {
-            // Whoever asks from now on waits for the next one.
+            // Requests from now on wait for the next snapshot.
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
             self.is_running.store(false, Ordering::SeqCst);
             std::mem::take(&mut *waiting)
@@ -285,17 +288,17 @@ impl Snapshots {
         for (shard, ticket) in waiting {
             let answer = News::Answer { ticket, outcome: outcome.clone() };
             if self.mailboxes.tell(shard, answer).is_err() {
-                tracing::error!(shard, "a client is not told about its snapshot");
+                tracing::error!(shard, "cannot reply to SAVE: the shard's event queue is full");
             }
         }
     }
 }
 
-/// Writes snapshots.
+/// The thread that writes snapshots.
 pub(crate) struct Saver<D: Disk> {
     shared: Arc<Snapshots>,
     disk: D,
-    /// Where the log begins if none is written.
+    /// The snapshot's frame number if there is no append-only log.
     next_frame: u64,
     current: Option<Current<D::File>>,
 }
@@ -304,27 +307,27 @@ pub(crate) struct Saver<D: Disk> {
 struct Current<F> {
     file: F,
     run: u64,
-    /// Everything that frames before this one did is in the snapshot.
+    /// The snapshot covers all append-only log frames before this one.
     first: u64,
     /// The number of its own next frame.
     next: u64,
     offset: u64,
     synced: u64,
     frame: Vec<u8>,
-    /// How many gaps of the log it makes up for.
+    /// How many gaps in the append-only log it covers.
     gaps: u64,
-    /// By shard, once its last item is there.
+    /// Each shard's `ItemChunk::end`, once its last chunk has arrived.
     ends: Vec<Option<u64>>,
 }
 
-/// How a step of a snapshot went.
+/// The outcome of one step of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Something was done.
+    /// Some work was done.
     Done,
-    /// The shards or the log must do something first.
+    /// Waiting for the shards or the append-only log.
     Waits,
-    /// The snapshot counts from now on.
+    /// The snapshot is complete and durable.
     Published,
 }
 
@@ -349,7 +352,7 @@ impl<D: Disk> Saver<D> {
                 self.abandon();
                 return Ok(());
             }
-            // What is being written now may lack the latest changes.
+            // A snapshot in progress may lack the latest changes.
             let begins_last = !is_last && shared.is_last();
             if begins_last {
                 is_last = true;
@@ -393,7 +396,7 @@ impl<D: Disk> Saver<D> {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "no snapshot could be written; the last one stays");
+                    tracing::error!(%error, "cannot write a snapshot; keeping the previous one");
                     self.abandon();
                     failed = Some(Instant::now());
                     shared.ended(Err(error.to_string()));
@@ -405,12 +408,12 @@ impl<D: Disk> Saver<D> {
         }
     }
 
-    /// Begins a snapshot, and asks the shards for their items. `run` must be random.
+    /// Begins a snapshot and wakes the shards to write their items. `run` must be random.
     pub(crate) fn begin(&mut self, run: u64) -> io::Result<()> {
         self.shared.is_running.store(true, Ordering::SeqCst);
         self.shared.is_asked.store(false, Ordering::SeqCst);
         self.shared.is_mixed.store(false, Ordering::SeqCst);
-        // What the shards have given to the log by now they also have in memory.
+        // Everything that the shards have logged so far is also in their memory.
         let gaps = self.shared.log.as_ref().map_or(0, |log| log.gaps());
         let first = self.shared.log.as_ref().map_or(self.next_frame, |log| log.next_frame());
         let file = self.disk.create(&name_of(first, NEW))?;
@@ -425,7 +428,8 @@ impl<D: Disk> Saver<D> {
         Ok(())
     }
 
-    /// Writes what the shards have handed over. When all is there, makes the snapshot count.
+    /// Writes the items that the shards have queued, and publishes the snapshot once it is
+    /// complete.
     pub(crate) fn work(&mut self) -> io::Result<Step> {
         let Self { shared, disk, current: Some(current), .. } = self else {
             return Ok(Step::Waits);
@@ -465,13 +469,13 @@ impl<D: Disk> Saver<D> {
             if log.is_some_and(|log| log.pace(0) == Pace::Stuck) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            // A shard that sleeps may still have the last changes.
+            // A sleeping shard may not have handed over its last changes.
             shared.wake_shards();
             shared.log().into_iter().for_each(|log| log.ask_for_sync());
             return Ok(Step::Waits);
         }
         let needed = shared.log().map_or(0, |log| log.synced_frame());
-        // After a new gap, the log does not continue this snapshot.
+        // After a new gap, the append-only log does not continue this snapshot.
         let has_gap = shared.log.as_ref().is_some_and(|log| log.gaps() != current.gaps);
         if has_gap || shared.is_mixed.load(Ordering::SeqCst) {
             shared.is_asked.store(true, Ordering::SeqCst);
@@ -482,11 +486,11 @@ impl<D: Disk> Saver<D> {
         Ok(Step::Published)
     }
 
-    /// Gives the snapshot its name, and removes what it replaces. `needed` is the last frame of the log that
-    /// belongs to it.
+    /// Renames the snapshot to its final name and removes the files that it replaces. `needed` is
+    /// the last append-only log frame required to make it consistent.
     fn publish(&mut self, needed: u64) -> io::Result<()> {
         let Self { disk, current: Some(current), .. } = self else { return Ok(()) };
-        // An empty frame tells that nothing is missing.
+        // An empty frame marks the snapshot as complete.
         current.frame.truncate(FRAME_HEAD_LEN);
         current.write_frame(disk, needed)?;
         disk.sync(&current.file)?;
@@ -500,7 +504,7 @@ impl<D: Disk> Saver<D> {
         let older = |kind| names.iter().filter_map(move |name| first_of(name, kind));
         let mut logs: Vec<u64> = older(LOG).collect();
         logs.sort_unstable();
-        // The log file in which the snapshot stands is still needed.
+        // The append-only log file that contains frame `first` is still needed.
         let needed = logs.iter().rposition(|begin| *begin <= first).unwrap_or(0);
         for log in &logs[..needed] {
             disk.remove(&name_of(*log, LOG))?;
@@ -516,13 +520,13 @@ impl<D: Disk> Saver<D> {
         self.current.is_some()
     }
 
-    /// Gives up the snapshot in progress.
+    /// Abandons the snapshot in progress.
     pub(crate) fn abandon(&mut self) {
         self.shared.wanted.fetch_add(1, Ordering::Release);
         if let Some(current) = self.current.take()
             && let Err(error) = self.disk.remove(&name_of(current.first, NEW))
         {
-            tracing::warn!(%error, "an unfinished snapshot could not be removed; the next start does it");
+            tracing::warn!(%error, "cannot remove an unfinished snapshot; the next start will remove it");
         }
     }
 }
@@ -533,7 +537,7 @@ impl<F> Current<F> {
         disk.write(&self.file, self.offset, &self.frame)?;
         self.offset += self.frame.len() as u64;
         self.next += 1;
-        // Little by little, so that the log's syncs need not wait for much.
+        // Sync incrementally, so that the append-only log's fsyncs never wait for much data.
         if self.offset - self.synced >= SNAPSHOT_UNSYNCED_BYTES_MAX {
             disk.sync(&self.file)?;
             self.synced = self.offset;

@@ -1,8 +1,8 @@
-//! How far this node's copies are, beside what they hold. With both, a node that was restarted in a cluster
-//! fetches only what it has missed.
+//! Replication positions, persisted with the data so that a restarted node fetches only the changes
+//! that it missed.
 //!
-//! The log has the standing of a group behind the changes that led to it, in the same buffer. So what is
-//! recovered fits together, however the node ended.
+//! A group's position is written to the append-only log after the changes that led to it, in the
+//! same buffer. The recovered data and positions therefore match, even after a crash.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use velodrome_engine::log;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT};
 use velodrome_ring::replication::{Standing, Version};
 
-/// The standings that a log has brought back, by group.
+/// The positions recovered from disk, by group.
 pub(crate) type Standings = BTreeMap<u16, Noted>;
 
-/// A group's standing in a cluster; 0 if the node was alone.
+/// A group's replication position, with the id of its cluster; 0 if the node was standalone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Noted {
     pub(crate) cluster: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Noted {
 }
 
 impl Noted {
-    /// The standing, if it means something in this cluster.
+    /// The position, if it belongs to this cluster.
     pub(crate) fn within(&self, cluster: &Cluster) -> Option<Standing> {
         (self.cluster == cluster.id as u64).then_some(self.standing)
     }
@@ -30,12 +30,12 @@ impl Noted {
         self.cluster != 0
     }
 
-    /// The group must be copied anew.
+    /// Resets the position, which forces a full resynchronisation.
     pub(crate) fn is_lost(&mut self) {
         self.standing = Standing::default();
     }
 
-    /// Appends the group's note: group 2 │ mixed 1 │ cluster 8 │ position 8.
+    /// Appends a metadata record: group 2 │ mixed 1 │ cluster 8 │ position 8.
     pub(crate) fn push(&self, group: u16, records: &mut Vec<u8>) {
         let Self { cluster, standing: Standing { position, is_mixed } } = *self;
         let mut note = [0; 19];
@@ -46,7 +46,7 @@ impl Noted {
         log::push_note(&note, records);
     }
 
-    /// The group and its standing. `None` if the note is of a later version.
+    /// Decodes a group and its position. `None` if the record is from a later version.
     pub(crate) fn read(note: &[u8]) -> Option<(u16, Self)> {
         let (group, rest) = note.split_first_chunk()?;
         let (&[mixed], rest) = rest.split_first_chunk()?;
@@ -58,7 +58,7 @@ impl Noted {
     }
 }
 
-/// Notes that these groups belong to no cluster any more.
+/// Records that these groups no longer belong to a cluster.
 pub(crate) fn forget(standings: &Standings, records: &mut Vec<u8>) {
     let alone = Noted { cluster: 0, standing: Standing::default() };
     standings.keys().for_each(|group| alone.push(*group, records));
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_are_read_back() {
+    fn position_records_round_trip() {
         let standing = Standing { position: Version::new(3, 99), is_mixed: true };
         let (noted, mut records) = (Noted { cluster: 7, standing }, Vec::new());
         noted.push(511, &mut records);

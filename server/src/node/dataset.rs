@@ -9,7 +9,7 @@ use crate::shard::Engine;
 use crate::shard::consumers::Consumers;
 use crate::shard::facts::Facts;
 
-/// What the datasets of all shards are made from.
+/// The parameters from which each shard's dataset is created.
 pub(crate) struct Origin<'a> {
     pub(crate) config: &'a Config,
     pub(crate) facts: &'a Facts,
@@ -27,7 +27,8 @@ pub(crate) fn engine(id: u16, origin: &Origin<'_>) -> Result<Engine, StartError>
     engine.address_space_bytes = EngineConfig::address_space_for(wanted_bytes);
     engine.limits.value_len_max = config.value_len_max;
     engine.limits.items_max = config.max_items.map(|items| share(items, shards, u64::from(id)));
-    // The other mappings are for values being received or sent, and for everything else.
+    // The remaining mappings are for values being received or sent, and for the rest of the
+    // process.
     engine.limits.large_values_max = facts.mappings_max / 4 * 3 / shards as usize;
     engine.policy = config.eviction;
     engine.compression = config.compression();

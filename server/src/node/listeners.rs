@@ -19,14 +19,13 @@ pub(crate) struct Listener {
 
 /// Everything that clients connect to.
 pub(crate) struct Listeners {
-    /// Those of each shard. The first one accepts connections for all, except for those to the port of a
-    /// certain core.
+    /// Indexed by shard. Shard 0 accepts connections for all, except on the per-core ports.
     pub(crate) shards: Vec<Vec<Listener>>,
     /// The sockets for HTTP, and which of them are for TLS.
     pub(crate) http: Vec<(OwnedFd, bool)>,
 }
 
-/// A port for clients that has a default.
+/// A client port setting that has a default.
 struct Movable {
     setting: &'static str,
     port: fn(&mut Config) -> &mut u16,
@@ -37,8 +36,8 @@ const MEMCACHED: Movable =
     Movable { setting: "memcached-port", port: |config| &mut config.memcached_port };
 const HTTP: Movable = Movable { setting: "http-port", port: |config| &mut config.http_port };
 
-/// Binds all configured addresses, or none. If a port is taken and `may_move` its setting, the next free one
-/// takes its place in `config`.
+/// Binds all configured addresses, or none. If a port is in use and `may_move` allows it for that
+/// setting, the next free port is used and written to `config`.
 pub(crate) fn bind(
     config: &mut Config,
     may_move: &dyn Fn(&str) -> bool,
@@ -59,7 +58,7 @@ pub(crate) fn bind(
     let mut settle = |config: &mut Config, movable: Movable, ports: Ports<'_>| {
         settle(config, &movable, may_move(movable.setting), &mut patience_ms, ports)
     };
-    // Cluster clients may be sent to the port of all others.
+    // Cluster-aware clients may share the ordinary RESP port.
     let has_own =
         |config: &Config| config.is_clustered() && config.cluster_port() != config.resp_port;
     let mut listeners = settle(config, RESP, &|config| {
@@ -72,7 +71,7 @@ pub(crate) fn bind(
     listeners.extend(settle(config, MEMCACHED, &|config| {
         vec![(config.memcached_port, "--memcached-port", memcached, false)]
     })?);
-    // HTTP does not enter a shard.
+    // HTTP connections are not served by a shard.
     let mut http =
         settle(config, HTTP, &|config| vec![(config.http_port, "--http-port", redis, false)])?;
     http.extend(listen(config, &[(config.http_tls_port, "--http-tls-port", redis, true)])?);
@@ -105,10 +104,11 @@ pub(crate) fn bind(
 
 /// A port, its flag, what it serves, and whether it is for TLS.
 type Port = (u16, &'static str, Serves, bool);
-/// What follows from the settings as they are.
+/// Computes the ports to bind from the current configuration.
 type Ports<'a> = &'a dyn Fn(&Config) -> Vec<Port>;
 
-/// Binds ports of which one may move. Only the first that is taken is waited for.
+/// Binds a set of ports, incrementing one setting while they are in use. Only the first conflict is
+/// retried.
 fn settle(
     config: &mut Config,
     movable: &Movable,
@@ -122,7 +122,7 @@ fn settle(
         let port = (movable.port)(config);
         if !may_move || !matches!(bound, Err(BindError::AddressInUse(_))) {
             if *port != wanted {
-                tracing::warn!("port {wanted} is taken: --{} is {port} instead", movable.setting);
+                tracing::warn!("port {wanted} is in use: --{} is {port} instead", movable.setting);
             }
             return bound.map_err(|error| error.to_string());
         }
@@ -134,7 +134,7 @@ fn settle(
     }
     let setting = movable.setting;
     Err(format!(
-        "the {PORTS_TRIED_MAX} ports from {wanted} on are taken: choose one with --{setting}"
+        "the {PORTS_TRIED_MAX} ports starting at {wanted} are in use: choose one with --{setting}"
     ))
 }
 
@@ -174,19 +174,20 @@ fn bind_patiently(address: SocketAddr, flag: &str, patience_ms: u64) -> Result<O
     bind_tcp(address, LISTEN_BACKLOG, flag)
 }
 
-/// Leaves out `::`, `::1` and the like if this host has no addresses of that family, as long as others remain.
+/// Drops `::`, `::1` and the like if this host lacks that address family, as long as other
+/// addresses remain.
 pub(crate) fn leave_out_missing(bind: &mut Vec<IpAddr>) {
     let is_there = |ip: &IpAddr| {
         !(ip.is_unspecified() || ip.is_loopback()) || UdpSocket::bind((*ip, 0)).is_ok()
     };
     let (there, missing): (Vec<IpAddr>, Vec<IpAddr>) = bind.iter().partition(|ip| is_there(ip));
     if !missing.is_empty() && !there.is_empty() {
-        tracing::warn!("this host has no {missing:?}: only {there:?} are served");
+        tracing::warn!("{missing:?} is not available on this host: listening only on {there:?}");
         *bind = there;
     }
 }
 
-/// Describes the addresses for the log.
+/// Formats the addresses for the server log.
 pub(crate) fn describe(config: &Config) -> String {
     let ports = [
         ("", config.resp_port, ""),

@@ -74,7 +74,7 @@ pub struct Node {
     packing: Arc<PackingWorker>,
     facts: Arc<Facts>,
     threads: Vec<JoinHandle<()>>,
-    /// `None` for a node alone.
+    /// `None` on a standalone node.
     control: Option<Control>,
     /// `None` if it has no port.
     http: Option<Http>,
@@ -83,13 +83,13 @@ pub struct Node {
     signals: StopSignals,
     /// The file of the Unix socket, which is removed at the end.
     unix_socket: Option<PathBuf>,
-    /// The data directory, which stays locked.
+    /// Keeps the data directory locked.
     _folder: Option<Folder>,
 }
 
-/// Within this time every shard begins a turn and publishes what it has.
+/// Within this time every shard begins a turn and publishes its metrics.
 const FIGURES_WAIT: Duration = Duration::from_millis(3 * TICK_MS);
-/// Digits in the name of a node that was given none.
+/// Digits in a generated node name.
 const NAME_LEN: usize = 8;
 
 /// What every shard is built from.
@@ -117,8 +117,8 @@ impl Node {
         let mut config = loaded.config.clone();
         let mut signals = StopSignals::hold().map_err(|error| format!("signals: {error}"))?;
         let host = Host::read_here();
-        // If the system gives huge pages to every process, the allocator works better without its
-        // own.
+        // If transparent huge pages are always on, the allocator works better without requesting
+        // its own.
         if host.kernel.huge_pages == Some(tuning::HugePages::Madvise)
             && let Err(error) = tuning::allow_huge_pages()
         {
@@ -157,7 +157,7 @@ impl Node {
         };
         let recovered = match &folder {
             Some(folder) if !readers.is_empty() => {
-                // Other nodes have what is lost here.
+                // In a cluster, other nodes have replicas of whatever is truncated here.
                 let cuts = blueprint.config.cuts_damage() || control.is_some();
                 let read =
                     replay::read(folder, cuts, &readers, loading, &mut || signals.have_come());
@@ -170,7 +170,7 @@ impl Node {
         };
         let mut threads = Vec::new();
         for (thread, ready) in starting {
-            ready.recv().map_err(|_| "a shard failed while it started".to_owned())??;
+            ready.recv().map_err(|_| "a shard failed during startup".to_owned())??;
             threads.push(thread);
         }
         threads.extend(errands);
@@ -179,7 +179,7 @@ impl Node {
             let items: u64 =
                 blueprint.facts.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
             let Recovered { snapshot_bytes, log_bytes, .. } = recovered;
-            tracing::info!(items, snapshot_bytes, log_bytes, "the data is loaded");
+            tracing::info!(items, snapshot_bytes, log_bytes = log_bytes, "the data is loaded");
         }
         loading.is_under_way.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
@@ -205,8 +205,8 @@ impl Node {
         })
     }
 
-    /// Runs until a signal or a client stops the node, then drains its connections. Returns the nodes with
-    /// which it shall start again, if it was invited to their cluster.
+    /// Runs until a signal or a client stops the node, then drains its connections. If the node was
+    /// invited to a cluster, returns the peers to restart with.
     pub fn run(mut self) -> Result<Option<String>, Failure> {
         let (signal, invitation) = loop {
             let signal = self.signals.wait();
@@ -216,7 +216,7 @@ impl Node {
                 break (signal, invitation);
             }
             tracing::warn!(
-                "this node got keys, which it would lose in the cluster that invited it: it stays alone"
+                "staying standalone: this node now has keys, which it would lose by joining the cluster"
             );
         };
         if invitation.is_none() {
@@ -224,9 +224,10 @@ impl Node {
         }
         self.http.take().into_iter().for_each(Http::stop);
         if let Some(control) = &self.control {
-            tracing::info!(signal, "stopping: other nodes take over this node's keys");
+            tracing::info!(signal, "stopping: failing over to other nodes");
             control.hand_over(HAND_OVER_MAX);
-            // The others may not have heard yet. Requests that still come are passed on to them.
+            // Other nodes may still have stale routes. Requests that arrive meanwhile are
+            // forwarded.
             std::thread::sleep(LINGER);
         }
         let snapshots = self.facts.snapshots.as_ref();
@@ -242,22 +243,24 @@ impl Node {
             return Err(format!("{failed} shards failed; see the log above").into());
         }
         saved.and(logged.map_err(|error| error.to_string())).map_err(|error| {
-            let text = format!("the latest changes may not be on the disk: {error}; check it");
+            let text =
+                format!("the latest changes may not be on the disk: {error}; check the disk");
             Failure::new(UNUSABLE, text)
         })?;
         tracing::info!("stopped");
-        // Whoever has stopped the node since it was invited means it.
+        // A stop signal since the invitation takes precedence over the restart.
         let invitation = invitation.filter(|_| !self.signals.have_come());
         self.facts.refusal.get().map_or(Ok(invitation), |refusal| Err(refusal.clone().into()))
     }
 }
 
 impl Node {
-    /// Closes the node to commands on keys if it has none. Otherwise it goes on as before.
+    /// If the node is empty, stops it from accepting commands on keys and returns true. Otherwise
+    /// it continues as before.
     fn is_empty_for_good(&self) -> bool {
         let is_closed = &self.facts.loading.is_under_way;
         is_closed.store(true, Ordering::Release);
-        // Until then every shard has noticed, and told what it has.
+        // By then every shard has seen the flag and published its item count.
         std::thread::sleep(FIGURES_WAIT);
         let items = self.facts.gauges.iter().map(|gauges| gauges.snapshot().items).sum::<u64>();
         if items > 0 {
@@ -275,25 +278,28 @@ fn remove_socket(path: Option<&Path>) {
     }
 }
 
-/// Starts the threads that write the log and snapshots, after what the last run has left.
+/// Starts the append-only log and snapshot threads, continuing from the recovered state.
 fn keep_data(facts: &Arc<Facts>, folder: &Folder, recovered: &Recovered) -> Result<(), String> {
     if let Some(log) = &facts.log {
         let run = Random::draw()?.secrets()[0];
         let writer = Writer::new(folder.clone(), run, recovered.next, LOG_FILE_BYTES_MAX);
-        log.start(writer).map_err(|error| format!("the log's thread: {error}"))?;
+        log.start(writer)
+            .map_err(|error| format!("cannot start the append-only log thread: {error}"))?;
     }
     if let Some(snapshots) = &facts.snapshots {
         let has_io_uring = facts.driver().0 == DriverKind::IoUring.name();
-        let disk_bytes = folder.disk_bytes().map_err(|error| format!("the disk: {error}"))?;
+        let disk_bytes = folder
+            .disk_bytes()
+            .map_err(|error| format!("cannot read the size of the disk: {error}"))?;
         let folder = folder.clone();
         let open = move || DirectFolder::new(folder, has_io_uring);
         let started = snapshots.start(open, recovered, disk_bytes, facts.clone());
-        started.map_err(|error| format!("the snapshots' thread: {error}"))?;
+        started.map_err(|error| format!("cannot start the snapshot thread: {error}"))?;
     }
     Ok(())
 }
 
-/// Brings news from the control thread to the shards.
+/// The control thread's interface to the shards.
 struct Newsboy {
     mailboxes: Arc<Mailboxes>,
     facts: Arc<Facts>,
@@ -310,7 +316,7 @@ impl control::Shards for Newsboy {
             self.facts.set_cluster(cluster, *me);
         }
         if self.mailboxes.tell(shard, News::Control(news)).is_err() {
-            tracing::error!(shard, "a shard has not run for long and misses news of the cluster");
+            tracing::error!(shard, "dropped a cluster event: a stalled shard's queue is full");
         }
     }
 
@@ -361,7 +367,7 @@ fn memory_demand(reading: &Reading, policy: Policy) -> Option<NodeMemory> {
     })
 }
 
-/// Starts the thread for HTTP. It runs beside the control thread, and only when nothing else wants to.
+/// Starts the HTTP thread, on the control thread's CPU and at low priority.
 fn start_http(
     blueprint: &Blueprint,
     plan: &Plan,
@@ -379,16 +385,16 @@ fn start_http(
     velodrome_http::start(config, backend, *clock, sockets, settle)
 }
 
-/// Starts the thread that does for the shards what has to wait for the disk, one after the other. It ends after them.
+/// Starts the thread that runs the shards' blocking disk tasks in order. It exits after the shards.
 fn start_errands(blueprint: &mut Blueprint) -> Result<JoinHandle<()>, String> {
     let (errands, incoming) = channel::<Errand>();
     blueprint.errands = Some(errands);
     let work = move || incoming.into_iter().for_each(|errand| errand());
-    let thread = std::thread::Builder::new().name("errands".to_owned()).spawn(work);
-    thread.map_err(|error| format!("the thread for errands could not start: {error}"))
+    let thread = std::thread::Builder::new().name("blocking".to_owned()).spawn(work);
+    thread.map_err(|error| format!("cannot start the thread for blocking tasks: {error}"))
 }
 
-/// Starts the thread that makes this node a part of its cluster.
+/// Starts the control thread, which joins this node to its cluster.
 fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
     let Blueprint { config, facts, mailboxes, .. } = blueprint;
     let shards = facts.shard_count();
@@ -418,7 +424,7 @@ fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
         is_durable: config.is_durable(),
         zone: config.zone.clone(),
     };
-    // For these ports, a socket for all addresses of IPv6 takes those of IPv4 as well.
+    // On these ports, an IPv6 wildcard socket also accepts IPv4.
     let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let is_everywhere = all.iter().all(|ip| config.bind.contains(ip));
     let listen = if is_everywhere { vec![all[1]] } else { config.bind.clone() };
@@ -443,13 +449,13 @@ fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
     control::start(setup, Arc::new(newsboy))
 }
 
-/// The name by which other machines know this one.
+/// This machine's host name.
 fn own_host() -> String {
     let name = rustix::system::uname();
     name.nodename().to_str().map_or_else(|_| "localhost".into(), str::to_owned)
 }
 
-/// Decides which shards run on which CPUs, with remarks for the log.
+/// Decides which shards run on which CPUs, with notices for the server log.
 fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     let cores = config.cores.as_deref().map(tuning::CpuSet::parse).transpose();
     let cores = cores.map_err(|error| format!("--cores: {error}"))?;
@@ -530,7 +536,7 @@ fn blueprint(
         facts.log = Some(log);
         facts.snapshots = Some(Snapshots::new(shards, facts.log.clone(), mailboxes.clone()));
     }
-    // The nodes of a cluster hash alike, since they exchange ranges of hashes.
+    // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
     let (secrets, routes) = match config.is_clustered() {
         true => (
             shared_secrets(config.cluster_secret.as_deref().unwrap_or_default()),
@@ -594,7 +600,7 @@ fn run_shard(
         Ok(turn) => (Some(turn), Ok(())),
         Err(error) => (None, Err(error)),
     };
-    // If another shard has failed to start, nobody receives this report.
+    // If another shard has failed to start, the receiver is already gone.
     let _ = report.send(outcome);
     let Some(turn) = turn else { return };
     if let Err(error) = turn.run() {
@@ -626,7 +632,7 @@ fn build(
     if id == 0 {
         match driver.fallback_reason() {
             Some(reason) => tracing::warn!(reason, "epoll instead of io_uring"),
-            None => tracing::info!(driver = driver.kind().name(), "kernel interface"),
+            None => tracing::info!(driver = driver.kind().name(), "I/O backend"),
         }
     }
     facts.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
@@ -636,7 +642,7 @@ fn build(
     shard.moment.now_ms = clock.now_ms();
     shard.moment.default_ttl_ms = config.default_ttl_ms;
     shard.set_client_memory_max(facts.client_memory_bytes_max(config, *memory_bytes_max));
-    // Other shards look at these figures when they need quota, even before this one has clients.
+    // Other shards read these metrics when they need quota, even before this one has clients.
     shard.publish();
     let mut turn = Turn::new(shard, driver, mailboxes.clone(), packing.clone(), *clock);
     (turn.control, turn.errands) = (asks.clone(), errands.clone());
@@ -651,7 +657,7 @@ fn build(
     Ok(turn)
 }
 
-/// Brings a shard's data back.
+/// Loads a shard's data from disk.
 fn load(
     id: u16,
     blueprint: &Blueprint,
@@ -666,7 +672,7 @@ fn load(
         false => Box::new(move |slot| routes.core(slot) == id),
     };
     if config.is_clustered() {
-        // Nothing may be evicted before the primaries say so.
+        // As a replica, the shard evicts nothing until a primary does.
         let now_ms = turn.shard.moment.now_ms;
         turn.shard.engine.set_copy(0..SLOT_COUNT as u16, true, now_ms);
     }
@@ -679,8 +685,9 @@ fn load(
             standings::forget(&standings, logged.bytes_mut());
         }
     } else if !standings.values().any(Noted::is_of_cluster) && engine.stats().items > 0 {
-        let text = "--data-dir has the data of a node that was alone. Choose an empty directory for this cluster, \
-                    start the old node as before, and copy its keys with `velodrome data import`";
+        let text = "--data-dir has the data of a standalone node. Choose an empty directory for \
+                    this cluster, start the old node as before, and copy its keys with \
+                    `velodrome data import`";
         return Err(Failure::new(UNUSABLE, text.into()));
     } else {
         turn.shard.copies.returned = standings;
@@ -713,14 +720,14 @@ fn announce(blueprint: &Blueprint, plan: &Plan) {
     );
 }
 
-/// Does nothing unless systemd has started this process and wants to know.
+/// Sends a state to systemd. Does nothing unless it runs as a `Type=notify` service.
 fn tell_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "systemd could not be told");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// Secrets for hashing that follow from the cluster's secret.
+/// Derives the key hashing secrets from the cluster secret.
 fn shared_secrets(secret: &str) -> [u64; 2] {
     let digest = Sha256::new().chain_update("velodrome: hashes of keys").chain_update(secret);
     let digest = digest.finalize();
@@ -728,7 +735,7 @@ fn shared_secrets(secret: &str) -> [u64; 2] {
     [word(0), word(8)]
 }
 
-/// Random bytes that cannot be guessed.
+/// Cryptographically secure random bytes.
 struct Random([u8; 20]);
 
 impl Random {

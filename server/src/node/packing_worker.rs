@@ -4,7 +4,7 @@
 //! shard ─► jobs ─► worker ─► results of that shard ─► its waker
 //! ```
 //!
-//! A shard has at most `PACK_JOBS_MAX` jobs here, so both queues always have room. The thread
+//! A shard has at most `COMPRESSION_JOBS_MAX` jobs here, so neither queue can overflow. The thread
 //! starts with the first job and has a lower priority than the shards. After some idle time it
 //! frees its codec contexts.
 
@@ -26,7 +26,7 @@ use crate::shard::Shard;
 /// The compression thread and its queues, shared by all shards.
 pub(crate) struct PackingWorker {
     jobs: ArrayQueue<(u16, PackJob)>,
-    /// By shard.
+    /// Indexed by shard.
     results: Vec<ArrayQueue<PackDone>>,
     mailboxes: Arc<Mailboxes>,
     cpu: Option<usize>,
@@ -49,7 +49,7 @@ impl PackingWorker {
         })
     }
 
-    /// A worker for tests, which compresses only when [`PackingWorker::work`] is called.
+    /// A worker for tests, which compresses only when [`CompressionWorker::work`] is called.
     #[cfg(test)]
     pub(crate) fn without_thread(shards: usize, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
         let worker = Self::new(shards, None, mailboxes);
@@ -80,7 +80,8 @@ impl PackingWorker {
 
     fn start(self: &Arc<Self>) -> Thread {
         let worker = Arc::clone(self);
-        let handle = std::thread::Builder::new().name("packing".into()).spawn(move || worker.run());
+        let handle =
+            std::thread::Builder::new().name("compression".into()).spawn(move || worker.run());
         // Without the thread values just stay uncompressed.
         let handle = match handle {
             Ok(handle) => handle,
@@ -90,7 +91,7 @@ impl PackingWorker {
             }
         };
         let thread = handle.thread().clone();
-        *self.handle.lock().expect("nobody panics while starting") = Some(handle);
+        *self.handle.lock().expect("the lock is not poisoned") = Some(handle);
         thread
     }
 

@@ -1,7 +1,8 @@
-//! Brings a node's data back: one thread reads the log, and each shard takes what belongs to it.
+//! Loads a node's data at startup: one thread reads the snapshot and append-only log, and each
+//! shard applies the changes to its own slots.
 //!
-//! How many shards the node had when it wrote the log does not matter. Until all are done, clients are told that
-//! the node is loading.
+//! The files do not depend on the number of shards that wrote them. Until all shards are done,
+//! clients get a LOADING error.
 
 use std::cell::RefCell;
 use std::io;
@@ -24,21 +25,22 @@ use crate::limits::{COMMANDS_PER_BATCH_MAX, LOADING_LOOK, PIECES_WAITING_MAX, RE
 use crate::shard::Engine;
 use crate::shard::facts::Loading;
 
-/// What a shard hears while the log is read. If the channel ends without `End`, the node does not start.
+/// What the reading thread sends to a shard. If the channel closes without `End`, the node does not
+/// start.
 pub(crate) enum Heard {
     Piece(Arc<Piece>),
-    /// Whether everything is there that was once on the disk.
+    /// `is_intact` is false if the disk has lost data.
     End {
         is_whole: bool,
     },
 }
 
-/// The ways from the reading thread to the shards.
+/// The channels from the reading thread to the shards.
 pub(crate) fn channels(shards: usize) -> (Vec<SyncSender<Heard>>, Vec<Receiver<Heard>>) {
     (0..shards).map(|_| sync_channel(PIECES_WAITING_MAX)).unzip()
 }
 
-/// Reads everything for all shards, unless somebody stops the node. Returns where it ends.
+/// Reads the data and sends it to all shards, unless the node is stopped meanwhile.
 pub(crate) fn read(
     folder: &Folder,
     cut_damage: bool,
@@ -54,7 +56,7 @@ pub(crate) fn read(
         loading.bytes.store(bytes, Ordering::Relaxed);
         let piece = Arc::new(piece);
         for shard in shards {
-            // A shard that has failed says so itself.
+            // A shard that has failed reports that itself.
             let _ = shard.send(Heard::Piece(Arc::clone(&piece)));
         }
         if told.elapsed() >= REPLAY_TOLD_EVERY {
@@ -65,7 +67,7 @@ pub(crate) fn read(
     });
     let shown = folder.path().display();
     let unusable = |error: io::Error| match error.kind() {
-        io::ErrorKind::Interrupted => Failure::new(STOPPED, "stopped while it loaded".into()),
+        io::ErrorKind::Interrupted => Failure::new(STOPPED, "stopped while loading".into()),
         _ => Failure::new(
             UNUSABLE,
             format!("the data in {shown} cannot be read: {error}; check the disk"),
@@ -74,15 +76,15 @@ pub(crate) fn read(
     let recovered = read.map_err(unusable)?;
     if let Some(Damage { name, frame, .. }) = &recovered.damage {
         let text =
-            format!("{shown}/{name} is damaged: frame {frame} was once there and cannot be read");
+            format!("{shown}/{name} is damaged: frame {frame} was written but cannot be read");
         if !cut_damage {
-            let advice = "Restore a backup, or start with --recover truncate to go on without everything from there on";
+            let advice = "Restore a backup, or start with --recover truncate to discard everything from that frame on";
             return Err(Failure::new(DAMAGED, format!("{text}. {advice}")));
         }
-        tracing::warn!("{text}: everything from there on is cut off");
+        tracing::warn!("{text}: discarding everything from that frame on");
     } else if recovered.torn_bytes > 0 {
         let bytes = recovered.torn_bytes;
-        tracing::warn!(bytes, "the end of the log was never finished, and is cut off");
+        tracing::warn!(bytes, "truncated a torn write at the end of the append-only log");
     }
     clean(folder, &recovered).map_err(unusable)?;
     let is_whole = recovered.damage.is_none();
@@ -90,32 +92,35 @@ pub(crate) fn read(
     Ok(recovered)
 }
 
-/// A shard's part, repeated piece by piece.
+/// Replays one shard's part of the data, chunk by chunk.
 pub(crate) struct Replay {
     heard: Receiver<Heard>,
     is_own: Box<dyn Fn(u16) -> bool>,
-    /// The engine's limits before and at the beginning, and the generation of the one for memory.
+    /// The engine's normal limits and those raised for replay, and the generation of the memory
+    /// limit.
     limits: [Limits; 2],
     generation: u16,
     standings: RefCell<Standings>,
 }
 
 impl Replay {
-    /// `is_logged` tells whether the shard's changes go into a log from now on.
+    /// Starts a replay. `has_aof` is whether the append-only log is enabled.
     pub(crate) fn begin(
         engine: &mut Engine,
         heard: Receiver<Heard>,
         is_own: Box<dyn Fn(u16) -> bool>,
         is_logged: bool,
     ) -> Self {
-        // Shards balance their limits only when all are done. Until then one may need more than its share.
+        // Shards balance their quotas only after loading. Until then one may need more than its
+        // share.
         let limits = *engine.limits();
         let wider = |limit: u64| limit.saturating_add(limit / 4);
-        // A shard gives away the memory that it does not need.
+        // The shard has already released the memory that it does not need, so start from its fair
+        // share.
         let share = limits.memory_bytes_max.max(engine.effects().memory.even_bytes);
         let memory_bytes_max = limits.memory_bytes_max + share / 4;
         let items_max = limits.items_max.map(wider);
-        // If there are no addresses for more, its share has to do.
+        // If the engine cannot address more, its share must suffice.
         let _ = engine.set_limits(Limits { memory_bytes_max, items_max, ..limits });
         let consumers = engine.effects_mut();
         (consumers.records, consumers.replays) = (is_logged, true);
@@ -125,8 +130,8 @@ impl Replay {
         Self { heard, is_own, limits, generation, standings: RefCell::default() }
     }
 
-    /// Repeats what has been read, or waits a moment for it. Returns the standings of the shard's groups at
-    /// the end.
+    /// Applies the next chunk, or waits briefly for one. At the end, returns the replication
+    /// positions of the shard's groups.
     pub(crate) fn step(
         &mut self,
         engine: &mut Engine,
@@ -136,7 +141,7 @@ impl Replay {
             Ok(Heard::Piece(piece)) => self.repeat(engine, &piece, now_ms).map(|()| None),
             Ok(Heard::End { is_whole }) => self.end(engine, is_whole, now_ms).map(Some),
             Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err("the log could not be read".into()),
+            Err(RecvTimeoutError::Disconnected) => Err("the data on disk could not be read".into()),
         }
     }
 
@@ -151,7 +156,7 @@ impl Replay {
             let Some(effect) = effect else {
                 return Err(Failure::new(
                     DAMAGED,
-                    "the log has changes that this version does not know: start the version that wrote it".into(),
+                    "the append-only log has records that this version cannot read: start the version that wrote it".into(),
                 ));
             };
             if (self.is_own)(effect.slot) {
@@ -159,7 +164,7 @@ impl Replay {
             }
         }
         for batch in own.chunks(COMMANDS_PER_BATCH_MAX) {
-            // So that the waits for their memory overlap.
+            // Prefetch, so that the cache misses overlap.
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
             engine.prefetch(keys.collect::<Vec<_>>().iter());
             for effect in batch {
@@ -178,7 +183,7 @@ impl Replay {
     ) -> Result<Standings, Failure> {
         let mut standings = self.standings.take();
         if !is_whole {
-            // The items are no longer what the standings say.
+            // The items no longer match the recorded positions.
             standings.values_mut().for_each(Noted::is_lost);
         }
         note_evictions(engine, now_ms);
@@ -191,8 +196,9 @@ impl Replay {
         }
         if engine.expired() + engine.stats().items > 0 && !has_live_items(engine, now_ms) {
             tracing::info!(
-                "all that this shard has loaded had expired. If the system's clock is ahead, stop the node, set the \
-                 clock and start again: the files have the data until the next snapshot"
+                "all keys that this shard loaded had expired. If the system clock is ahead, stop \
+                 the node, correct the clock and restart: the files keep the data until the next \
+                 snapshot"
             );
         }
         engine.effects_mut().replays = false;
@@ -216,8 +222,8 @@ fn has_live_items(engine: &Engine, now_ms: u64) -> bool {
     is_any
 }
 
-/// What was evicted meanwhile must not come back at the next start, unless the log had a later value. Only now
-/// it is clear which version is the last.
+/// Logs the evictions made during replay, so that those items do not reappear at the next start.
+/// Keys that a later record rewrote are skipped, which is known only at the end.
 fn note_evictions(engine: &mut Engine, now_ms: u64) {
     let Some(evicted) = engine.effects_mut().logged.take() else { return };
     let mut records = Records::default();
@@ -239,7 +245,7 @@ fn written_key<'a>(effect: &Effect<'a>, hasher: &KeyHasher) -> Option<Key<'a>> {
     }
 }
 
-/// An eviction that is repeated is not a new one, so it neither counts nor goes into the log again.
+/// Turns a replayed eviction into a deletion, so that it is neither counted nor logged again.
 fn repeated(effect: Effect<'_>) -> Effect<'_> {
     match effect.change {
         Change::Removed { key, .. } => {
@@ -253,8 +259,8 @@ fn too_small(refused: &Refused) -> Failure {
     Failure::new(
         TOO_SMALL,
         format!(
-            "the data on the disk is more than a shard of this node may hold: {refused}. Start with the --max-memory, \
-             --max-items and --value-len-max that the node had"
+            "the data on disk exceeds a shard's limits: {refused}. Start with the node's previous \
+             --max-memory, --max-items and --value-len-max"
         ),
     )
 }

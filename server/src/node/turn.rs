@@ -1,6 +1,6 @@
-//! A shard's thread: a loop of turns, each with events in, commands run, replies out.
+//! A shard's event loop. Each turn reads events, runs commands and writes replies.
 //!
-//! Here the shard, which knows no sockets, meets the driver, which knows no commands. The thread
+//! This connects the shard, which has no sockets, to the driver, which has no commands. The thread
 //! enters the kernel at most once per turn and never sleeps while it has work. Tests run the same
 //! turns with a simulated [`Wire`].
 
@@ -35,15 +35,15 @@ use crate::session::wire::Wire;
 use crate::shard::input::Input;
 use crate::shard::{Shard, clients};
 
-/// How often a shard looks at the system's wall clock, and how long that may take.
+/// How often a shard reads the wall clock, and how long a valid reading may take.
 const WALL_LOOK_EVERY_NS: u64 = 100_000_000;
 const WALL_LOOK_NS_MAX: u64 = 5_000_000;
 
-/// Timer tokens: periodic work, and the next deadline in the data.
+/// Timer tokens: the periodic tick, and the next expiry or timeout.
 const TICK: u64 = 1;
 const DUE: u64 = 2;
 
-/// What a shard has done for it, since it may take long.
+/// Work that may block, and so runs off the shard's thread.
 pub(crate) type Errand = Box<dyn FnOnce() + Send>;
 
 /// One shard with everything that its thread needs.
@@ -53,11 +53,11 @@ pub(crate) struct Turn<W> {
     mailboxes: Arc<Mailboxes>,
     packing: Arc<PackingWorker>,
     clock: Clock,
-    /// When to look at the system's wall clock again.
+    /// When to read the wall clock again.
     wall_due_ns: u64,
-    /// The way to the control thread; `None` for a node alone.
+    /// The handle to the control thread; `None` on a standalone node.
     pub(crate) control: Option<Asks>,
-    /// The way to the thread that waits for the disk; `None` in a cluster.
+    /// The queue of the thread for blocking tasks; `None` in a cluster.
     pub(crate) errands: Option<Sender<Errand>>,
     inputs: Vec<Input>,
     post: Post,
@@ -69,14 +69,15 @@ pub(crate) struct Turn<W> {
     due_set_ms: u64,
     maintain_at_once: bool,
     stop_at_ns: Option<u64>,
-    /// The node stops, and this shard has no more clients.
+    /// The node is stopping, and this shard has no more clients.
     is_drained: bool,
     /// When the previous turn ended.
     ended_ns: u64,
 }
 
 impl Turn<Driver> {
-    /// Loads what the node had before it was stopped. If that takes long, clients get answers, but no data.
+    /// Loads the shard's data. If that outlasts the grace period, it also runs turns, so that
+    /// clients get LOADING errors.
     pub(crate) fn load(&mut self, mut replay: Replay) -> Result<Standings, Failure> {
         loop {
             if let Some(standings) = replay.step(&mut self.shard.engine, self.clock.now_ms())? {
@@ -89,8 +90,8 @@ impl Turn<Driver> {
         }
     }
 
-    /// How long clients wait at most for the node to load, before they are told that it does. `None` if it has
-    /// loaded, or takes longer.
+    /// How much longer clients are kept waiting before they get LOADING errors. `None` once the
+    /// node has loaded or the grace period is over.
     fn time_to_load(&self) -> Option<Duration> {
         let facts = &self.shard.facts;
         let left_ms = (facts.started_ms + LOADING_UNTOLD_MS).checked_sub(self.clock.now_ms())?;
@@ -151,8 +152,8 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Whether the node is stopping and no shard is needed any more. Until then each goes on, because it may have a
-    /// part in what the others still do for their clients.
+    /// Whether the node is stopping and all shards have drained. Until then each keeps running,
+    /// because the others may need it for their clients.
     pub(crate) fn stopped(&mut self) -> bool {
         if !self.mailboxes.stopping() {
             return false;
@@ -162,7 +163,8 @@ impl<W: Wire> Turn<W> {
             self.wire.stop_listening();
             self.shard.stop(&mut self.wire);
         }
-        // Links last until the thread ends. A transaction goes on even if its client has gone.
+        // Links stay open until the thread exits. A transaction continues even if its client has
+        // disconnected.
         let clients = self.wire.connections() - self.shard.links.count();
         let is_drained = self.shard.sessions.count == 0
             && clients == 0
@@ -214,17 +216,17 @@ impl<W: Wire> Turn<W> {
         self.end_turn();
     }
 
-    /// Finds out whether somebody has set the system's wall clock.
+    /// Detects a step of the wall clock.
     fn look_at_wall_clock(&mut self, began_ns: u64) {
         let ahead_ms = self.wire.wall_ms().wrapping_sub(self.clock.ms_at(began_ns));
-        // If the thread was interrupted between both clocks, the next turn looks again.
+        // If the thread was preempted between the two clock reads, the next turn retries.
         if self.wire.now_ns() <= began_ns + WALL_LOOK_NS_MAX {
             self.wall_due_ns = began_ns + WALL_LOOK_EVERY_NS;
             self.shard.wall_clock_is(ahead_ms.cast_signed());
         }
     }
 
-    /// Hears what the control thread and the HTTP thread have to say.
+    /// Processes events from the control thread and other background threads.
     fn take_news(&mut self) {
         while let Some(news) = self.mailboxes.next_news(self.shard.id) {
             match news {
@@ -235,7 +237,7 @@ impl<W: Wire> Turn<W> {
                     match self.wire.adopt(socket, session.map(|session| *session)) {
                         Ok(conn) => self.shard.linked(conn, (peer, features), link),
                         Err(error) => {
-                            tracing::warn!(%error, "the driver refused a connection to another node");
+                            tracing::warn!(%error, "cannot register a connection to another node");
                             self.shard.asks.push(Ask::LinkLost { peer, link });
                         }
                     }
@@ -279,7 +281,7 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Hands an accepted socket to the shard that shall serve it.
+    /// Hands an accepted socket to the shard that will serve it.
     fn accepted(&mut self, socket: OwnedFd, listener: u16) {
         if self.mailboxes.stopping() {
             return;
@@ -307,7 +309,7 @@ impl<W: Wire> Turn<W> {
 
     fn adopt(&mut self, socket: OwnedFd, profile: Profile, scope: Scope) {
         if self.stop_at_ns.is_some() {
-            // The socket was on its way here when the node was told to stop.
+            // The socket was in transit when the node began to stop.
             return self.count_closed();
         }
         let session = match profile.is_encrypted {
@@ -317,7 +319,7 @@ impl<W: Wire> Turn<W> {
         match session.and_then(|session| self.wire.adopt(socket, session)) {
             Ok(conn) => self.shard.open(conn, profile, scope),
             Err(error) => {
-                tracing::warn!(%error, "the driver refused an accepted connection");
+                tracing::warn!(%error, "cannot register an accepted connection");
                 self.count_closed();
             }
         }
@@ -333,7 +335,7 @@ impl<W: Wire> Turn<W> {
         self.shard.facts.connections.sub(self.shard.id, 1);
     }
 
-    /// Processes parcels from other shards.
+    /// Processes message batches from other shards.
     fn take_mail(&mut self) {
         let id = self.shard.id;
         for from in 0..self.shard.facts.shard_count() as u16 {
@@ -342,7 +344,8 @@ impl<W: Wire> Turn<W> {
             {
                 self.spin.ends();
                 if self.shard.copies.are_kept() {
-                    // The process may have slept since this turn began, and have lost its leases meanwhile.
+                    // The process may have been suspended since this turn began, and its leases may
+                    // have expired.
                     self.shard.moment.now_ms = self.clock.ms_at(self.wire.now_ns());
                 }
                 self.shard.deliver(from, parcel, &mut self.wire);
@@ -354,9 +357,10 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Sends parcels to other shards and wakes those that sleep.
+    /// Sends message batches to other shards and wakes those that are asleep.
     fn post_mail(&mut self) {
-        // Before any answer leaves, so that what its client wants next comes later.
+        // Submit these before any reply is sent, so that the client's next operation is ordered
+        // after them.
         for (ticket, operation) in std::mem::take(&mut self.shard.operations) {
             self.operate(ticket, operation);
         }
@@ -379,14 +383,14 @@ impl<W: Wire> Turn<W> {
         }
         shard.post_abroad(wire);
         if let Some(control) = &self.control {
-            // What does not fit is tried again: a lost link must be reported.
+            // Requests that do not fit are retried, because a lost link must be reported.
             let asks = std::mem::take(&mut shard.asks).into_iter();
             shard.asks.extend(asks.filter_map(|ask| control.send(ask).err()));
         }
     }
 
-    /// Has the control thread do what an operator wants. On a node alone it is an errand, as it may have to wait for the
-    /// disk.
+    /// Submits an administrative operation to the control thread or, on a standalone node, as a
+    /// blocking task, since it may write to disk.
     fn operate(&self, ticket: Option<Ticket>, operation: Operation) {
         let (shard, mailboxes) = (self.shard.id, self.mailboxes.clone());
         let is_flush = matches!(operation, Operation::Teach(Lesson::Forget, _));
@@ -394,10 +398,10 @@ impl<W: Wire> Turn<W> {
         let notify = move |outcome| match (ticket, outcome) {
             (Some(ticket), outcome) => {
                 if mailboxes.tell(shard, News::Answer { ticket, outcome }).is_err() {
-                    tracing::error!(shard, "an operator does not hear what was done");
+                    tracing::error!(shard, "dropped an admin reply: the event queue is full");
                 }
             }
-            (None, Err(reason)) => tracing::info!(reason, "scripts are not kept"),
+            (None, Err(reason)) => tracing::info!(reason, "cannot persist scripts"),
             (None, Ok(_)) => {}
         };
         let answer = move |outcome| {
@@ -423,8 +427,7 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Closes killed connections, and those whose peers have stopped sending once all their
-    /// requests are answered.
+    /// Closes killed connections, and half-closed ones that have received all their replies.
     fn close_those_done(&mut self) {
         for conn in std::mem::take(&mut self.shard.sessions.to_kill) {
             self.wire.abort(conn);
@@ -481,7 +484,7 @@ impl<W: Wire> Turn<W> {
     }
 }
 
-/// Spinning: how long a shard polls for answers of other shards before it sleeps.
+/// Adaptive spinning: how long a shard polls for replies from other shards before it sleeps.
 #[derive(Debug)]
 pub(crate) struct Spin {
     /// When the current spin ends; `None` if there is none.
@@ -501,13 +504,13 @@ impl Spin {
     pub(crate) fn goes_on(&mut self, now_ns: u64) -> bool {
         let goes_on = now_ns < *self.until_ns.get_or_insert(now_ns.saturating_add(self.us * 1000));
         if !goes_on {
-            // Nothing came: the other shard may not even be running.
+            // Nothing arrived: the other shard may not even be running.
             self.us = (self.us / 2).max(1);
         }
         goes_on
     }
 
-    /// Ends a spin because a parcel has arrived.
+    /// Ends a spin because a message batch has arrived.
     pub(crate) fn ends(&mut self) {
         if self.until_ns.take().is_some() {
             self.us = (self.us + 1).min(SPIN_US_MAX);
@@ -525,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_as_long_as_it_lately_paid() {
+    fn spin_length_adapts_to_recent_success() {
         let mut spin = Spin::default();
         assert_eq!(spun_us(&mut spin, 5), SPIN_US_MAX);
         spin.ends();
@@ -536,7 +539,7 @@ mod tests {
             "a useless spin halves the next one, a useful one lengthens it"
         );
         for _ in 0..10 {
-            assert!(!spin.goes_on(u64::MAX), "no new spin begins before a parcel arrives");
+            assert!(!spin.goes_on(u64::MAX), "no new spin begins before a batch arrives");
         }
         for _ in 0..2 * SPIN_US_MAX {
             spin.ends();

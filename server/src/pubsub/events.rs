@@ -1,20 +1,21 @@
-//! Keyspace notifications: what happens to keys, told on channels with the names of Redis.
+//! Keyspace notifications, with the same channels and event names as Redis.
 //!
-//! Events follow from the effects of commands, expiry and eviction. Only the shard that is the primary
-//! of a key tells them. While they are on, each command on keys takes the way of requests from other
-//! shards, so `Shard::run_admitted` is the only place that names them.
+//! Events derive from the effects of commands, expiry and eviction. Only a key's primary publishes
+//! them. While they are enabled, every command on keys takes the path of requests from other
+//! shards, so `Shard::run_admitted` is the only function that names them.
 
 use velodrome_config::EventClasses;
 use velodrome_engine::{Cause, Change, Effect};
 use velodrome_protocol::command::{Command, End, Expiry, SortedCommand, Spec};
 
-/// The events of one shard that have not been told yet.
+/// One shard's unpublished events.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    /// What is told, as `notify-keyspace-events` says.
+    /// The classes enabled by `notify-keyspace-events`.
     pub(crate) classes: EventClasses,
     names: Names,
-    /// What changes are told as, whatever the command is; see [`Effects::tell_as`](velodrome_engine::Effects::tell_as).
+    /// Event names that override those of the command; see
+    /// [`Effects::set_event_names`](velodrome_engine::Effects::set_event_names).
     pub(crate) told_as: &'static [&'static str],
     pub(crate) noted: Vec<Event>,
 }
@@ -26,12 +27,12 @@ pub(crate) struct Event {
     pub(crate) key: Box<[u8]>,
 }
 
-/// What the current command calls its changes.
+/// The event names for the current command's changes.
 #[derive(Clone, Copy, Debug)]
 struct Names {
     written: &'static str,
     removed: &'static str,
-    /// Its writes set a time to live, which is an event of its own.
+    /// Its writes set a TTL, which is a separate event.
     dates: bool,
 }
 
@@ -42,7 +43,7 @@ impl Default for Names {
 }
 
 impl Events {
-    /// Whether events have been noted.
+    /// Whether no events are pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.noted.is_empty()
     }
@@ -68,9 +69,9 @@ impl Events {
             "destroy" => ("xgroup-destroy", "del"),
             "createconsumer" => ("xgroup-createconsumer", "del"),
             "delconsumer" => ("xgroup-delconsumer", "del"),
-            // What consumers do is not told.
+            // Consumer operations emit no event.
             "xack" | "xclaim" | "xautoclaim" | "xreadgroup" => ("", "del"),
-            // What scripts and memcached's clients do.
+            // Scripts and memcached commands.
             "eval" | "evalsha" | "mcset" | "mctouch" | "mcdelete" => ("set", "del"),
             "mccount" => ("incrby", "del"),
             "bitfield" => ("setbit", "del"),
@@ -127,7 +128,7 @@ impl Events {
             }
             Change::Removed { key, cause: Cause::Expired } => (key, "expired"),
             Change::Removed { key, cause: Cause::Evicted } => (key, "evicted"),
-            // Redis does not tell them either.
+            // Redis emits no event for these either.
             Change::Flushed | Change::Swapped { .. } => return,
         };
         self.add(effect.db, name, key);
@@ -136,7 +137,7 @@ impl Events {
         }
     }
 
-    /// Notes an event, if its class is enabled.
+    /// Queues an event, if its class is enabled.
     pub(crate) fn add(&mut self, db: u8, name: &'static str, key: &[u8]) {
         if !name.is_empty() && self.classes.has(class_of(name)) {
             self.noted.push(Event { db, name, key: key.into() });

@@ -1,17 +1,17 @@
-//! PUBLISH and SUBSCRIBE, over shards and nodes.
+//! Pub/sub across shards and nodes.
 //!
-//! Each shard knows what its own clients have subscribed to. A message goes from the publisher's shard
-//! to all shards of the node that have subscribers, and to one shard of every other node, which passes
-//! it on to its siblings.
+//! Each shard stores its own clients' subscriptions. A message goes from the publisher's shard to
+//! all local shards that have subscribers, and to one shard of every other node, which relays it to
+//! the other shards there.
 //!
 //! ```text
-//!   PUBLISH ─► shard 0 ─┬─► shards 0, 1, … ─► subscribers        and back: how many there were
+//!   PUBLISH ─► shard 0 ─┬─► shards 0, 1, … ─► subscribers        and back: the receiver count
 //!                       └─► node b, shard 0 ─► shards 0, 1, … ─► subscribers
 //! ```
 //!
-//! Parcels keep their order, so a subscriber gets the messages of one publisher in the order in which
-//! they were published. Nothing is kept for somebody who cannot be reached: a message is lost if the
-//! link to a node is down or full, or if the subscriber has gone.
+//! Message batches are delivered in order, so a subscriber receives one publisher's messages in the
+//! order of publication. Delivery is at most once: a message is lost if the link to a node is down
+//! or full, or if the subscriber has disconnected.
 
 pub(crate) mod events;
 mod subscriptions;
@@ -27,7 +27,7 @@ pub(crate) use subscriptions::{
     Subscriptions, Topics, answer, count_names, distinct_names, sum_subscribers,
 };
 
-/// A message on its way to subscribers.
+/// A published message in transit to subscribers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Message {
     pub(crate) topic: Topic,
@@ -35,8 +35,8 @@ pub(crate) struct Message {
     pub(crate) channel: Arc<[u8]>,
     #[serde(with = "velodrome_data::shared")]
     pub(crate) text: Arc<[u8]>,
-    /// It is about a key of another node. Cluster clients listen there too, so here they must not hear
-    /// it.
+    /// A keyspace notification from another node. Cluster-aware clients subscribe there too, so
+    /// they must not receive it here.
     pub(crate) is_foreign_event: bool,
 }
 
@@ -50,7 +50,7 @@ impl Message {
         self.channel.len() + self.text.len()
     }
 
-    /// Writes the message as somebody gets it who has subscribed to its channel, or to `pattern`.
+    /// Encodes the message for a subscriber of its channel, or of `pattern`.
     pub(crate) fn write(&self, pattern: Option<&[u8]>, out: &mut Encoder<'_>) {
         match pattern {
             Some(pattern) => {

@@ -1,4 +1,4 @@
-//! Which clients of a shard have subscribed to what.
+//! The subscriptions of a shard's clients.
 
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,12 +18,12 @@ const SUBSCRIPTION_BYTES: usize = 256;
 /// on their bytes also limits their number.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    /// By [`Topic`].
+    /// Indexed by [`Topic`].
     names: [HashMap<Arc<[u8]>, Vec<ConnId>>; 3],
     bytes: usize,
 }
 
-/// What one client has subscribed to, by [`Topic`].
+/// One client's subscriptions, indexed by [`Topic`].
 #[derive(Debug, Default)]
 pub(crate) struct Topics([HashSet<Arc<[u8]>>; 3]);
 
@@ -37,14 +37,14 @@ impl Topics {
         self.0.each_ref().map(HashSet::len)
     }
 
-    /// Whether a user may hear all of them.
+    /// Whether a user has permission for all of them.
     pub(crate) fn are_allowed(&self, user: &User) -> bool {
         let pattern = Topic::Pattern as usize;
         let mut topics = self.0.iter().enumerate();
         topics.all(|(topic, names)| names.iter().all(|name| user.may_hear(name, topic == pattern)))
     }
 
-    /// The number that confirms a subscription. Channels and patterns are counted together.
+    /// The count in a SUBSCRIBE reply. Channels and patterns are counted together.
     pub(crate) fn count(&self, topic: Topic) -> usize {
         let [channels, patterns, shard_channels] = self.lens();
         if topic == Topic::ShardChannel { shard_channels } else { channels + patterns }
@@ -61,7 +61,7 @@ impl Subscriptions {
         self.bytes
     }
 
-    /// Whether these names may be added if all subscriptions together may take `bytes_max`.
+    /// Whether these names can be added without the table exceeding `bytes_max`.
     pub(crate) fn has_room(&self, names: Args<'_>, bytes_max: usize) -> bool {
         let more: usize = names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         self.bytes + more <= bytes_max
@@ -94,7 +94,8 @@ impl Subscriptions {
         }
     }
 
-    /// Who gets a message, and by which pattern. Several subscriptions of one client count each.
+    /// The receivers of a message, each with its matching pattern. A client appears once per
+    /// matching subscription.
     pub(crate) fn receivers<'a>(
         &'a self,
         topic: Topic,
@@ -110,7 +111,7 @@ impl Subscriptions {
         named.map(|conn| (*conn, None)).chain(matched)
     }
 
-    /// Appends a fingerprint of each name, by which INFO counts those of all shards once.
+    /// Appends a fingerprint of each name, with which INFO deduplicates names across shards.
     pub(crate) fn write_fingerprints(&self, text: &mut String) {
         for (topic, names) in self.names.iter().enumerate() {
             for name in names.keys() {
@@ -149,12 +150,12 @@ pub(crate) fn answer(all: &Subscriptions, command: &PubSubCommand<'_>, out: &mut
     names.into_iter().for_each(|name| out.bulk(name));
 }
 
-/// The names that any shard has, each once: PUBSUB CHANNELS and, counted, NUMPAT.
+/// The distinct names on all shards, for PUBSUB CHANNELS and NUMPAT.
 pub(crate) fn distinct_names<'a>(parts: &[Encoded<'a>]) -> HashSet<&'a [u8]> {
     parts.iter().flat_map(|part| part.elements()).map(Encoded::bulk).collect()
 }
 
-/// The subscribers that all shards together have: PUBSUB NUMSUB. Each part names the same channels.
+/// Sums the shards' replies to PUBSUB NUMSUB, each of which lists the same channels.
 pub(crate) fn sum_subscribers(parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
     let mut parts: Vec<_> = parts.iter().map(|part| part.elements()).collect();
     let len = parts.first().map_or(0, |part| part.count);
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_gets_what_it_has_subscribed_to() {
+    fn subscribers_receive_matching_messages() {
         let (mut all, one, other) =
             (Subscriptions::default(), ConnId::new(1, 1), ConnId::new(1, 2));
         let (mut ones, mut others) = (Topics::default(), Topics::default());

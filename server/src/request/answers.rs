@@ -21,13 +21,13 @@ use crate::transaction::Stage;
 
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
-    "MISCONF The disk with the log is full or has failed: the write may or may not last";
+    "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
 
 const UNCERTAIN: &str =
-    "UNCERTAIN Too few copies have confirmed the command in time: it may or may not last";
+    "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
 const UNREAD: &str =
-    "TRYAGAIN Too few copies have confirmed in time that this is the latest; try again";
+    "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
 
 /// The groups that a request has changed, each once.
 fn asked_groups(changes: &[Recorded]) -> Groups {

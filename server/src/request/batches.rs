@@ -23,7 +23,7 @@ use crate::transaction::work::{Running, Work};
 
 /// The reply to a command on a held slot if too many are already waiting.
 pub(crate) const CROWDED: &str =
-    "TRYAGAIN Too many commands wait for a transaction on this key; try again";
+    "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
 
 /// Pieces whose cache misses overlap.
 const PIECES_PREFETCHED: usize = 32;

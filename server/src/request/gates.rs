@@ -40,9 +40,10 @@ const MONITORS: &str = "ERR Replica can't interact with the keyspace";
 /// What clients may do that cannot tell messages from replies.
 const LISTENS: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                        context";
-const NO_QUORUM: &str = "NOQUORUM Too few copies of this key are alive; nothing was written";
-const ISOLATED: &str = "ISOLATED This node has lost the others; nothing was written";
-const BUSY: &str = "TRYAGAIN Too many writes wait for copies of this key; nothing was written";
+const NO_QUORUM: &str = "NOQUORUM Too few replicas of this key are reachable; nothing was written";
+const ISOLATED: &str = "ISOLATED This node cannot reach the other nodes; nothing was written";
+const BUSY: &str =
+    "TRYAGAIN Too many writes are waiting for replicas of this key; nothing was written";
 
 /// Commands that run at once even within MULTI.
 fn runs_within_multi(command: &Command<'_>) -> bool {

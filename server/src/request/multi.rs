@@ -27,7 +27,7 @@ const DISCARD_ALONE: &str = "ERR DISCARD without MULTI";
 const LATE_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const NOT_IN_MULTI: Refused = Refused::Text("ERR Command not allowed inside a transaction");
-const SPREAD_MULTI: &str = "CROSSSLOT A command of this transaction concerns the keys of all nodes: run it \
+const SPREAD_MULTI: &str = "CROSSSLOT A command of this transaction spans the keys of all nodes: run it \
                             without MULTI";
 const QUEUE_FULL: Refused = Refused::Text("ERR the transaction's queue is full; EXEC or DISCARD");
 

@@ -226,7 +226,7 @@ impl Shard {
             _ if !evaluation.has_written => Alone::Undone,
             _ if undoes => {
                 if !evaluation.undo.put_back(&mut self.engine, |_| true, self.moment.now_ms) {
-                    tracing::error!(script = &name[..], "no memory was left to undo a script");
+                    tracing::error!(script = &name[..], "cannot roll back a script: out of memory");
                 }
                 Alone::Undone
             }
@@ -436,7 +436,7 @@ impl Shard {
         out: &mut Encoder<'_>,
     ) -> Stop {
         let Some(mut machine) = self.scripts.machine.take() else {
-            out.error("ERR Lua has ended");
+            out.error("ERR The Lua interpreter has stopped");
             return Stop::Ended;
         };
         let mut event = machine.go_on(&mut evaluation.run, reply, out);

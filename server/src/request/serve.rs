@@ -23,13 +23,12 @@ pub(crate) const MOVES: &str =
     "TRYAGAIN The keys of the transaction are moving to another node; try again";
 
 const LINK_FLOODED: &str =
-    "TRYAGAIN Too many long replies are on their way to another node; pipeline fewer of them";
+    "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
-const UNKNOWN: &str = "ERR this command needs a node that runs an older release without it: finish \
+const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
                        the rolling upgrade first";
 
-const WATCHED_MUCH: &str =
-    "ERR clients watch more keys than client-memory-max has room for; EXEC or UNWATCH";
+const WATCHED_MUCH: &str = "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
 
 /// What it takes to run a command on data.
 pub(super) struct Executor<'s> {

@@ -30,8 +30,8 @@ use crate::transaction::exec::Exec;
 use crate::transaction::gather::{Gather, Member, Phase, Scattered};
 use crate::transaction::planner::{Planner, Then};
 
-pub(super) const LEFT_OUT: &str = "ERR the reply is left out, since clients hold more than client-memory-max \
-                        allows: ask for less at a time";
+pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
+                        client-memory-max: request less at a time";
 
 /// The answer to commands that must be atomic.
 pub(crate) const SPREAD: &str = "CROSSSLOT The keys of this command are on several nodes: give them \

@@ -1,27 +1,27 @@
-//! A command that waits for elements, as its client's session knows it.
+//! The session's state for a blocking command such as BLPOP.
 
 use crate::mail::argument_buffer::ArgumentBuffer;
 use crate::tracking::Shared;
 
-/// A command that waits, at its client.
+/// A blocked command, on its client's shard.
 #[derive(Debug)]
 pub(crate) struct Blocked {
     pub(crate) args: ArgumentBuffer,
-    /// The place of its reply.
+    /// Its entry in the reply queue.
     pub(crate) place: u32,
     pub(crate) since_ms: u64,
-    /// `None` for as long as it takes.
+    /// `None` if there is no timeout.
     pub(crate) until_ms: Option<u64>,
-    /// If a key has another type, that is the answer, and not a reason to wait.
+    /// A key of the wrong type is an error, not a reason to keep waiting.
     pub(crate) tells_types: bool,
-    /// No attempt is under way.
+    /// No attempt is in flight.
     pub(crate) is_parked: bool,
-    /// It was called for these keys and has not tried them yet.
+    /// Keys that were signalled as ready and have not been tried yet.
     pub(crate) called: Vec<Shared>,
-    /// Some key has no shard at the moment that would call, so it tries again by itself.
+    /// Some key currently has no shard that would signal it, so the command retries periodically.
     pub(crate) asks_again: bool,
-    /// The shards that know of it.
+    /// The shards on which it is registered.
     pub(crate) shards: Vec<u16>,
-    /// The error with which CLIENT UNBLOCK or a change of the user's rights has ended it.
+    /// The error with which CLIENT UNBLOCK or an ACL change ended it.
     pub(crate) error: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! How a connection is described to operators: a line of CLIENT LIST.
+//! Formats a connection as a line of CLIENT LIST.
 
 use std::fmt::Write;
 
@@ -18,7 +18,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     let queued = session.queued.as_ref();
     let multi = queued.map_or(-1, |queued| queued.commands.len() as i64);
     let multi_bytes = queued.map_or(0, |queued| queued.args.len_bytes());
-    // Redis counts the first bytes apart, as they lie in a buffer of fixed length.
+    // Redis reports the first bytes separately, because it keeps them in a fixed-size buffer.
     let unread_bytes = session.profile.unread_bytes;
     let first_bytes = unread_bytes.min(FIRST_OUTPUT_BYTES);
     let output_bytes = unread_bytes - first_bytes + session.replies.ready_bytes();
@@ -51,7 +51,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         session.watching.len(),
         session.pending.len(),
         session.pending.memory_bytes().saturating_sub(session.pending.len()),
-        // Its next command waits until it has read.
+        // 'w': its next command waits until it has read its replies.
         if session.output_stalled { 'w' } else { 'r' },
         session.last_command.map_or("NULL", |spec| spec.full_name),
         user_of(session),
@@ -76,12 +76,12 @@ fn list(favourites: &Favourites) -> String {
     favourites.shares().into_iter().map(entry).collect::<Vec<_>>().join(",")
 }
 
-/// The name of a connection's user; empty before the client has said who it is.
+/// The name of a connection's user; empty before authentication.
 pub(crate) fn user_of(session: &Session) -> &str {
     session.user.as_ref().map_or("", |user| &user.name)
 }
 
-/// The client that hears of changes for this one; 0 for none, -1 without CLIENT TRACKING.
+/// The id of the REDIRECT target; 0 for none, -1 without CLIENT TRACKING.
 pub(crate) fn redirect(session: &Session) -> i64 {
     session.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
 }

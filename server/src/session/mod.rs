@@ -1,7 +1,7 @@
 //! The state of one client connection.
 //!
-//! The driver owns the socket and its buffers. A session holds what the protocol must remember: who
-//! the client is, what it selected and queued, and the replies it still waits for.
+//! The driver owns the socket and its buffers. A session stores the protocol state: the user, the
+//! selected database, the MULTI queue and the outstanding replies.
 
 pub(crate) mod blocked;
 pub(crate) mod description;
@@ -64,10 +64,12 @@ pub(crate) enum Postponed {
     None,
     /// The current one, which has not run.
     This,
-    /// The next one: it could overtake the current one, which is long and on its way to another node.
+    /// The next one: it could overtake the current one, which is large and in transit to another
+    /// node.
     Next,
 }
 
+/// The commands queued between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub(crate) struct Queued {
     pub(crate) args: ArgumentBuffer,
@@ -76,15 +78,15 @@ pub(crate) struct Queued {
     slots: Vec<u16>,
     /// Some command is about the connection or the node, or is too long for one step.
     pub(crate) needs_coordinator: bool,
-    /// Some command concerns all slots.
+    /// Some command touches all slots.
     pub(crate) touches_all: bool,
-    /// Some command concerns the keys of all nodes.
+    /// Some command touches the keys of all nodes.
     pub(crate) spreads: bool,
     /// Some command is a script.
     pub(crate) evaluates: bool,
     /// The combined flags of all commands.
     pub(crate) flags: Flags,
-    /// A command was refused while queueing, so EXEC will abort.
+    /// A command was rejected while queueing, so EXEC will abort.
     pub(crate) refused: bool,
 }
 
@@ -106,7 +108,7 @@ impl Queued {
         self.commands.iter().map(|range| self.args.get(*range))
     }
 
-    /// Bytes of memory that the queue holds.
+    /// The queue's memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.args.memory_bytes()
             + self.commands.capacity() * size_of::<ArgumentRange>()
@@ -123,7 +125,7 @@ impl Queued {
     }
 }
 
-/// Rarely used data: identity and figures for CLIENT LIST.
+/// Rarely used data: identity and statistics for CLIENT LIST.
 #[derive(Debug, Default)]
 pub(crate) struct Profile {
     pub(crate) name: String,
@@ -136,11 +138,11 @@ pub(crate) struct Profile {
     pub(crate) connected_ms: u64,
     /// It belongs to the HTTP thread.
     pub(crate) is_http: bool,
-    /// It came in where memcached's protocols are spoken.
+    /// It connected to the memcached port.
     pub(crate) is_memcached: bool,
     pub(crate) is_encrypted: bool,
     pub(crate) no_evict: bool,
-    /// Whether it was told to use a cluster; `None` until a request shows it.
+    /// Whether the client is in cluster mode; `None` until a request reveals it.
     pub(crate) expects_cluster: Option<bool>,
     /// It has called CLIENT TRACKING ON, so shards may remember what it has read.
     pub(crate) has_tracked: bool,
@@ -149,18 +151,18 @@ pub(crate) struct Profile {
     pub(crate) throttle: Option<Rate>,
     /// Output that the peer had not read at the last tick.
     pub(crate) unread_bytes: usize,
-    /// The command in progress on several shards.
+    /// The multi-shard command in progress.
     pub(crate) gathering: Option<Gathering>,
     /// Commands that this monitor missed because it did not read.
     pub(crate) not_shown: usize,
 }
 
-/// A command on several shards, of which the client has no reply yet.
+/// Timing of a multi-shard command that has not replied yet.
 #[derive(Debug)]
 pub(crate) struct Gathering {
     pub(crate) timed: Timed,
     pub(crate) queued_ns: u64,
-    /// For the slow log; empty for commands on keys, whose parts are entered there.
+    /// For the slow log; empty for commands on keys, whose parts are logged individually.
     pub(crate) args: ArgumentBuffer,
 }
 
@@ -170,58 +172,59 @@ pub(crate) struct Session {
     /// Unique within the node's lifetime.
     pub(crate) id: u64,
     pub(crate) parser: Parser,
-    /// Bytes that were received and have not run: an incomplete request, or requests for a later
+    /// Received bytes that have not been executed: an incomplete request, or requests for a later
     /// turn.
     pub(crate) pending: Received,
-    /// Since when they have waited.
+    /// When the pending bytes started waiting.
     pub(crate) leftover: Leftover,
-    /// The last turn in which requests of it ran.
+    /// The last turn in which any of its requests ran.
     pub(crate) served_turn: u64,
     /// Its position among this turn's inputs.
     pub(crate) input: Option<usize>,
     pub(crate) replies: ReplyQueue,
     pub(crate) proto: Proto,
     pub(crate) db: u8,
-    /// `None` until the client has said who it is.
+    /// `None` until the client has authenticated.
     pub(crate) user: Option<Arc<User>>,
-    /// The user may do everything at any rate, so its requests need no check.
+    /// The user has all permissions and no rate limit, so its requests need no check.
     pub(crate) is_free: bool,
     pub(crate) no_touch: bool,
     /// CLIENT CONSISTENCY.
     pub(crate) consistency: Option<Consistency>,
-    /// READONLY: if a primary is gone, another copy may answer reads.
+    /// READONLY: a replica may serve reads if the primary is down.
     pub(crate) reads_copies: bool,
     /// CLIENT COST.
     pub(crate) curious: bool,
-    /// Anything but the whole cluster for cluster clients, who go to the right node themselves.
+    /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
-    /// Its command waits for elements.
+    /// The blocking command in progress.
     pub(crate) blocked: Option<Box<Blocked>>,
-    /// A command on several shards is in progress. The next one runs only after its reply.
+    /// A multi-shard command is in progress. The next command runs only after its reply.
     pub(crate) scattering: bool,
-    /// The last command was one, so the next may well be, too.
+    /// The last command was multi-shard, so the next one probably is too.
     pub(crate) has_scattered: bool,
     /// The peer does not read its replies.
     pub(crate) output_stalled: bool,
-    /// The log has told that its commands wait for the peer to read.
+    /// The warning about its unread replies has been logged.
     pub(crate) told_unread: bool,
     /// The client runs MONITOR.
     pub(crate) monitors: bool,
-    /// CLIENT PAUSE or THROTTLE delays its next command, or nobody serves its keys at the moment.
+    /// Its next command is delayed by CLIENT PAUSE or THROTTLE, or because its keys are currently
+    /// not served.
     pub(crate) held: bool,
     pub(crate) postponed: Postponed,
-    /// How long the next command waits for its keys to be served.
+    /// The deadline for the next command's keys to be served.
     pub(crate) waits_until_ms: Option<u64>,
     /// The connection closes after its last reply.
     pub(crate) closing: bool,
-    /// The driver was told to stop reading.
+    /// Reading from the socket is paused.
     pub(crate) paused: bool,
-    /// It is not read from until another connection's long request is done.
+    /// Reading is paused until another connection's large request is done.
     pub(crate) awaits_room: bool,
     /// The pending bytes are an incomplete request.
     pub(crate) awaits_bytes: bool,
-    /// The memory it holds, as last counted by the shard.
+    /// Its memory usage, as last counted by the shard.
     pub(crate) counted_bytes: usize,
     /// It is in the shard's backlog.
     pub(crate) in_backlog: bool,
@@ -233,7 +236,7 @@ pub(crate) struct Session {
     /// The current command or, between commands, the last one.
     pub(crate) last_command: Option<&'static Spec>,
     pub(crate) queued: Option<Box<Queued>>,
-    /// What it has subscribed to; `None` if that is nothing.
+    /// Its subscriptions; `None` if it has none.
     pub(crate) topics: Option<Box<Topics>>,
     /// CLIENT TRACKING
     pub(crate) tracking: Option<Box<Tracking>>,
@@ -243,7 +246,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Its client is nobody until `log_in`.
+    /// Creates a session, which is unauthenticated until `log_in`.
     pub(crate) fn new(conn: ConnId, id: u64, profile: Profile) -> Self {
         let (parser, proto) = match profile.is_memcached {
             true => (Parser::Memcached(Default::default()), Proto::Memcached(Default::default())),
@@ -295,13 +298,13 @@ impl Session {
         }
     }
 
-    /// Gives the connection the rights of a user; `None` takes all away.
+    /// Gives the connection a user's permissions; `None` revokes them all.
     pub(crate) fn log_in(&mut self, user: Option<Arc<User>>) {
         self.is_free = user.as_ref().is_some_and(|it| it.may_everything() && !self.is_limited(it));
         self.user = user;
     }
 
-    /// Slows the connection down, or ends that.
+    /// Sets or removes the connection's rate limit.
     pub(crate) fn throttle(&mut self, rate: Option<Rate>) {
         self.profile.throttle = rate;
         self.log_in(self.user.clone());
@@ -311,14 +314,14 @@ impl Session {
         user.rate.is_some() || self.profile.throttle.is_some()
     }
 
-    /// Whether a request may run without a further look. The caller looks at `is_free` first.
+    /// Whether a request may run without further checks. Callers test `is_unrestricted` first.
     #[inline(never)]
     pub(crate) fn may_run(&self, spec: Option<&'static Spec>, args: Args<'_>) -> bool {
         let (Some(user), Some(spec)) = (&self.user, spec) else { return false };
         !self.is_limited(user) && user.check(spec, args, self.db).is_ok()
     }
 
-    /// Counts the current command and its first key, which stand for `weight` of them.
+    /// Records the current command and its first key as a sample that represents `weight` requests.
     #[inline(never)]
     pub(crate) fn count_sample(&mut self, args: Args<'_>, weight: u32) {
         let (Some(spec), activity) = (self.last_command, &mut self.profile.activity) else {
@@ -330,7 +333,7 @@ impl Session {
         }
     }
 
-    /// Takes over how a memcached client wants the current request to be answered.
+    /// Sets the reply format and `noreply` for the current memcached request.
     #[inline]
     pub(crate) fn answer_as(&mut self, framing: &Framing) {
         if let Proto::Memcached(form) = &mut self.proto {
@@ -349,8 +352,8 @@ impl Session {
             || self.replies.len() >= REPLIES_WAITING_MAX
     }
 
-    /// Bytes of memory held between turns: for requests that have not run and for replies that
-    /// cannot be sent yet.
+    /// Memory retained between turns, for unexecuted requests and for replies that cannot be sent
+    /// yet.
     pub(crate) fn memory_bytes(&self) -> usize {
         let queued = self.queued.as_ref().map_or(0, |queued| queued.memory_bytes());
         self.pending.memory_bytes() + queued + self.replies.ready_bytes()
@@ -364,13 +367,13 @@ impl Session {
         !waits_for_us && owes && now_ms >= self.active_ms + STUCK_MS_MIN
     }
 
-    /// Whether only commands about subscriptions are allowed, because the client could not tell a
-    /// message from a reply.
+    /// Whether only subscription commands are allowed, because a RESP2 client could not distinguish
+    /// a message from a reply.
     pub(crate) fn only_listens(&self) -> bool {
         self.topics.is_some() && self.proto == Proto::Resp2
     }
 
-    /// The client as other shards need to know it.
+    /// The client state that accompanies its requests to other shards.
     pub(crate) fn caller(&self) -> Caller {
         let Self { id: client, proto, db, no_touch, consistency, scope, curious, .. } = *self;
         let tracking = self.tracking.as_deref();
@@ -379,7 +382,7 @@ impl Session {
         Caller { client, proto, db, no_touch, consistency, scope, curious, tracks, no_loop }
     }
 
-    /// RESET: restores everything that the client may have changed, but for its user.
+    /// RESET: restores everything that the client may have changed, except its user.
     pub(crate) fn reset(&mut self) {
         self.proto = Proto::Resp2;
         self.db = 0;

@@ -1,5 +1,5 @@
-//! Writes replies: directly into the connection's output, or into its queue behind replies that
-//! wait.
+//! Writes replies: directly to the connection's output, or to its queue if earlier replies are
+//! outstanding.
 
 use velodrome_data::Tail;
 use velodrome_net::ConnId;
@@ -23,7 +23,7 @@ pub(crate) fn reply(
     });
 }
 
-/// The same for a reply that may end with a large value.
+/// Like [`reply`], for a reply that may end with a large value.
 #[inline]
 pub(crate) fn reply_with_tail(
     session: &mut Session,
@@ -40,7 +40,7 @@ pub(crate) fn reply_with_tail(
     };
     let Some(out) = out else { return };
     let start = out.len();
-    // `write` is called in one place only, because it inlines a command's long code.
+    // `write` has a single call site, because it inlines a command's entire implementation.
     let tail = write(&mut Encoder::new(out, proto));
     match tail {
         _ if !is_wanted => {}
@@ -50,7 +50,7 @@ pub(crate) fn reply_with_tail(
     }
 }
 
-/// Writes something that is no reply, behind the replies to all earlier requests.
+/// Writes a push message, after the replies to all earlier requests.
 pub(crate) fn push(
     session: &mut Session,
     wire: &mut impl Wire,
@@ -81,7 +81,7 @@ pub(crate) fn send_ready(session: &mut Session, wire: &mut impl Wire) {
     }
 }
 
-/// Sends a reply. A long one is handed over without a copy.
+/// Sends a reply. A large one is handed over without copying.
 fn send(conn: ConnId, wire: &mut impl Wire, ready: Ready) {
     let Ready { bytes, values } = ready;
     if values.is_empty() && bytes.len() > REPLY_COPIED_BYTES_MAX {
@@ -115,8 +115,8 @@ pub(crate) fn settle(session: &mut Session, wire: &mut impl Wire) {
     }
 }
 
-/// Holds output back while a later reply waits, so that both are sent together: a send costs more
-/// than the delay.
+/// Corks the output while a later reply is outstanding, so that both are sent together: a send
+/// costs more than the delay.
 pub(crate) fn hold_while_waiting(session: &Session, wire: &mut impl Wire) {
     if session.replies.is_empty() {
         wire.release(session.conn);
@@ -125,7 +125,7 @@ pub(crate) fn hold_while_waiting(session: &Session, wire: &mut impl Wire) {
     }
 }
 
-/// Puts a large value into the reply that the output ends with.
+/// Inserts a large value into the last reply in the output.
 fn insert(conn: ConnId, wire: &mut impl Wire, tail: Tail) {
     let Some(out) = wire.output(conn) else { return };
     let after = out.split_off(out.len() - usize::from(tail.after));

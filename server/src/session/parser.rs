@@ -29,7 +29,7 @@ impl Parser {
         }
     }
 
-    /// What is known between two requests. RESP needs nothing of the kind.
+    /// The state carried from one request to the next. RESP has none.
     #[inline]
     pub(crate) fn framing(&self) -> Framing {
         match self {
@@ -38,7 +38,7 @@ impl Parser {
         }
     }
 
-    /// Starts again behind an earlier request.
+    /// Rewinds to the end of an earlier request.
     pub(crate) fn restart(&mut self, framing: Framing) {
         *self = match self {
             Self::Resp(_) => Self::default(),

@@ -1,8 +1,9 @@
-//! Bytes that a connection sent and that have not run yet.
+//! Received bytes that have not been executed yet.
 //!
-//! During a turn they lie in the driver's buffer; what remains after it is joined in one buffer. A
-//! request with a large value is collected where the value will be stored, and later bytes wait
-//! separately. Complete requests are never copied, and the bytes of a large value only once.
+//! During a turn they are in the driver's buffer; what remains afterwards is copied to one buffer
+//! of the session. A request with a large value is assembled in the memory where the value will be
+//! stored, and later bytes are buffered separately. Complete requests are never copied, and the
+//! bytes of a large value only once.
 
 use std::ops::Range;
 
@@ -13,22 +14,23 @@ use velodrome_net::Chunk;
 pub(crate) enum Received {
     /// As received, in the driver's buffer.
     Chunk(Chunk),
-    /// Joined with the rest of an earlier turn. The first `start` bytes have run.
+    /// Copied to the session, after the rest of an earlier turn. The first `start` bytes have been
+    /// executed.
     Joined { bytes: Vec<u8>, start: usize },
     /// A request with a large value, and the bytes after it.
     Collected(Box<Collecting>),
 }
 
-/// A request that is collected where its value will be stored.
+/// A request that is assembled in the memory where its value will be stored.
 #[derive(Debug)]
 pub(crate) struct Collecting {
     request: Collected,
     behind: Vec<u8>,
-    /// The buffer has more room than the value needs.
+    /// The buffer has been grown beyond what the value needs.
     widened: bool,
 }
 
-/// Extra room for short arguments after the value. If they fit, the value need not be moved.
+/// Extra capacity for short arguments after the value. If they fit, the value need not be moved.
 const SHORT_END_BYTES: usize = 4096;
 
 impl Default for Received {
@@ -53,12 +55,12 @@ impl Received {
         self.as_slice().is_empty()
     }
 
-    /// The number of all bytes.
+    /// The total number of bytes.
     pub(crate) fn len(&self) -> usize {
         self.as_slice().len() + self.behind().len()
     }
 
-    /// Bytes of memory held between turns.
+    /// Memory retained between turns.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
             Self::Chunk(_) => 0,
@@ -69,7 +71,7 @@ impl Received {
         }
     }
 
-    /// The request that is being collected, if there is one.
+    /// The large request being assembled, if any.
     pub(crate) fn collected(&self) -> Option<&Collected> {
         match self {
             Self::Collected(collecting) => Some(&collecting.request),
@@ -77,7 +79,7 @@ impl Received {
         }
     }
 
-    /// Takes that request out, so that it can be freed.
+    /// Takes the large request, so that it can be freed.
     pub(crate) fn into_collected(self) -> Option<Collected> {
         match self {
             Self::Collected(collecting) => Some(collecting.request),
@@ -116,7 +118,7 @@ impl Received {
     }
 
     /// Removes the first `done` bytes and copies the rest out of the driver's buffer. Also returns
-    /// the collected request if all of it is done.
+    /// the large request if it has been executed.
     pub(crate) fn into_rest(self, done: usize) -> (Self, Option<Collected>) {
         match self {
             Self::Chunk(chunk) => (Self::Joined { bytes: chunk[done..].to_vec(), start: 0 }, None),
@@ -131,8 +133,8 @@ impl Received {
     }
 
     /// Prepares for the rest of an incomplete request. If the position of its current `argument` is
-    /// known, room is made for it; a large one gets its own buffer. Returns whether waiting bytes
-    /// were added to the request, which may now be complete.
+    /// known, space is reserved for it; a large one gets its own buffer. Returns whether trailing
+    /// bytes were added to the request, which may now be complete.
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_keep_their_order_however_they_come() {
+    fn bytes_keep_their_order_for_any_chunking() {
         let bytes = numbered(60_000);
         for (first, step, value_len) in [(10, 700, 20_000), (500, 9000, 1001), (3000, 60_000, 9)] {
             let mut received = Received::Chunk(Chunk::copied(&bytes[..first]));
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_behind_a_collected_request_comes_after_it() {
+    fn trailing_bytes_follow_a_large_request() {
         let bytes = numbered(10_000);
         let mut received = Received::Joined { bytes: bytes[..50].to_vec(), start: 0 };
         assert!(!received.await_more(Some(20..5000), INLINE_LEN_MAX).expect("memory"));

@@ -1,17 +1,17 @@
 //! The replies of one connection that cannot be sent yet.
 //!
-//! Replies leave in the order of their requests, but some must wait for another shard, for
-//! durability or for acknowledgements. Such a reply reserves a place here, and all later replies
-//! wait behind it. Those are written in order, so they share one buffer. A reserved reply that
-//! arrives before its turn has its own bytes.
+//! Replies are sent in request order, but some must wait for another shard, an fsync or replica
+//! acknowledgements. Such a reply reserves an entry here, and all later replies queue behind it.
+//! Those are written in order, so they share one buffer. A reserved reply that arrives out of order
+//! has its own buffer.
 //!
 //! ```text
-//! places  │ waits │ behind 5 │ behind 7 │ waits │ behind 6 │
+//! entries │ waiting │ buffered 5 │ buffered 7 │ waiting │ buffered 6 │
 //! shared  │ already sent │ 5 bytes │ 7 bytes │ 6 bytes │
 //! ```
 //!
-//! The front place always waits, otherwise it would have been sent. A connection whose requests all
-//! run on its own shard never uses this queue.
+//! The front entry is always waiting; otherwise it would have been sent. A connection whose
+//! requests all run on its own shard never uses this queue.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,7 +25,7 @@ use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
 pub(crate) struct Ready {
     /// The encoded reply without its large values.
     pub(crate) bytes: Vec<u8>,
-    /// Large values, each with the end of the bytes that belong to it.
+    /// Large values, each with the offset in `bytes` at which its reply ends.
     pub(crate) values: Vec<(usize, Tail)>,
 }
 
@@ -36,11 +36,11 @@ impl Ready {
         self.values.extend(tail.map(|tail| (self.bytes.len(), tail)));
     }
 
-    /// Takes what stands from `start` on, as one piece.
+    /// Splits off everything from `start` on as contiguous bytes, with the large values inlined.
     pub(crate) fn split_off(&mut self, start: usize) -> Vec<u8> {
         let mut bytes = self.bytes.split_off(start);
         let first = self.values.partition_point(|(end, _)| *end <= start);
-        // From the last one on, so that the places of the others stay right.
+        // Back to front, so that the remaining offsets stay valid.
         for (end, Tail { value, after }) in self.values.drain(first..).rev() {
             let at = end - start - usize::from(after);
             bytes.splice(at..at, value.iter().copied());
@@ -56,17 +56,18 @@ enum Place {
     Waiting { silent: bool, from: u16, writes: bool },
     /// The reply is the next `len` bytes of the shared buffer.
     Behind { len: usize, tail: Option<Tail> },
-    /// The reply arrived before its turn.
+    /// The reply arrived out of order.
     Early(Ready),
 }
 
-/// The places of one connection, oldest first.
+/// The outstanding replies of one connection, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyQueue {
     places: VecDeque<Place>,
-    /// The number of the front place; numbers wrap around.
+    /// The index of the front entry; indexes wrap around.
     front: u32,
-    /// The bytes of the `Behind` places, oldest first. Those before `shared_start` have been sent.
+    /// The bytes of the `Buffered` entries, oldest first. Those before `shared_start` have been
+    /// sent.
     shared: Vec<u8>,
     shared_start: usize,
     /// Bytes of replies that are ready but cannot be sent yet.
@@ -88,15 +89,15 @@ impl ReplyQueue {
         self.ready_bytes
     }
 
-    /// Reserves a place for a later reply from shard `from` and returns its number.
+    /// Reserves an entry for a later reply from shard `from`, and returns its index.
     pub(crate) fn reserve(&mut self, silent: bool, from: u16, writes: bool) -> u32 {
         let number = self.front.wrapping_add(self.places.len() as u32);
         self.places.push_back(Place::Waiting { silent, from, writes });
         number
     }
 
-    /// Fills every place that waits for one of these shards, because they are gone. `answer` gets
-    /// whether the request may have changed data. Returns whether there was any.
+    /// Fails every entry that is waiting for one of the `lost` shards. `error_reply` is passed
+    /// whether the request may have changed data. Returns whether there was any such entry.
     pub(crate) fn abandon(&mut self, lost: &Range<u16>, answer: impl Fn(bool) -> Vec<u8>) -> bool {
         let mut any = false;
         for place in &mut self.places {
@@ -118,7 +119,7 @@ impl ReplyQueue {
         &mut self.shared
     }
 
-    /// Adds a place for the reply that was written to the shared buffer from `start` on.
+    /// Adds an entry for the reply that was written to the shared buffer from `start` on.
     #[inline]
     pub(crate) fn push(&mut self, start: usize, tail: Option<Tail>) {
         assert!(!self.places.is_empty(), "a reply with nothing before it is sent directly");
@@ -127,8 +128,8 @@ impl ReplyQueue {
         self.places.push_back(Place::Behind { len, tail });
     }
 
-    /// Fills a reserved place; true if replies can now be sent. Ignores a place that no longer
-    /// exists.
+    /// Fills a reserved entry, and returns whether replies can now be sent. Ignores an entry that
+    /// no longer exists.
     pub(crate) fn fill(&mut self, number: u32, mut ready: Ready) -> bool {
         let at = number.wrapping_sub(self.front) as usize;
         let Some(place @ Place::Waiting { .. }) = self.places.get_mut(at) else { return false };
@@ -140,8 +141,8 @@ impl ReplyQueue {
         at == 0
     }
 
-    /// Writes the replies before this place and then its own reply, if they are simple. Otherwise
-    /// returns false and writes only replies before it.
+    /// Fast path: writes the buffered replies at the front to `out`, up to the first large value,
+    /// and then `bytes` if entry `index` is next. Returns whether `bytes` was written.
     #[inline]
     pub(crate) fn leave(&mut self, number: u32, bytes: &[u8], out: &mut Vec<u8>) -> bool {
         if matches!(self.places.front(), Some(Place::Behind { tail: None, .. })) {
@@ -161,19 +162,19 @@ impl ReplyQueue {
         true
     }
 
-    /// Whether this place is the next one, and the client wants its reply.
+    /// Whether this entry is next, and the client wants its reply.
     pub(crate) fn is_front(&self, number: u32) -> bool {
         number == self.front
             && matches!(self.places.front(), Some(Place::Waiting { silent: false, .. }))
     }
 
-    /// Removes the front place, whose reply was written directly to the output.
+    /// Removes the front entry, whose reply was written directly to the output.
     pub(crate) fn drop_front(&mut self) {
         assert!(matches!(self.places.pop_front(), Some(Place::Waiting { .. })), "the front waits");
         self.front = self.front.wrapping_add(1);
     }
 
-    /// Takes the next reply if it arrived before its turn.
+    /// Takes the next reply if it arrived out of order.
     pub(crate) fn pop_early(&mut self) -> Option<Ready> {
         let early = |place: &mut Place| matches!(place, Place::Early(_));
         let Some(Place::Early(ready)) = self.places.pop_front_if(early) else { return None };
@@ -182,8 +183,8 @@ impl ReplyQueue {
         Some(ready)
     }
 
-    /// Hands out the bytes of the next `Behind` places, up to the first large value; false if there
-    /// are none.
+    /// Passes the bytes of the next `Buffered` entries to `emit`, up to the first large value.
+    /// Returns false if there are none.
     pub(crate) fn pop_behind(&mut self, leave: impl FnOnce(&[u8], Option<Tail>)) -> bool {
         if !matches!(self.places.front(), Some(Place::Behind { .. })) {
             return false;
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_leave_in_the_order_of_their_requests() {
+    fn replies_are_sent_in_request_order() {
         let mut queue = ReplyQueue::default();
         let first = queue.reserve(false, 0, false);
         push(&mut queue, "b");
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_in_its_turn_takes_along_what_is_before_it() {
+    fn in_order_reply_flushes_buffered_replies_before_it() {
         let mut queue = ReplyQueue::default();
         let (first, mut out) = (queue.reserve(false, 0, false), Vec::new());
         push(&mut queue, "b");
@@ -273,12 +274,12 @@ mod tests {
         assert!(!queue.leave(third, b"c", &mut out) && out.is_empty());
         assert!(queue.leave(first, b"a", &mut out) && out == b"a");
         assert!(queue.leave(third, b"c", &mut out) && out == b"abc");
-        assert!(!queue.leave(fourth, b"d", &mut out) && out == b"abc", "nobody wants it");
+        assert!(!queue.leave(fourth, b"d", &mut out) && out == b"abc", "it is silent");
         assert!(queue.ready_bytes() == 0 && queue.len() == 1);
     }
 
     #[test]
-    fn a_silent_place_gives_nothing() {
+    fn silent_entry_produces_no_output() {
         let mut queue = ReplyQueue::default();
         let first = queue.reserve(true, 0, false);
         push(&mut queue, "b");
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_filled_once_and_numbers_wrap() {
+    fn entry_is_filled_once_and_indexes_wrap() {
         let mut queue = ReplyQueue { front: u32::MAX, ..ReplyQueue::default() };
         let (first, second) = (queue.reserve(false, 0, false), queue.reserve(false, 0, false));
         assert_eq!(second, 0);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shared_buffer_is_given_back() {
+    fn shared_buffer_shrinks_when_drained() {
         let mut queue = ReplyQueue::default();
         let long = "x".repeat(3 * REPLIES_CAPACITY_KEPT_BYTES);
         let first = queue.reserve(false, 0, false);
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_never_empties_keeps_no_more_than_it_has_and_a_little() {
+    fn shared_buffer_stays_bounded_if_queue_never_empties() {
         let mut queue = ReplyQueue::default();
         let (mut heard, mut expected) = (String::new(), String::new());
         queue.reserve(false, 0, false);

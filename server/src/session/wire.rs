@@ -12,14 +12,14 @@ use velodrome_process::clock::{boot_ns, wall_ms};
 pub(crate) trait Wire {
     /// Monotonic time in nanoseconds, to measure durations.
     fn now_ns(&self) -> u64;
-    /// What the system's wall clock shows, in milliseconds since 1970.
+    /// Wall time in milliseconds since the Unix epoch.
     fn wall_ms(&self) -> u64;
     /// The next event since the last turn.
     fn next_event(&mut self) -> Option<Event>;
     /// Takes over an accepted socket, encrypted if there is a `session`.
     fn adopt(&mut self, socket: OwnedFd, session: Option<rustls::Connection>)
     -> io::Result<ConnId>;
-    /// Accepts no more connections.
+    /// Stops accepting connections.
     fn stop_listening(&mut self);
     /// How many connections there are.
     fn connections(&self) -> usize;
@@ -35,13 +35,14 @@ pub(crate) trait Wire {
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
-    /// Holds the output back, because more will follow soon.
+    /// Delays sending, because more output will follow soon.
     fn hold(&mut self, conn: ConnId);
-    /// Sends output that was held back.
+    /// Sends corked output.
     fn release(&mut self, conn: ConnId);
     /// Bytes that the peer has not read yet.
     fn unsent_bytes(&self, conn: ConnId) -> usize;
-    /// The part of them that is buffered for this peer, not sent from where it is stored.
+    /// The part of `unsent_bytes` that was copied to this peer's buffer rather than shared with
+    /// storage.
     fn buffered_bytes(&self, conn: ConnId) -> usize;
     /// Bytes buffered for all peers, including empty buffers.
     fn all_buffered_bytes(&self) -> usize;
@@ -55,7 +56,7 @@ pub(crate) trait Wire {
     fn pause(&mut self, conn: ConnId);
     /// Resumes reading from the peer.
     fn resume(&mut self, conn: ConnId);
-    /// Whether the peer has closed the connection, even if it is not read from, or the shard has.
+    /// Whether either side has closed the connection, even if reading is paused.
     fn has_hung_up(&self, conn: ConnId) -> bool;
     /// Closes the connection after its output has been sent.
     fn close(&mut self, conn: ConnId);

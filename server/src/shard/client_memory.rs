@@ -1,14 +1,15 @@
-//! The memory that a shard's clients use, and what happens when it runs short.
+//! Accounts for the memory of a shard's clients and applies backpressure when it runs low.
 //!
-//! It includes requests that have not run, replies that wait or are unread, and large values that
-//! are kept only for a client. Each shard has its part of `--client-memory-max`:
+//! It covers unexecuted requests, queued or unread replies, and large values pinned only for a
+//! client. Each shard gets an equal part of `--client-memory-max`:
 //!
-//! - up to half of it, a connection may have as many unread replies as it likes, because some clients
-//!   read only after their last request, and [`INPUT_STALL_BYTES`] of requests, or any number while it is blocked;
-//! - above half, each connection gets an equal share; beyond that its next command waits and it
-//!   is no longer read from;
-//! - above the whole, long requests are received one at a time, and clients that hold more than
-//!   their share and make no progress are closed.
+//! - Up to half of it, a connection may have any amount of unread replies, because some clients
+//!   read only after their last request. It may buffer [`INPUT_STALL_BYTES`] of requests, or any
+//!   amount while it is blocked.
+//! - Above half, each connection gets an equal share. Beyond that share its next command waits and
+//!   reading from it stops.
+//! - Above the limit, large requests are received one at a time, and clients that exceed their
+//!   share and make no progress are disconnected.
 
 use std::sync::atomic::Ordering;
 
@@ -23,19 +24,19 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-/// How many results of the longest size may be unsent on one connection or to other nodes.
+/// How many maximum-size results may be unsent on one connection or to other nodes.
 const UNSENT_RESULTS_MAX: usize = 4;
 
-/// The memory accounts of one shard's clients.
+/// Memory accounting for one shard's clients.
 #[derive(Debug)]
 pub(crate) struct ClientMemory {
     /// `--client-memory-max` of the whole node.
     node_bytes_max: u64,
     /// Used by the sessions, as last counted.
     sessions_bytes: usize,
-    /// Used by and for all clients at the last tick.
+    /// Total client memory at the last tick.
     pub(crate) bytes: usize,
-    /// The long request that is received while the others wait.
+    /// The one large request that is being received while the others wait.
     admitted: Option<Admitted>,
 }
 
@@ -45,20 +46,21 @@ struct Admitted {
     since_ms: u64,
 }
 
-/// How much a connection may hold before it must wait.
+/// How much a connection may buffer before it must wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// Unread replies; beyond this the next command waits.
     pub(crate) unsent_bytes: usize,
-    /// Requests that have not run; beyond this the connection is not read from.
+    /// Unexecuted requests; beyond this, reading from the connection stops.
     pub(crate) unparsed_bytes: usize,
-    /// Memory is short, so the expected answers of other shards count as well.
+    /// Memory is low, so replies expected from other shards count as well.
     pub(crate) short: bool,
 }
 
 impl Allowance {
-    /// Requests that this client may have waiting. A blocked client is read from while there is memory: the end of its
-    /// connection comes behind all that it has sent, and must be noticed before it is given an element.
+    /// How many request bytes this client may have buffered. A blocked client is read from as long
+    /// as there is memory: its EOF comes after everything it has sent, and must be seen before it
+    /// is given an element.
     pub(crate) fn input_of(&self, session: &Session) -> usize {
         let is_parked = session.blocked.as_ref().is_some_and(|blocked| blocked.is_parked);
         if is_parked && !self.short { self.unsent_bytes } else { self.unparsed_bytes }
@@ -72,7 +74,7 @@ impl Default for ClientMemory {
 }
 
 impl Shard {
-    /// Sets the memory limit for the clients of the whole node, and with it the limit on one command's result.
+    /// Sets the node-wide client memory limit, and with it the limit on one command's result.
     pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
         self.sessions.memory.node_bytes_max = bytes;
         let memory_bytes = self.facts.memory_bytes_max.load(Ordering::Relaxed);
@@ -84,7 +86,7 @@ impl Shard {
         self.sessions.memory.node_bytes_max / self.facts.shard_count() as u64
     }
 
-    /// What this shard's clients use now.
+    /// The memory that this shard's clients currently use.
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
         let crossing = self.facts.crossing_bytes.of(self.id);
         let pinned = self.engine.pinned_bytes() as usize;
@@ -96,7 +98,7 @@ impl Shard {
         self.sessions.memory.sessions_bytes + kept + wire.all_buffered_bytes() + crossing + pinned
     }
 
-    /// What each connection may hold now.
+    /// How much each connection may currently buffer.
     pub(crate) fn allowance(&self, wire: &impl Wire) -> Allowance {
         let bytes_max = self.client_bytes_max();
         let short = self.client_bytes(wire) as u64 > bytes_max / 2;
@@ -112,7 +114,7 @@ impl Shard {
         }
     }
 
-    /// Most replies that one connection may leave unread while there is room.
+    /// The most unread reply bytes that one connection may have while memory is plentiful.
     pub(crate) fn unread_bytes_max(&self) -> usize {
         OUTPUT_STALL_BYTES.max((self.client_bytes_max() / 2) as usize)
     }
@@ -123,22 +125,23 @@ impl Shard {
         share.min(OUTPUT_BYTES_PER_TURN_MAX as u64) as usize
     }
 
-    /// Most bytes in a transaction's queue.
+    /// The maximum size of a MULTI queue.
     pub(crate) fn queue_bytes_max(&self) -> usize {
         (self.client_bytes_max() / 2).min(MULTI_QUEUE_BYTES_MAX as u64) as usize
     }
 
-    /// Most bytes for each of this shard's tables of watched keys, subscriptions and readers.
+    /// The maximum size of each of this shard's tables of watched keys, subscriptions and tracked
+    /// keys.
     pub(crate) fn table_bytes_max(&self) -> usize {
         (self.client_bytes_max() / 4) as usize
     }
 
-    /// Most bytes for the result of KEYS on this shard.
+    /// The maximum size of this shard's result for KEYS.
     pub(crate) fn keys_bytes_max(&self) -> usize {
         (self.client_bytes_max() / 2) as usize
     }
 
-    /// Whether a reply of `held` bytes that is being assembled may grow by `more`. A small one
+    /// Whether a partly assembled reply of `current_len` bytes may grow by `more`. A small one
     /// always may, a large one only while there is memory for it.
     pub(crate) fn may_gather(&self, held: usize, more: usize, wire: &impl Wire) -> bool {
         held + more <= GATHERED_BYTES_ALWAYS
@@ -146,13 +149,14 @@ impl Shard {
             || held + more <= self.allowance(wire).unsent_bytes
     }
 
-    /// Whether so many bytes of replies that have not been sent are too many to add another long one.
+    /// Whether this many unsent reply bytes are too many to add another large reply.
     pub(crate) fn is_flood(&self, unsent_bytes: usize) -> bool {
         self.moment.result_limit.budget().check(unsent_bytes / UNSENT_RESULTS_MAX).is_err()
     }
 
-    /// Closes a client that has fallen too far behind the answers of other shards. They answer all requests that are
-    /// in flight, however long the replies turn out to be. Large values of this node are sent without a copy.
+    /// Disconnects a client that has fallen too far behind the replies from other shards, which
+    /// reply to every request in flight however large the result. Large values from this node are
+    /// sent without copying.
     pub(crate) fn close_if_flooded(&self, session: &Session, is_own: bool, wire: &mut impl Wire) {
         let conn = session.conn;
         let unsent = if is_own { wire.buffered_bytes(conn) } else { wire.unsent_bytes(conn) };
@@ -161,13 +165,13 @@ impl Shard {
             tracing::warn!(
                 bytes,
                 peer = session.profile.peer,
-                "closed a client whose unread replies exceed the limit: pipeline fewer long replies"
+                "closed a client whose unread replies exceed the limit: pipeline fewer large replies"
             );
             wire.abort(conn);
         }
     }
 
-    /// Updates the account of a session.
+    /// Recounts a session's memory.
     pub(crate) fn recount(&mut self, conn: ConnId) {
         let Some(session) = self.session(conn) else { return };
         let bytes = session.memory_bytes();
@@ -175,12 +179,12 @@ impl Shard {
         self.sessions.memory.sessions_bytes = self.sessions.memory.sessions_bytes + bytes - before;
     }
 
-    /// Removes a closed session from the account.
+    /// Subtracts a closed session's memory.
     pub(crate) fn discount(&mut self, session: &Session) {
         self.sessions.memory.sessions_bytes -= session.counted_bytes;
     }
 
-    /// Resumes reading from a connection once it holds no more than it may.
+    /// Resumes reading from a connection once it is back within its allowance.
     pub(crate) fn read_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let now_ms = self.moment.now_ms;
         let allowance = self.allowance(wire);
@@ -195,8 +199,8 @@ impl Shard {
         }
     }
 
-    /// Handles a new piece of an unfinished request, of which `received` bytes had arrived before.
-    /// If clients use too much memory, one long request continues and the others are not read from.
+    /// Handles more bytes of an incomplete request, of which `received` bytes had already arrived.
+    /// If clients are over the memory limit, one large request continues and the others are paused.
     pub(crate) fn received_long(&mut self, conn: ConnId, received: usize, wire: &mut impl Wire) {
         let room = self.client_bytes(wire) as u64 <= self.client_bytes_max();
         if room || received <= self.allowance(wire).unparsed_bytes {
@@ -214,8 +218,8 @@ impl Shard {
         }
     }
 
-    /// Resumes long requests: all of them if there is room, otherwise one after another. A client
-    /// that blocks the others by making no progress is closed.
+    /// Resumes large requests: all of them if there is free memory, otherwise one at a time. A
+    /// client that blocks the others by making no progress is disconnected.
     pub(crate) fn admit(&mut self, wire: &mut impl Wire) {
         if self.client_bytes(wire) as u64 <= self.client_bytes_max() {
             self.sessions.memory.admitted = None;
@@ -239,14 +243,14 @@ impl Shard {
         }
     }
 
-    /// A long request has run. If it was the admitted one, the next is admitted.
+    /// Called after a large request has run. If it was the admitted one, admits the next.
     pub(crate) fn done_long(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if self.sessions.memory.admitted.is_some_and(|it| it.conn == conn) {
             self.admit_next(wire);
         }
     }
 
-    /// Admits the long request that is closest to complete.
+    /// Admits the large request that has received the most bytes.
     fn admit_next(&mut self, wire: &mut impl Wire) {
         let waiting = self.sessions().filter(|it| it.awaits_room);
         let next = waiting.max_by_key(|session| session.pending.len()).map(|session| session.conn);
@@ -271,8 +275,8 @@ impl Shard {
         admitted.map_or(0, |session| session.pending.memory_bytes())
     }
 
-    /// When memory is short, frees the buffers of idle connections. When it is used up, closes
-    /// connections that hold the most and make no progress.
+    /// When memory is low, frees the buffers of idle connections. When it is exhausted, closes the
+    /// stuck connections that use the most.
     pub(crate) fn shed(&mut self, wire: &mut impl Wire) {
         let allowance = self.allowance(wire);
         if !allowance.short {
@@ -291,8 +295,8 @@ impl Shard {
         };
         let pinned = self.engine.pinned_bytes() as usize;
         let held = |session: &Session| {
-            // A value that is sent from where it is stored takes extra memory only once its key has
-            // a new value.
+            // A value sent directly from storage takes extra memory only once its key has been
+            // overwritten.
             let copied = wire.buffered_bytes(session.conn);
             let replaced = (wire.unsent_bytes(session.conn) - copied).min(pinned);
             copied + replaced + session.memory_bytes()

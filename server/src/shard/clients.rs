@@ -25,28 +25,28 @@ use crate::shard::monitors::Shown;
 pub(crate) struct Sessions {
     /// CLIENT PAUSE.
     pub(crate) pause: ClientPause,
-    /// Accepted sockets that the driver must take over.
+    /// Accepted sockets waiting to be registered with the driver.
     pub(crate) arrivals: Vec<(OwnedFd, Entrance)>,
-    /// By the index of their connections.
+    /// Indexed by connection index.
     pub(crate) places: Vec<Option<Box<Session>>>,
     pub(crate) count: usize,
-    /// When the next command ends that waits for elements; `u64::MAX` if none does.
+    /// When the next blocking command times out; `u64::MAX` if none does.
     pub(crate) wait_due_ms: u64,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: VecDeque<ConnId>,
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
-    /// Connections since the start, and the bytes that they sent.
+    /// Connections accepted since the start, and the bytes received from them.
     pub(crate) accepted: u64,
     pub(crate) input_bytes: u64,
-    /// Bytes that peers have read: of closed connections, and of open ones as of the last tick.
+    /// Bytes sent: to closed connections, and to open ones as of the last tick.
     pub(crate) output_bytes: u64,
-    /// Connections refused because there were too many.
+    /// Connections rejected at the connection limit.
     pub(crate) rejected: u64,
     pub(crate) memory: ClientMemory,
-    /// Until then turns receive small amounts at a time, because long requests are being collected.
+    /// Until this time, receives are throttled because large requests are being assembled.
     pub(crate) collects_until_ms: u64,
-    /// Commands for clients that run MONITOR.
+    /// Commands recorded for MONITOR clients.
     pub(crate) shown: Shown,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct ClientPause {
 }
 
 impl Shard {
-    /// A client has connected.
+    /// Creates the session for a new connection.
     pub(crate) fn open(&mut self, conn: ConnId, mut profile: Profile, scope: Scope) {
         profile.connected_ms = self.moment.now_ms;
         profile.activity = Activity::new(self.moment.now_ms);
@@ -75,7 +75,7 @@ impl Shard {
         self.sessions.accepted += 1;
     }
 
-    /// A connection has been closed, for whatever reason.
+    /// Cleans up after a closed connection.
     pub(crate) fn closed(&mut self, conn: ConnId) {
         let Some(mut session) = self.take_session(conn) else { return };
         self.unwatch(&mut session);
@@ -91,7 +91,7 @@ impl Shard {
         self.sessions.count -= 1;
     }
 
-    /// Frees received bytes. Large memory is freed in steps.
+    /// Frees received bytes. A large buffer is freed incrementally.
     pub(crate) fn let_go(&mut self, received: Received) {
         if let Some(collected) = received.into_collected() {
             self.engine.let_go(collected);
@@ -134,8 +134,9 @@ impl Shard {
     }
 }
 
-/// The shard for a new connection: the one that has the fewest. But shards that poll the network card should not poll
-/// each other's queues. So the shard on the CPU that receives the connection's packets gets it, unless it has far more.
+/// Chooses the shard for a new connection, normally the one with the fewest. Shards that busy-poll
+/// the network card should not poll each other's queues, so the shard on the CPU that receives the
+/// connection's packets is preferred unless it has far more connections.
 pub(crate) fn shard_for(facts: &Facts, receiving_cpu: impl FnOnce() -> Option<usize>) -> u16 {
     let count = |shard: &u16| facts.connections.of(*shard);
     let least = (0..facts.shard_count() as u16).min_by_key(count).expect("a node has shards");
@@ -152,10 +153,10 @@ pub(crate) fn receiving_cpu(socket: &OwnedFd) -> Option<usize> {
     SockRef::from(socket).cpu_affinity().ok()
 }
 
-/// Tells a client that there are too many connections. The caller closes the socket.
+/// Sends the "too many connections" error. The caller closes the socket.
 pub(crate) fn turn_away(socket: &OwnedFd, entrance: Entrance) {
     let text: &[u8] = match entrance.serves {
-        // A client over TLS would not understand.
+        // A TLS client cannot read a plaintext error.
         _ if entrance.is_encrypted => return,
         Serves::Redis(_) => b"-ERR max number of clients reached\r\n",
         Serves::Memcached => b"ERROR Too many open connections\r\n",
@@ -164,7 +165,7 @@ pub(crate) fn turn_away(socket: &OwnedFd, entrance: Entrance) {
     let _ = send(socket, text, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
 }
 
-/// What the socket tells about a client.
+/// Builds a client's description from its socket.
 pub(crate) fn profile(socket: &OwnedFd, entrance: Entrance) -> Profile {
     let socket = SockRef::from(socket);
     let local = socket.local_addr().ok();
@@ -180,7 +181,7 @@ pub(crate) fn profile(socket: &OwnedFd, entrance: Entrance) -> Profile {
     Profile { peer, local: local_text, is_memcached, is_encrypted, ..Profile::default() }
 }
 
-/// A connection of the HTTP thread, which checks its clients itself.
+/// Describes a connection from the HTTP thread, which authenticates its own clients.
 pub(crate) fn profile_of_http() -> Profile {
     let [peer, local] = [velodrome_http::CLIENT_ADDRESS; 2].map(str::to_owned);
     Profile { peer, local, is_http: true, ..Profile::default() }
@@ -205,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_goes_where_its_packets_arrive_unless_too_many_do() {
+    fn connection_goes_to_receiving_cpu_unless_overloaded() {
         let uneven =
             |number| [4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5][number % 20];
         assert_eq!(dealt(&[4, 5, 6], uneven), [350, 350, 300]);
-        assert_eq!(dealt(&[], uneven), [334, 333, 333], "nobody polls");
+        assert_eq!(dealt(&[], uneven), [334, 333, 333], "no shard busy-polls");
         assert_eq!(dealt(&[4, 5, 6], |_| 0), [334, 333, 333], "no shard runs there");
         let [other, near, _] = dealt(&[4, 5, 6], |_| 5);
-        assert!(other < near && near < 400, "a card with one queue: {near} beside {other}");
+        assert!(other < near && near < 400, "single-queue network card: {near} versus {other}");
     }
 }

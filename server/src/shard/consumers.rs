@@ -1,7 +1,7 @@
-//! The consumers of every change to a shard's data.
+//! The consumers of a shard's effects.
 //!
-//! Those are WATCH, keyspace notifications, clients that track keys, the log, and the copies on other
-//! nodes. No command needs to know about them.
+//! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
+//! and replication. No command needs to know about them.
 
 use velodrome_data::{Counts, Listener};
 use velodrome_engine::{Cause, Change, Effect, Effects, FIELDS_EXPIRED};
@@ -23,30 +23,32 @@ pub(crate) struct Consumers {
     pub(crate) events: Events,
     pub(crate) readers: Readers,
     pub(crate) waiting: Waiting,
-    /// Whether one of these three has listeners; see [`Consumers::listen`].
+    /// Whether `events`, `readers` or `waiting` has listeners; see
+    /// [`Consumers::refresh_listeners`].
     is_heard: bool,
-    /// Whether changes are recorded, for the log or for other copies.
+    /// Whether changes are recorded, for the append-only log or for replicas.
     pub(crate) records: bool,
-    /// Changes that the log does not have yet; `None` without a log.
+    /// Changes not yet handed to the append-only log; `None` if that is disabled.
     pub(crate) logged: Option<Records>,
-    /// The log and its snapshots have deadlines in wall time, which is so far ahead of the node's own.
+    /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
+    /// time.
     pub(crate) ahead_ms: i64,
-    /// The changes come from the log.
+    /// The changes are being replayed from disk.
     pub(crate) replays: bool,
-    /// Other nodes have copies.
+    /// Other nodes have replicas.
     pub(crate) replicates: bool,
-    /// Nodes of the release before are in the cluster. They do not know changes of collections, nor fields that expire, nor
-    /// changes that travel together.
+    /// The cluster contains nodes of the previous release. They do not support collection edits,
+    /// field expiry or compound changes.
     pub(crate) has_older: bool,
-    /// Changes of this group are being repeated, whose primary is another node. That one tells everybody else. What
-    /// is evicted meanwhile to make room belongs to other groups.
+    /// The group whose replicated changes are being applied. Its primary, on another node, sends
+    /// the notifications. Anything evicted meanwhile to free memory belongs to other groups.
     pub(crate) repeats: Option<u16>,
     /// Changes that have not been replicated.
     pub(crate) recorded: Vec<Recorded>,
     scratch: Vec<u8>,
-    /// What happened to requests of memcached's clients.
+    /// Statistics for memcached requests.
     pub(crate) memcached: Counts,
-    /// This shard's access to memory that no shard holds.
+    /// This shard's handle to the node's memory pool.
     pub(crate) memory: MemoryPart,
 }
 
@@ -104,7 +106,7 @@ impl Listener for Consumers {
 }
 
 impl Consumers {
-    /// Finds out whether somebody wants to hear of changes. To be called whenever that may have begun.
+    /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
     pub(crate) fn listen(&mut self) {
         self.is_heard =
             self.events.classes.are_told() || !self.readers.is_idle() || !self.waiting.is_empty();
@@ -140,8 +142,9 @@ impl Consumers {
             _ => None,
         };
         if let Some(logged) = &mut self.logged {
-            // What has expired is found expired again, but copies wait for their primary's word. What was evicted
-            // must not come back, since a client may have been told that it is gone.
+            // An expired item is found expired again on replay, except on replicas, which wait for
+            // their primary to delete it. An evicted item must not reappear, since a client may
+            // have seen that it is gone.
             let is_news = self.replicates || cause != Some(Cause::Expired);
             if cause == Some(Cause::Evicted) || !self.replays && is_news {
                 logged.push(&effect.shifted(self.ahead_ms));

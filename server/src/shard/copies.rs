@@ -1,11 +1,12 @@
-//! The groups of slots that this shard holds together with other nodes.
+//! Replication of the groups that this shard shares with other nodes.
 //!
-//! Every change that this shard makes as a primary goes to the other copies, and the answer to the
-//! request waits until enough of them have it. What other primaries change is repeated here.
+//! Every change that this shard makes as a primary is sent to the replicas, and the reply is
+//! deferred until enough of them have acknowledged it. Changes from other primaries are applied
+//! here.
 //!
 //! ```text
-//!   request ─► run ─► effects ─► Replica ─► parcels to the copies
-//!                └──► answer, held until the Replica has its majority ─► client
+//!   request ─► run ─► effects ─► Replica ─► message batches to the replicas
+//!                └──► reply, deferred until the Replica has its quorum ─► client
 //! ```
 
 use std::ops::Range;
@@ -16,8 +17,8 @@ use velodrome_control::Ask;
 use velodrome_engine::{Key, Refused};
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
 use velodrome_ring::replication::{
-    Action, BEAT_MS, Level, Member, Message, Outcome, QUIET_BEAT_MS, Refusal, Replica, Version,
-    Weight,
+    Action, BEAT_MS, Level, Member, Message as ReplicationMessage, Outcome, QUIET_BEAT_MS, Refusal,
+    Replica, Version, Weight,
 };
 
 use crate::cluster::copies::Copies;
@@ -28,7 +29,7 @@ use crate::mail::copies::{Change, GroupMail, Slice};
 use crate::mail::parcel::{Item, Note};
 use crate::shard::{Engine, Shard};
 
-/// How many turns it takes to ask all quiet groups.
+/// The number of rounds over which the heartbeats of all idle groups are spread.
 const QUIET_PARTS: u64 = 4;
 
 fn slots_of(group: u16) -> Range<u16> {
@@ -37,10 +38,11 @@ fn slots_of(group: u16) -> Range<u16> {
 }
 
 impl Shard {
-    /// Takes the part that the cluster gives this shard.
+    /// Takes on the replicas that the cluster state assigns to this shard.
     pub(crate) fn adopt_copies(&mut self, cluster: &Cluster, me: Member) {
         if self.copies.me != Some(me) {
-            // A state that knows this life is later than all that an earlier one has promised to obey.
+            // A state that contains this incarnation is newer than any that an earlier incarnation
+            // promised to obey.
             if !cluster.is_member(me) {
                 return;
             }
@@ -67,8 +69,8 @@ impl Shard {
         self.copies.leases = leases;
     }
 
-    /// Begins another life: nothing that this shard holds or has promised counts any more, except what a log
-    /// has brought back.
+    /// Starts a new incarnation. This shard's data and promises are void, except for what was
+    /// recovered from the append-only log.
     fn begin_anew(&mut self, me: Member, cluster: &Cluster) {
         self.answer_decided();
         for number in self.held.numbers() {
@@ -98,7 +100,8 @@ impl Shard {
         }
     }
 
-    /// Lets a group's replica do something, and carries out what follows from it, now and at the end of the turn.
+    /// Runs `act` on a group's replica and executes the resulting actions, now and at the end of
+    /// the turn.
     pub(crate) fn step(
         &mut self,
         group: u16,
@@ -126,7 +129,7 @@ impl Shard {
             self.copies.restated.add(group);
         }
         for action in actions.drain(..) {
-            // A range that fails half way has removed what the replica had acknowledged.
+            // A range that fails halfway has removed data that the replica had acknowledged.
             let is_range = matches!(action, Action::Replace { .. });
             if let Err(refused) = self.carry_out(group, action) {
                 self.rewind(group, if is_range { Version::default() } else { standing.position });
@@ -142,7 +145,7 @@ impl Shard {
                 self.copies.took_over_ms = self.moment.now_ms;
                 self.copies.taken_over.push(group);
             } else {
-                // The others will never hear of it.
+                // Roll back uncommitted transactions, which the other replicas will never receive.
                 self.engine.effects_mut().repeats = Some(group);
                 for undo in self.copies.held_back.tear(group) {
                     undo.put_back(
@@ -162,12 +165,12 @@ impl Shard {
         self.copies.restated.add(group);
     }
 
-    /// Carries out an action of a group's replica. Only storing a primary's changes can fail.
+    /// Executes an action of a group's replica. Only storing a primary's changes can fail.
     fn carry_out(&mut self, group: u16, action: Action<Change>) -> Result<(), Refused> {
         let now_ms = self.moment.now_ms;
         match action {
-            // Others count on what a copy confirms.
-            Action::Send(to, message @ Message::Ack { .. }) if self.awaits_log() => {
+            // The primary relies on an acknowledgement, so it must wait for the fsync.
+            Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
                 self.confirm_when_durable(to, (group, message));
             }
             Action::Send(to, message) => self.send_copies(to, group, message),
@@ -184,7 +187,11 @@ impl Shard {
                         items.push((Default::default(), change));
                     },
                 );
-                self.send_copies(to, group, Message::Range { epoch, seq, after, until, items });
+                self.send_copies(
+                    to,
+                    group,
+                    ReplicationMessage::Range { epoch, seq, after, until, items },
+                );
             }
             Action::Apply(_, change) => {
                 for effect in change.effects() {
@@ -212,8 +219,9 @@ impl Shard {
         self.count_changes();
     }
 
-    /// Repeats what a group's primary did. Its effects go only to the log. The message was admitted
-    /// (`replica_memory.rs`), so it goes beyond this shard's limits if eviction does not make room.
+    /// Applies a change from a group's primary. Its effects go only to the append-only log. The
+    /// message was already admitted (`replica_memory.rs`), so it may exceed this shard's limits if
+    /// eviction does not free enough.
     fn repeat(
         &mut self,
         group: u16,
@@ -226,9 +234,14 @@ impl Shard {
         repeated
     }
 
-    pub(crate) fn send_copies(&mut self, to: Member, group: u16, message: Message<Change>) {
+    pub(crate) fn send_copies(
+        &mut self,
+        to: Member,
+        group: u16,
+        message: ReplicationMessage<Change>,
+    ) {
         let Some(address) = self.routes.copy(group, to) else { return };
-        // What cannot be sent now is repeated later.
+        // A message that cannot be sent now is retransmitted later.
         if !self.reaches(address) {
             return;
         }
@@ -243,10 +256,11 @@ impl Shard {
         items.push_back(Item::Note(Box::new(Note::Copies(mail))));
     }
 
-    /// Takes what copies on another node have sent.
+    /// Handles replication messages from another node.
     pub(crate) fn receive_copies(&mut self, address: u16, mail: Vec<GroupMail>) {
         let Some(from) = self.routes.peer(address).map(|peer| peer.member) else { return };
-        let has_replicated = mail.iter().any(|(_, it)| !matches!(it, Message::Ack { .. }));
+        let has_replicated =
+            mail.iter().any(|(_, it)| !matches!(it, ReplicationMessage::Ack { .. }));
         let mut mail = mail.into_iter();
         while !mail.as_slice().is_empty() {
             let count = self.prefetch_changes(mail.as_slice());
@@ -259,7 +273,8 @@ impl Shard {
         }
     }
 
-    /// Prefetches for the changes in the first messages, and returns for how many messages.
+    /// Prefetches the keys changed by the first messages, and returns how many messages that
+    /// covers.
     fn prefetch_changes(&self, mail: &[GroupMail]) -> usize {
         let (mut keys, mut count) = (SmallVec::<[Key<'_>; COMMANDS_PER_BATCH_MAX]>::new(), 0);
         while keys.len() < COMMANDS_PER_BATCH_MAX / 2
@@ -279,13 +294,14 @@ impl Shard {
         &mut self,
         (address, from): (u16, Member),
         group: u16,
-        mut message: Message<Change>,
+        mut message: ReplicationMessage<Change>,
     ) {
         let arriving = &mut self.copies.arriving;
         let mut slices = |number| arriving.remove(&(address, number));
         let mut is_whole = true;
         message.changes_mut().for_each(|change| is_whole &= change.join(&mut slices));
-        // What comes without its slices is sent again, and so is what a slow disk has no room for.
+        // Drop the message if its slices are missing or the disk is behind. It will be
+        // retransmitted.
         if !is_whole || self.pace != Pace::Open && message.has_changes() {
             return;
         }
@@ -306,7 +322,7 @@ impl Shard {
         }
     }
 
-    /// Some pages have arrived of a collection that another node will write.
+    /// Buffers pages of a collection that a later message from another node will write.
     pub(crate) fn take_slice(&mut self, from: u16, slice: &Slice) {
         let Some(kind) = Kind::of(slice.tag) else { return };
         let seed = self.engine.collection_seed();
@@ -315,14 +331,14 @@ impl Shard {
         pages.push(slice.in_index, &slice.rows);
     }
 
-    /// There is a new connection to another node.
+    /// Handles a new link to another node.
     pub(crate) fn copies_reconnected(&mut self, to: Member) {
         self.copies_heard(to);
         self.copies.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
         (0..self.copies.replicas.len() as u16).for_each(|group| self.copies.busy.add(group));
     }
 
-    /// Another node is alive.
+    /// Records that another node is alive.
     pub(crate) fn copies_heard(&mut self, from: Member) {
         let now_ms = self.moment.now_ms;
         match self.copies.alive.iter_mut().find(|(member, _)| *member == from) {
@@ -331,7 +347,7 @@ impl Shard {
         }
     }
 
-    /// Tells a group that its copies are alive, which a quiet one does not notice itself.
+    /// Passes node liveness on to a group, because an idle group receives no messages of its own.
     pub(crate) fn hear_copies(&mut self, group: u16) {
         let Copies { replicas, alive, .. } = &mut self.copies;
         if let Some(replica) = &mut replicas[usize::from(group)] {
@@ -339,7 +355,7 @@ impl Shard {
         }
     }
 
-    /// A shard that has a copy of a slot and can be reached. Own shards come first.
+    /// A reachable shard that has a replica of a slot. Local shards are preferred.
     pub(crate) fn copy_of(&self, slot: u16) -> Option<u16> {
         let cluster = self.routes.cluster.as_ref()?;
         let addresses = cluster.holders(group_of(slot)).filter_map(|copy| {
@@ -352,7 +368,7 @@ impl Shard {
         addresses.min()
     }
 
-    /// Sends the latest changes on their way to the other copies.
+    /// Passes the latest changes to the replication state machines.
     pub(crate) fn follow(&mut self) {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
         self.copies.held_back.keep_order(&mut changes);
@@ -366,7 +382,7 @@ impl Shard {
         self.engine.effects_mut().recorded = changes;
     }
 
-    /// Takes what one request has changed in each group, and passes it on as one change.
+    /// Replicates what one request changed in each group as one compound change.
     fn follow_together(&mut self, changes: &mut Vec<Recorded>) {
         changes.sort_by_key(|(slot, ..)| group_of(*slot));
         for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
@@ -385,14 +401,15 @@ impl Shard {
 
     fn replicate_change(&mut self, group: u16, change: Change, is_asked: bool) {
         if !is_asked || !self.copies.changed.has(group.into()) {
-            // From now on the copies owe an answer, so being connected no longer speaks for them.
+            // From now on the replicas owe an acknowledgement, so a live link no longer proves that
+            // they are healthy.
             self.hear_copies(group);
         }
         self.copies.reads.settled_until_ms[usize::from(group)] = 0;
         self.step(group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
     }
 
-    /// Whether a group that this shard has taken over can be written to from now on.
+    /// Whether a group that this shard was promoted for has just become writable.
     fn have_copies_joined(&mut self) -> bool {
         let (before, now_ms) = (self.copies.taken_over.len(), self.moment.now_ms);
         let Copies { taken_over, replicas, .. } = &mut self.copies;
@@ -403,7 +420,8 @@ impl Shard {
         self.copies.taken_over.len() < before
     }
 
-    /// Sends the turn's changes to the other copies, and answers what they have confirmed.
+    /// Sends the turn's changes to the replicas, and releases the replies that they have
+    /// acknowledged.
     pub(crate) fn replicate(&mut self) {
         if !self.copies.are_kept() {
             return;
@@ -423,7 +441,7 @@ impl Shard {
         }
     }
 
-    /// Marks the groups that may have to contact their copies although nothing has happened.
+    /// Marks the groups that may be due to send a heartbeat.
     fn mark_beats(&mut self) {
         if self.moment.now_ms >= self.copies.beat_ms + BEAT_MS {
             self.copies.beat_ms = self.moment.now_ms;
@@ -431,11 +449,11 @@ impl Shard {
                 self.copies.changed.add(group);
             }
             if !self.detours.is_empty() {
-                // A move that did not succeed in time holds nobody up any more.
+                // A migration that timed out no longer blocks requests.
                 self.retry_detours();
             }
         }
-        // Together, so that idle nodes seldom wake each other.
+        // Batched, so that idle nodes seldom wake each other.
         if self.moment.now_ms >= self.copies.quiet_ms + QUIET_BEAT_MS / QUIET_PARTS {
             self.copies.quiet_ms = self.moment.now_ms;
             for _ in 0..GROUP_COUNT / QUIET_PARTS as usize {
@@ -450,7 +468,7 @@ impl Shard {
         while let Some(group) = self.copies.changed.take() {
             let Some(replica) = &mut self.copies.replicas[usize::from(group)] else { continue };
             if replica.is_beat_due(self.moment.now_ms) {
-                // After a beat, the copies owe an answer.
+                // After a heartbeat, the replicas owe an acknowledgement.
                 for (member, heard_ms) in &self.copies.alive {
                     replica.heard(*heard_ms, *member);
                 }

@@ -1,4 +1,5 @@
-//! Parcels from other shards: requests to run, answers to this shard's requests, and notes.
+//! Processes batches from other shards: requests to run, replies to this shard's requests, and
+//! messages.
 
 use velodrome_engine::Key;
 use velodrome_metrics::command_times::Extent;
@@ -18,15 +19,15 @@ use crate::shard::input::emptied;
 use crate::tracking::Reader;
 
 impl Shard {
-    /// Processes a parcel in order, as far as this turn's budget for replies allows.
+    /// Processes a batch in order, as far as this turn's reply budget allows.
     pub(crate) fn deliver(&mut self, from: u16, parcel: Parcel, wire: &mut impl Wire) {
-        // What was published or pushed after a revocation must not reach the user.
+        // Nothing published or pushed after a permission was revoked may reach the user.
         self.follow_users(wire);
         self.mail.undelivered.push_back((from, parcel));
         self.deliver_waiting(wire);
     }
 
-    /// Continues with parcels that did not fit into an earlier turn.
+    /// Continues with batches that did not fit into an earlier turn.
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
         while let Some((from, mut parcel)) = self.mail.undelivered.pop_front() {
             if !self.deliver_some(from, &mut parcel, wire) {
@@ -39,10 +40,9 @@ impl Shard {
         }
     }
 
-    /// Processes a parcel's items; false if some are left for another turn.
+    /// Processes a batch's entries; returns false if some are left for another turn.
     fn deliver_some(&mut self, from: u16, parcel: &mut Parcel, wire: &mut impl Wire) -> bool {
-        // Moving quota does not count as work. Otherwise two full shards would keep each other
-        // awake.
+        // Moving quota does not count as work, or two full shards would keep each other awake.
         self.served |= parcel.items.iter().any(|item| !item.is_quota());
         self.metrics.command_times.since_ns = parcel.since_ns;
         while let Some(item) = parcel.items.front() {
@@ -73,15 +73,15 @@ impl Shard {
                         self.flow.answer_came(bytes.len() / parts.len().max(1));
                         self.parts_came(transaction, parts, bytes, tail, wire);
                     }
-                    _ => unreachable!("the front is a note or a part's answer"),
+                    _ => unreachable!("the front is a message or a partial reply"),
                 },
             }
         }
         true
     }
 
-    /// Runs a batch of requests from another shard and prefetches their index lines first. Returns
-    /// false if the turn has no room for them.
+    /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
+    /// for a later turn.
     fn run_requests(&mut self, from: u16, parcel: &mut Parcel, wire: &mut impl Wire) -> bool {
         let lags = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
         if lags
@@ -105,8 +105,8 @@ impl Shard {
         true
     }
 
-    /// Runs requests taken from a parcel, and puts back those for whose replies the turn has no budget. Returns whether
-    /// the batch was full.
+    /// Runs requests taken from a message batch, and puts back those that exceed the turn's reply
+    /// budget. Returns whether a full execution batch was taken.
     fn run_taken(
         &mut self,
         from: u16,
@@ -175,7 +175,7 @@ impl Shard {
         }
     }
 
-    /// Processes the next answers in the parcel, all for one connection. The replies that become
+    /// Processes the next replies in the batch, all for one connection. The replies that become
     /// ready are sent together.
     fn answered(&mut self, from: u16, conn: ConnId, parcel: &mut Parcel, wire: &mut impl Wire) {
         let mut session = self.take_session(conn);
@@ -222,7 +222,7 @@ impl Shard {
         self.wake(conn);
     }
 
-    /// Passes on the next answers to requests that made a detour over this shard.
+    /// Relays the next replies to requests that this shard forwarded.
     fn detours_over(&mut self, from: u16, parcel: &mut Parcel) {
         match parcel.items.pop_front() {
             Some(Item::Answers { count, .. }) => {
@@ -236,11 +236,11 @@ impl Shard {
                 self.mail.answered(self.routes.is_own(from), 1);
                 self.detour_over(place, parcel.next_answer(end), tail);
             }
-            _ => unreachable!("the front is an answer"),
+            _ => unreachable!("the front is a reply"),
         }
     }
 
-    /// Takes `count` answers. Their connection may have been closed.
+    /// Takes `count` replies. Their connection may have been closed.
     fn take_answers(
         &mut self,
         mut session: Option<&mut Session>,
@@ -259,12 +259,13 @@ impl Shard {
         }
     }
 
-    /// Requests that siblings have still to answer.
+    /// The number of requests awaiting a reply from other local shards.
     pub(crate) fn awaited(&self) -> usize {
         self.mail.unanswered - self.detours.own() - self.held.own()
     }
 
-    /// Whether this shard still waits for others: for answers, or for the next step of a transaction.
+    /// Whether this shard is waiting for other shards: for replies, or for the next step of a
+    /// transaction.
     pub(crate) fn awaits_siblings(&self) -> bool {
         self.awaited() > 0 || self.transactions.are_under_way()
     }
@@ -297,7 +298,7 @@ impl Shard {
                 self.engine.effects_mut().waiting.forget((from, client))
             }
             Note::Called { conn, client, key } => self.called(conn, client, key, wire),
-            // The link has taken it.
+            // Already handled by the link.
             Note::Clock { .. } => {}
             Note::LeaseWanted { asked_ms } => self.lease_wanted(from, asked_ms),
             Note::LeaseGiven(promise) => self.lease_given(from, promise),
@@ -316,20 +317,20 @@ impl Shard {
             Note::Lost(addresses) => self.lost(&addresses, wire),
             Note::QuotaWanted(quota) => self.quota_wanted(from, quota),
             Note::QuotaGiven(quota) => self.quota_given(from, quota),
-            // At the end of every turn, shards look who calls.
+            // Only a wake-up: every shard checks for memory requests at the end of its turn.
             Note::MemoryWanted => {}
         }
     }
 
-    /// Sends a note to a shard, which may be this one.
+    /// Sends a message to a shard, which may be this one.
     pub(crate) fn send(&mut self, to: u16, note: Note) {
         self.mail.outbox[usize::from(to)].items.push_back(Item::Note(Box::new(note)));
     }
 }
 
-/// Stores an answer in its place, or sends it at once if nothing before it waits.
+/// Stores a reply in its reserved entry, or sends it at once if no earlier reply is outstanding.
 fn take_answer(session: &mut Session, place: u32, bytes: &[u8], wire: &mut impl Wire) {
-    // Sends the replies that waited behind the previous answer.
+    // Send the replies that were queued behind the previous one.
     send_ready(session, wire);
     if session.replies.is_front(place) {
         session.replies.drop_front();

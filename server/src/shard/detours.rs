@@ -1,8 +1,8 @@
-//! Requests that cannot go straight to the shard that serves their key.
+//! Retries and forwards requests that cannot go straight to the shard that serves their key.
 //!
-//! While a key has no primary, or the way to it is interrupted, its requests wait here, and go on as
-//! soon as the routes or the links change. Requests that another shard sent here by mistake go on from
-//! here, and their answers take the same way back.
+//! While a key has no primary, or the primary is unreachable, its requests wait here and are
+//! retried as soon as the routes or links change. Requests that another shard misrouted to this one
+//! are forwarded, and their replies take the same path back.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -23,16 +23,16 @@ use crate::transaction::combine::encoded;
 
 pub(crate) const UNSERVED: &str = "CLUSTERDOWN No node serves this key at the moment; try again";
 
-/// Requests on a detour.
+/// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Detours {
     /// Oldest first.
     held: VecDeque<Held>,
-    /// Requests that went on, by the number in their tickets. Numbers are not used again, since an answer
-    /// may come late.
+    /// Forwarded requests, by the id in their tickets. Ids are not reused, since a reply may arrive
+    /// late.
     sent: HashMap<u32, Sent>,
     next: u32,
-    /// How many of both are of this shard's own clients.
+    /// How many waiting and forwarded requests come from this shard's own clients.
     own: usize,
 }
 
@@ -45,7 +45,7 @@ struct Held {
     args: ArgumentBuffer,
 }
 
-/// Who waits for an answer, and from whom.
+/// A forwarded request: where its reply goes, and which shard will send it.
 #[derive(Debug)]
 struct Sent {
     from: u16,
@@ -53,18 +53,18 @@ struct Sent {
     proto: Proto,
     to: u16,
     writes: bool,
-    /// The client wants to hear when what it reads changes.
+    /// The client has CLIENT TRACKING on.
     tracks: bool,
     until_ms: u64,
 }
 
-/// The connection in the tickets of requests that this shard sent on for somebody else.
+/// The placeholder connection in the tickets of requests that this shard forwards.
 pub(crate) fn detour_conn() -> ConnId {
     ConnId::new(u32::MAX, u32::MAX)
 }
 
 impl Detours {
-    /// Whether a request of this client for this slot waits here.
+    /// Whether a request from this client for this slot is waiting here.
     pub(crate) fn delays(&self, client: u64, slot: u16) -> bool {
         self.held.iter().any(|held| {
             let Request { caller, slot: wanted, .. } = &held.request;
@@ -72,20 +72,20 @@ impl Detours {
         })
     }
 
-    /// Whether no request waits for a way to its key.
+    /// Whether no request is waiting for a retry.
     pub(crate) fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    /// Requests of this shard's own clients that are on a detour. They do not count as work that
-    /// siblings have still to do.
+    /// Waiting or forwarded requests of this shard's own clients. They do not count as outstanding
+    /// on other local shards.
     pub(crate) fn own(&self) -> usize {
         self.own
     }
 }
 
 impl Shard {
-    /// Lets a request wait until its key is served again. `from` is the shard that wants the answer.
+    /// Queues a request until its key is served again. `from` is the shard that expects the reply.
     #[cold]
     pub(crate) fn detour(
         &mut self,
@@ -99,11 +99,11 @@ impl Shard {
             return self.refuse_detour(from, request, UNSERVED);
         }
         let mut request = *request;
-        // The pieces of a SCAN are planned by shard, without a slot.
+        // The parts of a SCAN are planned by shard, without a slot.
         if let Ok(Route::Slot(slot)) = spec.decode(args).map(|command| command.route()) {
             request.slot = slot;
         }
-        // A second detour does not lengthen the wait.
+        // Being requeued does not extend the deadline.
         let until_ms = match request.ticket {
             Ticket::Reply { conn, place } if from == self.id && conn == detour_conn() => {
                 self.detours.sent.get(&place).map_or(0, |sent| sent.until_ms)
@@ -114,7 +114,7 @@ impl Shard {
         self.detours.held.push_back(Held { until_ms, from, request, spec, args });
     }
 
-    /// Sends on what can be sent by now, and refuses what has waited for too long.
+    /// Forwards the requests that have become routable, and rejects those that have timed out.
     pub(crate) fn retry_detours(&mut self) {
         self.resume_held();
         self.retry_keyspace_commands();
@@ -145,18 +145,20 @@ impl Shard {
         self.detours.sent.insert(place, sent);
         let parcel = &mut self.mail.outbox[usize::from(to)];
         let args = parcel.args.push_received(held.args.all());
-        // Never in pieces: its client may not wait for the answer, so its next request would overtake it.
+        // Never chunked: its client may not wait for the reply, so its next request would overtake
+        // it.
         let crossing = Crossing { spec: Some(spec), place, args, slot: request.slot, heavy: false };
         parcel.push_request(detour_conn(), request.caller, crossing);
         self.mail.unanswered += usize::from(self.routes.is_own(to));
     }
 
-    /// An answer to a request that was sent on has arrived.
+    /// Handles the reply to a forwarded request.
     pub(crate) fn detour_over(&mut self, place: u32, answer: &[u8], tail: Option<Tail>) {
         if let Some(sent) = self.detours.sent.remove(&place) {
             self.end_detour(sent.from, sent.ticket, answer, tail);
             if sent.tracks {
-                // The shard that has the key does not know the client.
+                // The shard that owns the key does not know the client, so it cannot send
+                // invalidations.
                 self.send_stale(sent.from, Stale::All);
             }
         }
@@ -169,7 +171,7 @@ impl Shard {
         parcel.push_answer(ticket, tail);
     }
 
-    /// Answers the requests that were sent on to shards that are gone.
+    /// Fails the requests that were forwarded to shards that are now unreachable.
     pub(crate) fn lose_detours(&mut self, addresses: &Range<u16>) {
         let all = self.detours.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<Sent> = all.map(|(_, sent)| sent).collect();
@@ -178,7 +180,8 @@ impl Shard {
         }
     }
 
-    /// Whether an own client's request counts as work that siblings have still to do. Parts of commands do not.
+    /// Whether a local client's request counts as outstanding on other local shards. Parts of a
+    /// split command do not.
     fn is_awaited(&self, from: u16, ticket: Ticket) -> bool {
         from == self.id && matches!(ticket, Ticket::Reply { .. })
     }

@@ -1,7 +1,7 @@
-//! Facts about the whole node: identity, addresses, and what its shards publish.
+//! Node-wide state: identity, addresses, and the metrics that the shards publish.
 //!
-//! All threads share them. Apart from counters they are read-only, and ordinary requests do not
-//! need them.
+//! It is shared by all threads. Apart from the counters it rarely changes, and ordinary requests do
+//! not need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -27,6 +27,7 @@ use crate::limits::{DETOUR_MS_MAX, HOPELESS_MS_MAX, MAPPINGS_DEFAULT};
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::Texts;
 
+/// State shared by all threads of a node.
 pub(crate) struct Facts {
     /// 40 hexadecimal digits, random at each start.
     pub(crate) run_id: String,
@@ -35,74 +36,74 @@ pub(crate) struct Facts {
     /// The node's identity on the ring, and its name.
     pub(crate) node: NodeId,
     pub(crate) name: String,
-    /// Wall time of the start in milliseconds since 1970.
+    /// Start time in milliseconds since the Unix epoch.
     pub(crate) started_ms: u64,
-    /// The cluster of a node that is alone; made when a client first asks.
+    /// The single-node cluster that a standalone node reports; built on first use.
     alone: OnceLock<Arc<Cluster>>,
     cluster: Mutex<Known>,
-    /// The latest figures of other nodes, and whether the HTTP thread has yet to take them.
+    /// The latest metrics of each other node, and whether the HTTP thread has yet to take them.
     reports: Mutex<BTreeMap<NodeId, (Vec<u8>, bool)>>,
-    /// Some nodes do not answer, and too few are left to decide who takes over.
+    /// Some nodes are unreachable, and too few remain to commit a failover.
     is_undecided: AtomicBool,
-    /// Why the cluster does not take this node, which then stops.
+    /// Why the cluster rejected this node, which then shuts down.
     pub(crate) refusal: OnceLock<String>,
-    /// The nodes of a cluster that this node, which is in none, shall start again with.
+    /// The peers of a cluster that this standalone node was invited to. It restarts to join them.
     pub(crate) invitation: Mutex<Option<String>>,
-    /// This node has had all its copies at some time since it started.
+    /// All of this node's replicas have been in sync at some point since it started.
     has_settled: AtomicBool,
     /// The port for Redis clients; 0 if there is none.
     pub(crate) resp_port: u16,
-    /// The kernel interface in use and why it is not the preferred one; set by the first shard that
-    /// starts.
+    /// The I/O backend in use and, if it is a fallback, the reason. Set by the first shard to
+    /// start.
     driver: OnceLock<(&'static str, String)>,
     /// The CPU of each shard, if they are pinned and poll the network card; otherwise empty.
     pub(crate) polling_cpus: Vec<usize>,
     pub(crate) executable: String,
     pub(crate) config_file: String,
     pub(crate) machine_memory_bytes: u64,
-    /// The memory that the node may use: the machine's, or less in a container.
+    /// The memory available to the node: the machine's, or the container's limit.
     pub(crate) room_bytes: u64,
-    /// Memory mappings that the process may have.
+    /// The maximum number of memory mappings for the process.
     pub(crate) mappings_max: usize,
-    /// It may be off. `None` if there is no directory for it.
+    /// The append-only log, which may be disabled. `None` without a data directory.
     pub(crate) log: Option<Arc<Log>>,
     pub(crate) loading: Loading,
-    /// `None` if nothing survives a restart.
+    /// `None` without persistence.
     pub(crate) snapshots: Option<Arc<Snapshots>>,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
     pub(crate) programs: Arc<LatestPrograms>,
     /// The scripts that clients have sent.
     pub(crate) scripts: Texts,
-    /// What this node shows to clients over TLS.
+    /// The certificates presented to TLS clients.
     pub(crate) certificates: Arc<Certificates>,
     /// The node's memory limit for data, in bytes; CONFIG SET changes it.
     pub(crate) memory_bytes_max: AtomicU64,
     pub(crate) memory_pool: Arc<Pool>,
-    /// As the node was started or CONFIG SET has changed it since. Shards have copies of their own.
+    /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
-    /// By shard.
+    /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
-    /// Connections, counted by the shard that hands one over.
+    /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
-    /// Bytes of long requests and messages that a shard has sent to its siblings and that these have not
-    /// processed yet.
+    /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
+    /// that they have not processed yet.
     pub(crate) crossing_bytes: PerShard,
-    /// Monitoring clients, by shard and in total.
+    /// MONITOR clients, per shard and in total.
     pub(crate) monitors: PerShard,
     monitors_all: AtomicU32,
-    /// MONITOR output on its way to a shard.
+    /// MONITOR output in transit to each shard.
     pub(crate) shown_bytes: PerShard,
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
     client_ids: AtomicU64,
     slow_ids: AtomicU64,
-    /// How long requests have kept the shards busy in a cluster, by the group of their first key.
+    /// In a cluster, the time spent executing requests, by the group of their first key.
     pub(crate) group_ns: Box<[AtomicU64]>,
 }
 
 impl Facts {
-    /// The facts of a node that started at `started_ms`; the other fields are empty.
+    /// The state of a node that started at `started_ms`, with all other fields empty.
     pub(crate) fn new(shards: usize, started_ms: u64) -> Self {
         Self {
             run_id: String::new(),
@@ -148,18 +149,18 @@ impl Facts {
         }
     }
 
-    /// Records the kernel interface that a shard uses; all shards use the same.
+    /// Records the I/O backend. All shards use the same one.
     pub(crate) fn set_driver(&self, name: &'static str, fallback_reason: &str) {
         self.driver.get_or_init(|| (name, fallback_reason.to_owned()));
     }
 
-    /// The kernel interface in use and why it is not the preferred one; both empty before the
-    /// start.
+    /// The I/O backend in use and the reason for a fallback; both are empty until a shard has
+    /// started.
     pub(crate) fn driver(&self) -> (&str, &str) {
         self.driver.get().map_or(("", ""), |(name, reason)| (name, reason))
     }
 
-    /// The cluster of this node if it is alone.
+    /// The single-node cluster that this node reports while it is standalone.
     pub(crate) fn alone(&self, config: &Config) -> &Arc<Cluster> {
         self.alone.get_or_init(|| {
             let announced = config.announce.as_ref();
@@ -184,38 +185,38 @@ impl Facts {
         })
     }
 
-    /// The limit on all connections' buffers beside `memory_bytes` of data.
+    /// The limit on all connection buffers, given a limit of `memory_bytes` for data.
     pub(crate) fn client_memory_bytes_max(&self, config: &Config, memory_bytes: u64) -> u64 {
         config.client_memory_bytes_max(memory_bytes, self.room_bytes)
     }
 
-    /// The settings as they are now.
+    /// The current configuration.
     pub(crate) fn config(&self) -> Arc<Config> {
         self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn set_config(&self, config: &Config) {
         let mut known = self.config.lock().unwrap_or_else(PoisonError::into_inner);
-        // Every shard comes here with the same change. The first one brings it about.
+        // Every shard calls this with the same change; only the first applies it.
         if known.requirepass != config.requirepass {
             self.users.set_password(config.requirepass.as_deref());
         }
         *known = Arc::new(config.clone());
     }
 
-    /// The cluster as clients and operators are told. Nodes that do not answer are down here, even if nobody
-    /// can commit that.
+    /// The cluster as reported to clients and operators. Unreachable nodes appear as down, even if
+    /// there is no quorum to commit that.
     pub(crate) fn cluster(&self, config: &Config) -> Arc<Cluster> {
         let told = self.known().told.clone();
         told.unwrap_or_else(|| self.alone(config).clone())
     }
 
-    /// Whether the node has its place in a cluster. One that waits for others has none.
+    /// Whether the node has joined a cluster. False while it is still waiting for peers.
     pub(crate) fn is_member(&self) -> bool {
         self.known().agreed.is_some()
     }
 
-    /// Keeps the figures that another node has sent, as long as it is a member.
+    /// Stores the metrics that another node has sent, for as long as it is a member.
     pub(crate) fn note_report(&self, node: NodeId, report: Vec<u8>) {
         let Some(cluster) = self.known().told.clone() else { return };
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
@@ -223,7 +224,7 @@ impl Facts {
         reports.retain(|node, _| cluster.nodes.contains_key(node));
     }
 
-    /// The figures that have arrived since the last call.
+    /// Takes the metrics that have arrived since the last call.
     pub(crate) fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         let all = reports.iter_mut();
@@ -231,7 +232,7 @@ impl Facts {
             .collect()
     }
 
-    /// The latest figures of another node.
+    /// The latest metrics of another node.
     pub(crate) fn report_of(&self, node: NodeId) -> Option<Vec<u8>> {
         let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.get(&node).map(|(report, _)| report.clone())
@@ -241,8 +242,8 @@ impl Facts {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the node has loaded its data, joined its cluster and got its copies. That stays true: when keys
-    /// move later, the node serves on.
+    /// Whether the node has loaded its data, joined its cluster and synchronised its replicas. It
+    /// stays ready during later rebalancing.
     pub(crate) fn is_ready(&self, config: &Config) -> bool {
         !self.is_loading() && (!config.is_clustered() || self.has_settled.load(Ordering::Relaxed))
     }
@@ -252,7 +253,7 @@ impl Facts {
         self.loading.is_under_way.load(Ordering::Acquire)
     }
 
-    /// The control thread knows a new state of the cluster. `me` is this node.
+    /// Stores a new cluster state from the control thread. `me` is this node.
     pub(crate) fn set_cluster(&self, cluster: &Arc<Cluster>, me: Member) {
         if !self.has_settled.load(Ordering::Relaxed) && is_settled(cluster, me) {
             self.has_settled.store(true, Ordering::Relaxed);
@@ -262,7 +263,7 @@ impl Facts {
         known.tell();
     }
 
-    /// These nodes do not answer, and nobody can decide that they are down.
+    /// Records the nodes that are unreachable while there is no quorum to mark them down.
     pub(crate) fn set_silent(&self, silent: BTreeSet<NodeId>) {
         self.is_undecided.store(!silent.is_empty(), Ordering::Relaxed);
         let mut known = self.known();
@@ -272,7 +273,7 @@ impl Facts {
         }
     }
 
-    /// How long a request may wait for a key that nobody serves.
+    /// How long a request may wait for a key that has no reachable primary.
     pub(crate) fn patience_ms(&self) -> u64 {
         if self.is_undecided.load(Ordering::Relaxed) { HOPELESS_MS_MAX } else { DETOUR_MS_MAX }
     }
@@ -286,34 +287,34 @@ impl Facts {
         self.gauges.len()
     }
 
-    /// A client of this shard starts to monitor.
+    /// Counts a client of this shard that has started MONITOR.
     pub(crate) fn monitor_came(&self, shard: u16) {
         self.monitors.add(shard, 1);
         self.monitors_all.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A client of this shard stops monitoring.
+    /// Counts a client of this shard that has left MONITOR.
     pub(crate) fn monitor_went(&self, shard: u16) {
         self.monitors.sub(shard, 1);
         self.monitors_all.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Whether any client of the node monitors.
+    /// Whether any client of the node runs MONITOR.
     pub(crate) fn is_monitored(&self) -> bool {
         self.monitors_all.load(Ordering::Relaxed) > 0
     }
 
-    /// The id for a new entry in the slow log, higher than all before.
+    /// Allocates the next slow log entry id. Ids increase across all shards.
     pub(crate) fn next_slow_id(&self) -> u64 {
         self.slow_ids.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// How many entries all slow logs have ever had.
+    /// The number of slow log entries ever recorded.
     pub(crate) fn slow_ids(&self) -> u64 {
         self.slow_ids.load(Ordering::Relaxed)
     }
 
-    /// An id for a client of this shard, higher than all before. It tells the shard.
+    /// Allocates the next client id. Ids increase, and encode the client's shard.
     pub(crate) fn next_client_id(&self, shard: u16) -> u64 {
         let number = self.client_ids.fetch_add(1, Ordering::Relaxed);
         number * self.shard_count() as u64 + u64::from(shard)
@@ -324,18 +325,18 @@ impl Facts {
         (id % self.shard_count() as u64) as u16
     }
 
-    /// Whether there has ever been a client with this id.
+    /// Whether this id may have been assigned to a client.
     pub(crate) fn may_have_client(&self, id: u64) -> bool {
         id / (self.shard_count() as u64) < self.client_ids.load(Ordering::Relaxed)
     }
 }
 
-/// How far a node has loaded its data.
+/// Progress of loading the data at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
-    /// Clients have to wait.
+    /// Clients must wait while this is set.
     pub(crate) is_under_way: AtomicBool,
-    /// What has been read.
+    /// Bytes read so far.
     pub(crate) bytes: AtomicU64,
 }
 
@@ -352,12 +353,12 @@ impl Owner for Facts {
     }
 }
 
-/// What the control thread knows of the cluster; nothing for a node alone.
+/// The control thread's view of the cluster; empty on a standalone node.
 #[derive(Default)]
 struct Known {
     agreed: Option<Arc<Cluster>>,
     silent: BTreeSet<NodeId>,
-    /// Follows from the two.
+    /// `committed` with the `unreachable` nodes marked as down.
     told: Option<Arc<Cluster>>,
 }
 
@@ -367,7 +368,7 @@ impl Known {
     }
 }
 
-/// A number for each shard that all threads may change.
+/// One atomic counter per shard, which any thread may update.
 pub(crate) struct PerShard(Vec<CachePadded<AtomicUsize>>);
 
 impl PerShard {

@@ -1,8 +1,9 @@
-//! Budgets of a turn: how many bytes of replies it may produce, and how long it may take.
+//! The budgets of a turn: how many reply bytes it may produce, and how long it may take.
 //!
-//! A turn that has used up a budget leaves the remaining commands to the next one, and slow readers
-//! are noticed in between. Requests to other shards are limited by the expected size of their
-//! answers. So memory for replies grows by a bounded amount between two checks of the peers.
+//! A turn that has exhausted a budget leaves the remaining commands to the next one, and slow
+//! readers are detected in between. Requests to other shards are limited by the expected size of
+//! their replies. Reply memory therefore grows by a bounded amount between two checks of the
+//! clients.
 
 use crate::limits::{
     ANSWER_BYTES_IN_FLIGHT_MAX, ANSWERED_LATELY_NS, ANSWERS_IN_FLIGHT_MAX, ANSWERS_IN_FLIGHT_MIN,
@@ -10,13 +11,13 @@ use crate::limits::{
     UPKEEP_BEHIND_NS, UPKEEP_WAITS_NS_MAX,
 };
 
-/// Expected size of an answer before any has arrived.
+/// The expected reply size before any reply has arrived.
 const FIRST_GUESS_BYTES: usize = 16 << 10;
 
 /// The budgets of one shard's turns.
 #[derive(Debug)]
 pub(crate) struct Flow {
-    /// How many turns there were.
+    /// The number of turns so far.
     turns: u64,
     produced_bytes: usize,
     /// How much one turn may produce.
@@ -26,17 +27,16 @@ pub(crate) struct Flow {
     /// When the current turn began, and when the turn after the last reply began.
     began_ns: u64,
     answered_by_ns: Option<u64>,
-    /// Since when upkeep has had work left, if it has, and the start of the turn in which it last
-    /// ran.
+    /// Since when maintenance has had work pending, and the start of the turn in which it last ran.
     upkeep_left_ns: Option<u64>,
     upkeep_ns: u64,
     mean_answer_bytes: usize,
-    /// When the current share of time ends, and whether it was over at the last check.
+    /// When the current time slice ends, and whether it had ended at the last check.
     share_ends_ns: u64,
     late: bool,
-    /// Every share of time is over at once, because the shard waits for memory.
+    /// Every time slice expires immediately, because the shard is waiting for memory.
     is_paused: bool,
-    /// Time spent on compression and decompression, in total and in the current share.
+    /// Time spent on compression and decompression, in total and in the current slice.
     coded_ns: u64,
     share_coded_ns: u64,
 }
@@ -79,32 +79,32 @@ impl Flow {
         self.turns
     }
 
-    /// Starts one of the turn's shares of time.
+    /// Starts one of the turn's time slices.
     pub(crate) fn begin_share(&mut self, now_ns: u64) {
         self.begin_share_of(TURN_SHARE_NS_MAX, now_ns);
     }
 
-    /// Whether to postpone upkeep so that this turn's replies are sent first. The next turn without
-    /// a request does it, or the first one after `UPKEEP_WAITS_NS_MAX`.
+    /// Whether to postpone maintenance so that this turn's replies are sent first. It then runs in
+    /// the next turn without a request, or in the first one after `MAINTENANCE_DELAY_NS_MAX`.
     pub(crate) fn upkeep_waits(&self) -> bool {
         let had_ns = self.began_ns.saturating_sub(self.upkeep_ns);
         self.upkeep_left() && self.produced_bytes > 0 && had_ns < UPKEEP_WAITS_NS_MAX
     }
 
-    /// Whether upkeep is known to have work left.
+    /// Whether maintenance is known to have work pending.
     pub(crate) fn upkeep_left(&self) -> bool {
         self.upkeep_left_ns.is_some()
     }
 
-    /// Ends upkeep for this turn; `more` says whether it has work left.
+    /// Ends maintenance for this turn; `more` is whether it has work pending.
     pub(crate) fn end_upkeep(&mut self, more: bool) {
         self.upkeep_left_ns = more.then(|| self.upkeep_left_ns.unwrap_or(self.began_ns));
         self.upkeep_ns = self.began_ns;
     }
 
-    /// Starts the share of upkeep. It is short if there was a reply recently, because more requests
-    /// are likely to come meanwhile: half of the turn's time so far, within narrow bounds. The
-    /// bounds are wider if upkeep always has work left, so that a busy shard does not fall behind.
+    /// Starts the time slice for maintenance. After a recent reply more requests are likely, so the
+    /// slice is short: half of the turn's time so far, within narrow bounds. The bounds widen if
+    /// maintenance always has work pending, so that a busy shard does not fall behind.
     pub(crate) fn begin_upkeep(&mut self, now_ns: u64) {
         let busy = self.is_busy();
         let behind =
@@ -115,7 +115,7 @@ impl Flow {
         self.begin_share_of(if busy { busy_ns } else { TURN_SHARE_NS_MAX }, now_ns);
     }
 
-    /// Whether there was a reply lately.
+    /// Whether a reply was produced recently.
     pub(crate) fn is_busy(&self) -> bool {
         let lately =
             self.answered_by_ns.is_some_and(|by_ns| self.since(by_ns) < ANSWERED_LATELY_NS);
@@ -133,14 +133,14 @@ impl Flow {
         self.share_coded_ns = 0;
     }
 
-    /// Checks the share against the current time.
+    /// Checks whether the time slice has expired.
     #[inline]
     pub(crate) fn look(&mut self, now_ns: u64) {
         self.late |= now_ns >= self.share_ends_ns;
     }
 
-    /// Adds the time that compression and decompression have taken since the start, so that a batch
-    /// with many compressed values ends before the next look at the clock.
+    /// Takes the cumulative compression and decompression time, so that a batch with many
+    /// compressed values can end before the next clock read.
     #[inline]
     pub(crate) fn coded(&mut self, coded_ns: u64) {
         if coded_ns != self.coded_ns {
@@ -151,12 +151,12 @@ impl Flow {
         }
     }
 
-    /// Ends the current share of time early.
+    /// Ends the current time slice early.
     pub(crate) fn end_share(&mut self) {
         self.late = true;
     }
 
-    /// Sets whether requests wait, from the next share of time on.
+    /// Pauses or resumes request execution, starting with the next time slice.
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
     }
@@ -165,7 +165,7 @@ impl Flow {
         self.is_paused
     }
 
-    /// Whether the current share of time was over at the last check.
+    /// Whether the current time slice had expired at the last check.
     #[inline]
     pub(crate) fn late(&self) -> bool {
         self.late
@@ -182,13 +182,13 @@ impl Flow {
         self.produced_bytes_max = bytes;
     }
 
-    /// Whether this turn has produced all it may.
+    /// Whether this turn has exhausted its output budget.
     #[inline]
     pub(crate) fn spent(&self) -> bool {
         self.produced_bytes >= self.produced_bytes_max
     }
 
-    /// Whether this turn has produced all it may, or its share of time is over.
+    /// Whether this turn has exhausted its output budget or its time slice.
     #[inline]
     pub(crate) fn over(&self) -> bool {
         self.spent() || self.late
@@ -205,15 +205,14 @@ impl Flow {
         self.produced_bytes >= self.run_ends_bytes || self.late
     }
 
-    /// Counts a request to another shard: its expected answer uses up a part of the connection's
-    /// share.
+    /// Charges the expected reply of a request to another shard against the connection's share.
     #[inline]
     pub(crate) fn asked(&mut self) {
         self.run_ends_bytes = self.run_ends_bytes.saturating_sub(self.mean_answer_bytes);
     }
 
-    /// Updates the mean size of answers. Large answers raise it at once, small ones lower it
-    /// slowly.
+    /// Updates the moving average of the reply size. Large replies raise it quickly, small ones
+    /// lower it slowly.
     #[inline]
     pub(crate) fn answer_came(&mut self, bytes: usize) {
         let mean = self.mean_answer_bytes;
@@ -242,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heavy_answers_narrow_the_window_at_once_and_light_ones_widen_it() {
+    fn large_replies_shrink_window_quickly_and_small_ones_grow_it() {
         let mut flow = Flow::default();
         let first = flow.window();
         (0..1000).for_each(|_| flow.answer_came(40));
@@ -254,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_siblings_will_answer_counts_in_a_run() {
+    fn expected_replies_count_against_run_budget() {
         let mut flow = Flow::default();
         flow.begin_run(4 * FIRST_GUESS_BYTES);
         flow.produced(FIRST_GUESS_BYTES);
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn upkeep_has_a_shorter_share_where_somebody_was_answered() {
+    fn maintenance_slice_is_shorter_after_a_reply() {
         let mut flow = Flow::default();
         let ends_after = |flow: &mut Flow, now_ns, share_ns| {
             flow.begin_upkeep(now_ns);
@@ -284,7 +283,7 @@ mod tests {
             flow.produced(produced);
             ends_after(&mut flow, 1_000_000 + took_ns, share_ns);
         }
-        // The previous turn had replies, so more requests may arrive during upkeep.
+        // The previous turn had replies, so more requests may arrive during maintenance.
         for (now_ns, share_ns) in [
             (1_200_000, BUSY_UPKEEP_NS_MIN),
             (1_200_000 + ANSWERED_LATELY_NS - 1, BUSY_UPKEEP_NS_MIN),
@@ -296,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn upkeep_that_falls_behind_gets_a_third_of_a_busy_shards_time() {
+    fn lagging_maintenance_gets_a_third_of_a_busy_shard() {
         let mut flow = Flow::default();
         let mut share_ends_us = |now_ns, more| {
             flow.begin_turn(now_ns);
@@ -314,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn upkeep_lets_answers_go_first_but_not_for_ever() {
+    fn maintenance_yields_to_replies_for_a_bounded_time() {
         let mut flow = Flow::default();
         let mut waits = |now_ns, produced| {
             flow.begin_turn(now_ns);
@@ -326,18 +325,18 @@ mod tests {
             waits
         };
         let began_ns = 7_000_000;
-        assert!(!waits(began_ns, 5), "nothing is known to be left");
+        assert!(!waits(began_ns, 5), "no work is known to be pending");
         assert!(waits(began_ns + 1_000, 5));
-        assert!(!waits(began_ns + 2_000, 0), "a turn without requests runs upkeep");
+        assert!(!waits(began_ns + 2_000, 0), "a turn without requests runs maintenance");
         assert!(waits(began_ns + 2_000 + UPKEEP_WAITS_NS_MAX - 1, 5));
         assert!(!waits(began_ns + 2_000 + UPKEEP_WAITS_NS_MAX, 5));
         flow.end_upkeep(false);
         flow.produced(5);
-        assert!(!flow.upkeep_waits(), "a deadline may have passed");
+        assert!(!flow.upkeep_waits(), "a key may have expired");
     }
 
     #[test]
-    fn a_share_of_time_ends_and_the_next_begins() {
+    fn time_slice_expires_and_restarts() {
         let mut flow = Flow::default();
         flow.begin_turn(5_000_000);
         flow.look(5_000_000 + TURN_SHARE_NS_MAX - 1);
@@ -352,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn packing_uses_up_a_share_between_two_looks_at_the_clock() {
+    fn codec_time_expires_slice_between_clock_reads() {
         let mut flow = Flow::default();
         flow.begin_turn(1_000);
         flow.coded(TURN_SHARE_NS_MAX - 1);
@@ -361,14 +360,14 @@ mod tests {
         assert!(flow.late());
         flow.begin_share(2_000);
         flow.coded(TURN_SHARE_NS_MAX);
-        assert!(!flow.late(), "nothing was packed in this share");
+        assert!(!flow.late(), "nothing was compressed in this slice");
         flow.coded(5);
         flow.coded(5 + TURN_SHARE_NS_MAX);
         assert!(flow.late());
     }
 
     #[test]
-    fn a_turn_ends_when_it_has_produced_its_share() {
+    fn output_budget_resets_each_turn() {
         let mut flow = Flow::default();
         flow.produced(OUTPUT_BYTES_PER_TURN_MAX - 1);
         assert!(!flow.spent());

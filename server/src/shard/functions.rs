@@ -1,4 +1,5 @@
-//! The functions that a shard has loaded. It learns new libraries when a client needs functions.
+//! The function libraries that a shard has loaded. They are refreshed lazily, when a client needs a
+//! function.
 
 use std::sync::Arc;
 
@@ -7,18 +8,18 @@ use velodrome_control::programs::LatestPrograms;
 use velodrome_ring::programs::Programs;
 use velodrome_scripts::{Library, Machine, Script};
 
-/// All libraries of the node, as this shard knows them.
+/// This shard's view of the node's libraries.
 #[derive(Debug, Default)]
 pub(crate) struct Functions {
     version: u64,
     programs: Arc<Programs>,
     libraries: Vec<Library>,
-    /// By name in small letters.
+    /// Keyed by lowercase name.
     by_name: HashMap<String, Script>,
 }
 
 impl Functions {
-    /// Loads what is new, and forgets what is gone.
+    /// Loads new libraries and unloads removed ones.
     pub(crate) fn follow(&mut self, latest: &LatestPrograms, machine: &mut Machine) {
         let version = latest.version();
         if version == self.version {
@@ -34,7 +35,9 @@ impl Functions {
             if stay.iter().all(|library| library.name != *name) {
                 match machine.load_library(text) {
                     Ok(library) => stay.push(library),
-                    Err(reason) => tracing::error!(library = name, reason, "functions are missing"),
+                    Err(reason) => {
+                        tracing::error!(library = name, reason, "cannot load a function library")
+                    }
                 }
             }
         }
@@ -47,7 +50,7 @@ impl Functions {
         }
     }
 
-    /// The function of this name, in small or capital letters.
+    /// Looks up a function by name, ignoring case.
     pub(crate) fn find(&self, name: &[u8]) -> Option<&Script> {
         let name = std::str::from_utf8(name).ok()?;
         let found = self.by_name.get(name);
@@ -63,12 +66,13 @@ impl Functions {
         &self.libraries
     }
 
-    /// The texts that this shard has loaded.
+    /// The sources that this shard has loaded.
     pub(crate) fn programs(&self) -> &Programs {
         &self.programs
     }
 
-    /// Says which function would have two libraries if these were added. `alone` means that all others will go.
+    /// Returns a function name that two libraries would define if these were added. With
+    /// `replaces_all`, the existing libraries are ignored.
     pub(crate) fn conflict<'a>(&'a self, added: &'a [Library], alone: bool) -> Option<&'a str> {
         let is_added = |name: &String| added.iter().any(|library| library.name == *name);
         let stay = self.libraries.iter().filter(|it| !alone && !is_added(&it.name));
@@ -79,7 +83,7 @@ impl Functions {
     }
 }
 
-/// Loads libraries to see whether that is possible.
+/// Checks that libraries load, without keeping them.
 pub(crate) fn try_to_load(texts: &[&[u8]], machine: &mut Machine) -> Result<Vec<Library>, String> {
     let loaded = texts.iter().map(|text| {
         let library = machine.load_library(text)?;

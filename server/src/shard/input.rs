@@ -1,9 +1,8 @@
-//! Processes what the connections sent in a turn: requests are parsed, hashed and prefetched in
-//! batches, then run.
+//! Processes the input of a turn: requests are parsed, hashed and prefetched in batches, then run.
 //!
-//! A batch spans connections, so while one command's index line is on its way to the cache, the
-//! next command is being parsed. Each connection's requests run in order and exactly once. What
-//! does not run in this turn stays in the session. Complete requests are never copied.
+//! A batch spans connections, so the cache misses of its index lookups overlap. Each connection's
+//! requests run in order and exactly once. Whatever does not run in this turn stays in the session.
+//! Complete requests are never copied.
 
 use std::cell::Cell;
 
@@ -25,19 +24,19 @@ use crate::session::received::Received;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-/// What one connection has to run in a turn.
+/// One connection's input for a turn.
 #[derive(Debug)]
 pub(crate) struct Input {
     conn: ConnId,
-    /// The last turn in which requests of it ran.
+    /// The last turn in which any of its requests ran.
     served_turn: u64,
     bytes: Received,
-    /// Since when its requests have waited.
+    /// When its requests started waiting.
     since_ns: u64,
     /// Everything before this position has run. A cell, because the current requests borrow the
     /// bytes.
     done: Cell<usize>,
-    /// What the parser knew there.
+    /// The parser's framing state at `done`.
     framing: Cell<Framing>,
     /// Everything before this position has been parsed.
     parsed: usize,
@@ -55,20 +54,20 @@ struct Job {
     end: usize,
     spans: std::ops::Range<usize>,
     broken: Option<ProtocolError>,
-    /// What the parser knew behind it.
+    /// The parser's framing state after this request.
     framing: Framing,
 }
 
-/// A key, its slot and the shard that has it.
+/// A key with its slot and owning shard.
 #[derive(Debug)]
 pub(crate) struct Located<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) slot: u16,
-    /// The shard that has the key.
+    /// The shard that owns the key.
     pub(crate) core: u16,
     /// The database that was selected when the batch was parsed.
     pub(crate) db: u8,
-    /// The hashed key, if this shard has it.
+    /// The hashed key, if this shard owns it.
     pub(crate) own: Option<Key<'a>>,
 }
 
@@ -83,13 +82,13 @@ struct Prepared<'a> {
 }
 
 impl<'a> Prepared<'a> {
-    /// The key, if this shard has it.
+    /// The hashed key, if this shard owns it.
     fn own_key(&self) -> Option<&Key<'a>> {
         self.key.as_ref().and_then(|located| located.own.as_ref())
     }
 }
 
-/// The lists of a batch, kept for their memory; empty between batches.
+/// Scratch vectors for a batch, kept to reuse their allocations; empty between batches.
 #[derive(Debug, Default)]
 pub(crate) struct BatchLists {
     arguments: ArgBuf,
@@ -100,15 +99,15 @@ pub(crate) struct BatchLists {
     pub(crate) keys: Vec<Option<Key<'static>>>,
 }
 
-/// Reuses a list's memory for the next batch, because new memory from the allocator would not be in
-/// the cache.
+/// Reuses a vector's allocation for the next batch, because a fresh one would not be in the CPU
+/// cache.
 pub(crate) fn emptied<Old, New>(mut list: Vec<Old>) -> Vec<New> {
     list.clear();
     // Both types have the same size and alignment, so `collect` keeps the memory.
     list.into_iter().map(|_| unreachable!("the list is empty")).collect()
 }
 
-/// Whether a batch is long enough. What a turn has no time for is parsed again in the next.
+/// Whether a batch is full. Requests that a turn has no time for are parsed again in the next.
 #[inline]
 fn is_full(jobs: &[Job], jobs_max: usize) -> bool {
     jobs.len() == jobs_max
@@ -123,8 +122,8 @@ impl Shard {
         Located { bytes, slot, core: self.routes.core(slot), db, own: None }
     }
 
-    /// Hashes a key if this shard has it; other shards hash their own keys. A batch locates all its
-    /// keys before it hashes any: which shard has a key is hard for the CPU to predict and known
+    /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
+    /// its keys before hashing any, because the ownership branch is hard to predict and resolves
     /// late.
     #[inline]
     pub(crate) fn hash(&self, located: &mut Located<'_>) {
@@ -160,7 +159,7 @@ impl Shard {
             return inputs.push(Input::new(session, Received::Chunk(chunk), look.since_ns));
         }
         session.pending.join(&chunk);
-        // A connection in the backlog keeps its place there.
+        // A connection in the backlog keeps its position there.
         if !session.stalled() && !session.in_backlog {
             session.input = Some(inputs.len());
             let pending = std::mem::take(&mut session.pending);
@@ -173,7 +172,7 @@ impl Shard {
         self.pause_if_full(conn, wire);
     }
 
-    /// Stops reading from a connection that holds more than it may.
+    /// Stops reading from a connection that has buffered more than its allowance.
     fn pause_if_full(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(session) = self.session(conn) else { return };
         if session.paused || session.awaits_bytes || session.pending.len() <= INPUT_BYTES_ALWAYS {
@@ -195,8 +194,8 @@ impl Shard {
             return;
         }
         if inputs.len() > received {
-            // The turn may be too short for all. Who was served last comes last, and among equals who waits already comes
-            // first.
+            // The turn may be too short for all. Serve the least recently served first, and on a
+            // tie the backlog before new input.
             inputs.rotate_left(received);
             inputs.sort_by_key(|input| input.served_turn);
         }
@@ -222,7 +221,7 @@ impl Shard {
             }
         }
         (self.lists.arguments, self.lists.jobs) = (arguments, jobs);
-        // Connections that got nothing in this turn come before those that got a part.
+        // Connections that were not served in this turn go before those that were partly served.
         inputs.sort_by_key(|input| input.done.get() > 0);
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
     }
@@ -276,7 +275,7 @@ impl Shard {
                 continue;
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
-            // the next one. What follows a command on several shards would be parsed in vain.
+            // the next one. Anything after a multi-shard command would be parsed for nothing.
             let limits = if session.user.is_none() { &strangers } else { &friends };
             let alone = session.user.is_none() || std::mem::take(&mut session.has_scattered);
             while !input.ended && input.parse_one(index, session, arguments, jobs, limits) {
@@ -305,7 +304,7 @@ impl Shard {
         self.engine.prefetch(prepared.iter().filter_map(Prepared::own_key));
         let mut first = 0;
         for run in jobs.chunk_by(|one, next| one.input == next.input) {
-            // At least one command runs, however late it is.
+            // At least one command runs, even if the time slice has expired.
             if first > 0 && self.flow.over() {
                 break;
             }
@@ -391,7 +390,7 @@ impl Shard {
         let request_len = job.end - job.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, item) {
             if self.memory_calls.awaits_siblings() {
-                // They make room, so this turn has time for other clients.
+                // Other shards are freeing memory, so this turn has time for other clients.
                 self.flow.begin_share(wire.now_ns());
             }
             return false;
@@ -419,7 +418,7 @@ impl Shard {
         true
     }
 
-    /// Whether there is room for what a long request may write on this shard.
+    /// Whether there is enough free memory for what a large request may write on this shard.
     #[cold]
     fn may_write(&mut self, session: &Session, item: &Prepared<'_>) -> bool {
         let here = session.queued.is_none() && item.own_key().is_some();
@@ -466,8 +465,8 @@ impl Shard {
         self.read_on(conn, wire);
     }
 
-    /// Makes room for the current argument of an incomplete request. Returns whether there is
-    /// something to parse already.
+    /// Reserves buffer space for the current argument of an incomplete request. Returns whether
+    /// there is already something to parse.
     fn collect(
         &mut self,
         conn: ConnId,
@@ -490,8 +489,8 @@ impl Shard {
         }
     }
 
-    /// Whether turns should receive small amounts at a time: a long request is or was recently
-    /// being collected, which copies all that is received, or memory is short.
+    /// Whether receives should be throttled: either memory is low, or a large request is or
+    /// recently was being assembled, which copies everything received.
     pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
         self.moment.now_ms < self.sessions.collects_until_ms || self.allowance(wire).short
     }
@@ -591,7 +590,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_emptied_list_keeps_its_memory() {
+    fn recycled_vec_keeps_its_allocation() {
         let list: Vec<Prepared<'_>> = Vec::with_capacity(COMMANDS_PER_BATCH_MAX);
         let before = list.as_ptr() as usize;
         let list: Vec<Prepared<'static>> = emptied(list);

@@ -1,7 +1,8 @@
-//! When this shard may answer reads at once: while nobody else can be primary, and if what they find cannot get lost.
+//! Read leases. A primary serves a read locally while no other node can become primary, provided
+//! that the value cannot be lost in a failover.
 //!
 //! ```text
-//!   tick ─► LeaseWanted ─► the shards with copies ─► LeaseGiven ─► until when each group may answer
+//!   tick ─► LeaseRequest ─► the replicas' shards ─► LeaseGrant ─► lease expiry of each group
 //! ```
 
 use velodrome_config::Consistency;
@@ -14,25 +15,26 @@ use crate::mail::copies::Change;
 use crate::mail::parcel::Note;
 use crate::shard::Shard;
 
-/// Whether a change concerns a key.
+/// Whether a change affects a key.
 fn touches(change: &Change, key: &[u8]) -> bool {
     change.effects().any(|effect| effect.key().is_none_or(|changed| changed == key))
 }
 
 impl Shard {
-    /// Whether what this shard has of a key is the latest and cannot get lost. A node alone never doubts that.
+    /// Whether this shard's value of a key is the latest and cannot be lost. Always true on a
+    /// standalone node.
     #[inline]
     pub(crate) fn has_latest(&self, slot: u16, key: &[u8]) -> bool {
         self.is_settled(group_of(slot)) || self.has_latest_of(group_of(slot), key)
     }
 
-    /// The same for all keys of a group.
+    /// Like `has_latest`, for all keys of a group.
     #[inline]
     pub(crate) fn is_settled(&self, group: u16) -> bool {
         self.moment.now_ms < self.copies.reads.settled_until_ms[usize::from(group)]
     }
 
-    /// The same while copies lack a change of the key's group, which may be one of other keys.
+    /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
     #[cold]
     fn has_latest_of(&self, group: u16, key: &[u8]) -> bool {
         let replica = self.copies.replicas.get(usize::from(group)).and_then(Option::as_ref);
@@ -40,13 +42,14 @@ impl Shard {
             && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
     }
 
-    /// Whether nobody else can be primary of a group at the moment.
+    /// Whether this shard has a lease on a group, so that no other can currently be its primary.
     #[inline]
     pub(crate) fn is_leased(&self, group: u16) -> bool {
         self.moment.now_ms < self.copies.reads.leased_until_ms[usize::from(group)]
     }
 
-    /// Finds out who has copies of what this shard is primary of, after the cluster has changed.
+    /// After a cluster change, collects the shards that replicate the groups of which this shard is
+    /// primary.
     pub(super) fn look_for_lessors(&mut self, cluster: &Cluster) {
         let mut lessors = Vec::new();
         for (group, state) in (0..).zip(&cluster.groups) {
@@ -63,7 +66,7 @@ impl Shard {
         self.copies.reads.are_outdated = true;
     }
 
-    /// Asks for the promises by which this shard answers reads. Must happen several times while one lasts.
+    /// Requests read leases. Must be called several times per lease duration.
     pub(super) fn ask_for_leases(&mut self) {
         let asked_ms = self.moment.now_ms;
         for at in 0..self.copies.lessors.len() {
@@ -81,20 +84,20 @@ impl Shard {
         }
     }
 
-    /// The primary at `from` wants to answer reads.
+    /// Grants a read lease to the primary at `from`.
     pub(super) fn lease_wanted(&mut self, from: u16, asked_ms: u64) {
         let Some(to) = self.routes.peer(from).map(|peer| peer.member) else { return };
         let promise = self.copies.leases.promise(self.moment.now_ms, to, asked_ms);
         self.send(from, Note::LeaseGiven(promise));
     }
 
-    /// The shard at `from` has promised to wait before it helps to choose another primary.
+    /// Records a lease: the shard at `from` will not help elect another primary until it expires.
     pub(super) fn lease_given(&mut self, from: u16, promise: Promise) {
         self.copies.leases.take(self.moment.now_ms, from, promise);
         self.copies.reads.are_outdated = true;
     }
 
-    /// Finds out anew until when reads of each group may be answered, if promises have changed.
+    /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self) {
         if !std::mem::take(&mut self.copies.reads.are_outdated) {
             return;
@@ -102,7 +105,8 @@ impl Shard {
         (0..GROUP_COUNT as u16).for_each(|group| self.renew_reads_of(group));
     }
 
-    /// The end of a turn may have confirmed what a group has, or brought a lease or taken it away.
+    /// Updates a group's read state, since the end of a turn may have confirmed its changes, or
+    /// gained or lost a lease.
     #[inline]
     pub(super) fn settle_reads_of(&mut self, group: u16, actions: &[Action<Change>]) {
         let is_changing = actions.iter().any(|action| matches!(action, Action::Propose(_)));

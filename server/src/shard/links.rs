@@ -1,4 +1,5 @@
-//! This shard's connections to other nodes: it takes their parcels, sends its own, and notices who is gone.
+//! This shard's links to other nodes: receiving and sending message batches, and detecting lost
+//! nodes.
 
 use std::ops::Range;
 
@@ -21,11 +22,11 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::work::Work;
 
-/// How often a node tells the other end of a link its own time.
+/// How often a node sends its clock over a link.
 const CLOCK_TOLD_EVERY_MS: u64 = 1000;
 
 impl Shard {
-    /// A link to another node is ready, which understands these features.
+    /// Registers a new link to another node, with the features that the node supports.
     pub(crate) fn linked(
         &mut self,
         conn: ConnId,
@@ -63,19 +64,20 @@ impl Shard {
         self.retry_detours();
     }
 
-    /// Whether there is a link to the node of this address, however much waits to be sent there.
+    /// Whether there is a link to the node at this address, even one whose send buffer is full.
     pub(crate) fn has_link(&self, address: u16) -> bool {
         let linked = |member| self.links.all.iter().any(|link| link.peer == member);
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
     }
 
-    /// What the node of this address understands, if there is a link to it.
+    /// The features of the node at this address, if there is a link to it.
     pub(crate) fn features_of(&self, address: u16) -> Option<Features> {
         let member = self.routes.peer(address)?.member;
         self.links.all.iter().find(|link| link.peer == member).map(|link| link.features)
     }
 
-    /// The error for a request that the node of this address is too old for; `None` if it may be sent.
+    /// The error for a request that the node at this address is too old to support; `None` if it
+    /// may be sent.
     #[inline]
     pub(crate) fn refusal_by_release(&self, address: u16, args: Args<'_>) -> Option<String> {
         if self.routes.is_own(address) {
@@ -91,7 +93,7 @@ impl Shard {
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
     }
 
-    /// Takes what arrived over a link.
+    /// Handles bytes received over a link.
     pub(crate) fn receive_abroad(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
         let now_ms = self.moment.now_ms;
         let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) else { return };
@@ -99,7 +101,7 @@ impl Shard {
         link.began_ms.get_or_insert(now_ms);
         let peer = link.peer;
         if self.routes.peers().iter().all(|known| known.member != peer) {
-            // This shard will hear of the node in a moment.
+            // The routes will include the node shortly.
             return link.received.extend_from_slice(chunk);
         }
         let mut received = std::mem::take(&mut link.received);
@@ -114,7 +116,7 @@ impl Shard {
         let Some(used) = used else {
             tracing::error!(
                 ?peer,
-                "a node sent what this version does not understand: use one version"
+                "a node sent a message that this version does not understand: use one version"
             );
             return wire.abort(conn);
         };
@@ -124,8 +126,8 @@ impl Shard {
         }
     }
 
-    /// Handles all complete frames; returns how many bytes they were, or `None` if one makes no sense. Those that
-    /// came in pieces hold no more pieces.
+    /// Handles all complete frames. Returns the bytes consumed, or `None` if a frame is invalid.
+    /// Frames reassembled from chunks must not contain chunks.
     fn take_frames(
         &mut self,
         link: (ConnId, Member),
@@ -164,7 +166,7 @@ impl Shard {
         frames.extend_from_slice(piece);
         let used = self.take_frames((conn, peer), &frames, true, wire)?;
         if used > 0 {
-            // The memory of a long frame is freed.
+            // Reallocate, to free the memory of a large frame.
             frames = frames[used..].to_vec();
         }
         let mut links = self.links.all.iter_mut();
@@ -179,7 +181,7 @@ impl Shard {
         bytes: &[u8],
         wire: &mut impl Wire,
     ) -> Option<()> {
-        // A node that the cluster does not know yet, or no longer.
+        // The node is not a cluster member yet, or not any more.
         let Some(known) = self.routes.peers().iter().find(|it| it.member == peer) else {
             return Some(());
         };
@@ -205,7 +207,7 @@ impl Shard {
         Some(())
     }
 
-    /// Sends the turn's parcels for other nodes.
+    /// Sends the turn's message batches to other nodes.
     pub(crate) fn post_abroad(&mut self, wire: &mut impl Wire) {
         let now_ms = self.moment.now_ms;
         // A single value must not fill a link.
@@ -245,7 +247,7 @@ impl Shard {
                 self.copies.are_sent(now_ms, link.peer, link.lane.groups());
             }
             if longest >= LONG_FRAME_BYTES {
-                // What the other node has already taken no longer counts.
+                // Bytes that the other node has already read no longer count.
                 let under_way = wire.unsent_bytes(link.conn).max(longest);
                 let takes_ms = (under_way / BYTES_PER_MS_MIN) as u64;
                 link.busy_until_ms = link.busy_until_ms.max(now_ms + takes_ms);
@@ -258,10 +260,10 @@ impl Shard {
         self.links.lanes_bytes = self.links.all.iter().map(|link| link.lane.len_bytes()).sum();
     }
 
-    /// Ends links whose other ends have been silent for too long.
+    /// Closes links on which nothing has been received for too long.
     pub(crate) fn check_links(&mut self, wire: &mut impl Wire) {
         let now_ms = self.moment.now_ms;
-        // While this shard was busy itself, it could not hear anybody.
+        // Time during which this shard itself was stalled does not count against its peers.
         let deaf_ms = now_ms.saturating_sub(self.links.checked_ms + 2 * LINK_BEAT_MS);
         self.links.checked_ms = now_ms;
         let mut alive = Vec::new();
@@ -276,8 +278,8 @@ impl Shard {
         alive.into_iter().for_each(|peer| self.copies_heard(peer));
     }
 
-    /// A link has ended. Requests that were sent over it may have been lost, and so may answers that
-    /// other shards expected.
+    /// Handles a closed link. Requests sent over it may have been lost, and so may replies that
+    /// other shards were expecting.
     pub(crate) fn unlinked(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(at) = self.links.all.iter().position(|link| link.conn == conn) else { return };
         let Link { peer, number, .. } = self.links.all.remove(at);
@@ -292,17 +294,17 @@ impl Shard {
         self.lost(&addresses, wire);
     }
 
-    /// Answers everything that waits for these shards with an error.
+    /// Fails everything that is waiting for these shards.
     pub(crate) fn lost(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
-        // The other node may not have noticed yet, so it still gets its answers. Requests must not arrive
-        // late, after their clients have been told that they are lost.
+        // The other node may not have noticed yet, so it still gets its replies. Requests are
+        // dropped: they must not arrive after their clients have received an error.
         for address in addresses.clone() {
             if let Some(parcel) = self.mail.outbox.get_mut(usize::from(address)) {
                 parcel.keep_answers();
             }
         }
-        // All links to the node end together. Otherwise it could answer a later request over one that only this end
-        // knows to be dead, and what is in pieces would arrive late, too.
+        // Close all links to the node together. Otherwise it could reply to a later request over a
+        // link that only this end knows to be dead, and chunked messages would arrive late too.
         let peer = self.routes.peer(addresses.start).map(|peer| peer.member);
         for link in self.links.all.iter().filter(|link| Some(link.peer) == peer) {
             wire.abort(link.conn);
@@ -317,7 +319,7 @@ impl Shard {
             let proto = session.proto;
             if session.replies.abandon(addresses, |writes| lost_answer(writes, proto)) {
                 match proto {
-                    // It could take the rest of an answer for the next one.
+                    // A memcached client could mistake the rest of a reply for the next one.
                     Proto::Memcached(_) => wire.abort(conn),
                     _ => settle(&mut session, wire),
                 }
@@ -332,8 +334,8 @@ impl Shard {
         peer.into_iter().for_each(|peer| self.register_waits_again(peer));
     }
 
-    /// Ends the transactions of own clients in which these shards take part, and releases what their
-    /// clients' transactions hold here.
+    /// Aborts local clients' transactions that involve these shards, and releases the locks that
+    /// their clients' transactions hold here.
     fn lose_transactions(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         for id in self.transactions.gathers.ids_with(addresses) {
             let Some(mut gather) = self.transactions.gathers.lend(id) else { continue };
@@ -349,7 +351,7 @@ impl Shard {
         self.transactions
             .holds
             .forget(|work| matches!(work, Work::Enter { from, .. } if addresses.contains(from)));
-        // What has begun and needs nothing more goes on to its end.
+        // A batch that has started and needs no further input runs to completion.
         let running = &mut self.transactions.running;
         running.retain(|it| !addresses.contains(&it.from()) || it.ends_alone());
         let ending: Vec<_> = running.iter().map(|running| running.transaction).collect();

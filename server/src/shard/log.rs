@@ -1,4 +1,4 @@
-//! What this shard gives to the log: its changes, and how far its copies are.
+//! What this shard writes to the append-only log: its changes and its replication positions.
 
 use velodrome_ring::replication::Member;
 
@@ -14,7 +14,7 @@ use crate::mail::parcel::TransactionId;
 use crate::shard::Shard;
 
 impl Shard {
-    /// CONFIG SET appendonly: logs changes from now on, or no longer.
+    /// CONFIG SET appendonly: enables or disables the append-only log.
     pub(crate) fn turn_log(&mut self, is_on: bool) {
         let Some(log) = self.facts.log.clone() else { return };
         if is_on == self.log.is_some() {
@@ -47,11 +47,11 @@ impl Shard {
         }
     }
 
-    /// Confirms to a primary what a copy here has, once that is durable.
+    /// Sends a replica's acknowledgement to its primary once the changes are durable.
     pub(crate) fn confirm_when_durable(&mut self, to: Member, mail: GroupMail) {
         let buffer = self.logged_buffers();
         match &self.log {
-            // If too many wait, the primary asks again.
+            // If too many are queued, drop it: the primary retransmits.
             Some(end) if end.log.durable(self.id) < buffer => {
                 let confirmations = &mut self.undurable.confirmations;
                 if confirmations.len() < CONFIRMATIONS_WAITING_MAX {
@@ -62,15 +62,16 @@ impl Shard {
         }
     }
 
-    /// A transaction ends here that has changed several shards: the log gets all of it at once.
+    /// Marks the end of a transaction that changed several shards, so that the append-only log
+    /// writes all its changes atomically.
     pub(crate) fn share_changes(&mut self, transaction: TransactionId, shards: u16) {
         if shards > 0 {
             self.undurable.shares.push(Share { transaction, shards });
         }
     }
 
-    /// Hands the turn's changes over to the log. While a transaction is amid its commands they wait for a
-    /// moment, so that its changes stay together.
+    /// Hands the turn's changes to the append-only log. While a transaction is in progress this is
+    /// briefly delayed, so that its changes stay together.
     pub(crate) fn log_changes(&mut self) {
         let bytes = self.engine.effects().logged.as_ref().map_or(0, Records::len);
         let (is_amid, now_ms) = (self.transactions.is_amid(), self.moment.now_ms);
@@ -89,20 +90,20 @@ impl Shard {
         }
     }
 
-    /// How many buffers hold everything that this shard has changed, the current one included.
+    /// The number of buffers that contain all of this shard's changes, including the current one.
     pub(crate) fn logged_buffers(&self) -> u64 {
         let has_more =
             self.engine.effects().logged.as_ref().is_some_and(|records| !records.is_empty());
         self.log.as_ref().map_or(0, |end| end.handed + u64::from(has_more))
     }
 
-    /// Returns whether the log has all changes.
+    /// Returns whether the append-only log has accepted all changes.
     pub(crate) fn hand_over(&mut self) -> bool {
         if self.engine.effects().replays {
             return true;
         }
         if self.copies.are_kept() && self.log.is_some() {
-            // The standings must include all changes that go into the same buffer.
+            // The replication positions must cover all changes that go into the same buffer.
             self.follow();
             self.log_standings();
         }
@@ -129,7 +130,7 @@ impl Shard {
         Noted { cluster: cluster.id as u64, standing }.push(group, records);
     }
 
-    /// Adds the standings that have changed to what the log gets.
+    /// Appends the replication positions that have changed to the pending records.
     pub(crate) fn log_standings(&mut self) {
         let Some(mut records) = self.engine.effects_mut().logged.take() else { return };
         while let Some(group) = self.copies.restated.take() {
@@ -138,9 +139,9 @@ impl Shard {
         self.engine.effects_mut().logged = Some(records);
     }
 
-    /// Adds all standings to a snapshot whose last items have been written.
+    /// Appends all replication positions to a snapshot whose last items have been written.
     pub(crate) fn save_standings(&self, records: &mut Vec<u8>) {
-        // Without a log after it, the items are not of one moment.
+        // Without an append-only log to replay after it, a snapshot is not point-in-time.
         let is_mixed = self.log.is_none();
         for group in self.copies.held() {
             self.push_standing(group, is_mixed, records);

@@ -1,4 +1,4 @@
-//! How shards help each other out with memory (see `memory_pool.rs`).
+//! How shards request memory from each other and donate it (see `memory_pool.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,74 +13,75 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::memory_pool::{MemoryPart, Unheld};
 
-/// A shard calls for this many steps at once, because it evicts items of its own until it gets them. What it
-/// does not need is spare.
+/// A shard requests this many steps at once, because it evicts its own items until they arrive. The
+/// surplus becomes spare.
 const CALLED_STEPS: u64 = 16;
 
-/// A sibling promises at most this many steps, so that several can help.
+/// A donor promises at most this many steps, so that several can contribute.
 const PROMISED_STEPS_MAX: u64 = 4;
 
-/// The margin beside busy collections is one part in this many of what they need, within bounds. It has to hold what one
-/// turn can write.
+/// The margin for busy collections is their size divided by this, within bounds. It must cover what
+/// one turn can write.
 const MARGIN_SHARE: u64 = 4;
 const MARGIN_BYTES_MIN: u64 = 2 << 20;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
 
-/// What a shard calls with for its margin: worth more than any item of a sibling, except a busy collection.
+/// The estimate that a shard requests its margin with. It outranks any item on another shard except
+/// a busy collection.
 const BUSY: Outlook = Outlook { idle_ms: 1, ..Outlook::BEST };
 
-/// What a shard wants from its siblings, and they from it.
+/// A shard's state as a requester and as a donor of memory.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryCalls {
     /// It had little free memory after the last turn.
     is_short: bool,
     call: Option<Call>,
-    /// It does not call before, because nobody had anything for it.
+    /// No new request before this time, because the last one got nothing.
     quiet_until_ms: u64,
-    /// The shard that calls, and what this one has promised it.
+    /// The requesting shard, and the bytes promised to it.
     promised: Option<(u16, u64)>,
-    /// What it would evict next, and when it has looked.
+    /// The value of what this shard would evict next, and when that was estimated.
     outlook: Option<Outlook>,
     looked_ms: u64,
     waiting: Option<Waiting>,
-    /// Until then, free memory is kept for a value that waits.
+    /// Until this time, free memory is reserved for a waiting write.
     keeps_until_ms: u64,
     /// The part of its limit that the shard keeps for busy collections and their margin.
     busy_limit_bytes: u64,
-    /// Since when it lacks some of the margin and has got no memory.
+    /// Since when the margin has been incomplete without any memory arriving.
     lacks_margin_since_ms: Option<u64>,
     /// Whether it is counted in `Pool::donors`.
     is_donor: bool,
 }
 
 impl MemoryCalls {
-    /// Whether a value waits for siblings.
+    /// Whether a write is waiting for memory from other shards.
     pub(crate) fn awaits_siblings(&self) -> bool {
         self.waiting.is_some()
     }
 }
 
-/// The call of a shard.
+/// A shard's outstanding request for memory.
 #[derive(Debug)]
 struct Call {
     bytes_left: u64,
     since_ms: u64,
-    /// A write waits, or is about to, so it does not matter whose items are worth more.
+    /// A write is waiting, or is about to, so donors give regardless of the value of their items.
     is_urgent: bool,
 }
 
-/// A value that waits because it is longer than the shard's part of the memory.
+/// A write that waits because its value is larger than the shard's quota.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     len: usize,
-    /// Since when the shard has got no more memory.
+    /// When the shard last received memory.
     since_ms: u64,
-    /// When it has tried last. Its client may be gone.
+    /// When the write was last retried. Its client may have disconnected.
     tried_ms: u64,
 }
 
 impl Shard {
-    /// Lets the shard have spare memory, and gives away what it does not need itself.
+    /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self) {
         let memory_bytes = self.facts.memory_bytes_max.load(Ordering::Relaxed);
         let even_bytes = memory_bytes / self.facts.shard_count() as u64;
@@ -89,8 +90,8 @@ impl Shard {
         self.spare_memory();
     }
 
-    /// Gives away memory that this shard does not need, and makes room for one that calls. Returns whether
-    /// that one may want more in the next turn.
+    /// Releases memory that this shard does not need, and frees some for a requesting shard.
+    /// Returns whether that shard may want more in the next turn.
     pub(crate) fn share_memory(&mut self, wire: &impl Wire) -> bool {
         if self.facts.shard_count() == 1 {
             return false;
@@ -98,7 +99,7 @@ impl Shard {
         let mut helps = false;
         let caller = self.engine.effects().memory.pool.caller();
         if caller != Some(self.id) && self.memory_calls.call.take().is_some() {
-            // Another shard calls now, because this one had got nothing for a while.
+            // Another shard has replaced this one's request, which had got nothing for a while.
             self.memory_calls.quiet_until_ms = self.moment.now_ms + TICK_MS;
         }
         match caller {
@@ -114,7 +115,7 @@ impl Shard {
         helps || self.flow.is_paused()
     }
 
-    /// Reports to the siblings whether this shard could free memory for their busy collections.
+    /// Publishes whether this shard could free memory for other shards' busy collections.
     fn count_as_donor(&mut self) {
         let memory = &self.engine.effects().memory;
         let kept_bytes = memory.least_bytes().max(self.memory_calls.busy_limit_bytes);
@@ -138,7 +139,8 @@ impl Shard {
         }
     }
 
-    /// Lowers this shard's limit by free memory. Returns false if the node's limit has changed.
+    /// Lowers this shard's limit by `bytes` of free memory. Returns false if the node's limit has
+    /// changed.
     #[cold]
     fn give_memory(&mut self, bytes: u64, to: impl Fn(&MemoryPart) -> &Unheld) -> bool {
         let before = *self.engine.limits();
@@ -149,8 +151,8 @@ impl Shard {
         let memory = &self.engine.effects().memory;
         let is_given = to(memory).add(memory.generation, bytes);
         if !is_given {
-            // This shard will hear of the new limit in a moment.
-            self.engine.set_limits(before).expect("these were its limits");
+            // This shard will receive the new limit shortly.
+            self.engine.set_limits(before).expect("the previous limits were valid");
         }
         is_given
     }
@@ -159,12 +161,12 @@ impl Shard {
         let mut limits = *self.engine.limits();
         limits.memory_bytes_max += bytes;
         if self.engine.set_limits(limits).is_err() {
-            // It has no addresses for more.
+            // The engine cannot address more memory.
             self.engine.effects().memory.give(bytes);
         }
     }
 
-    /// Calls for memory if this shard works and is short, and nothing is spare.
+    /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
     #[inline]
     pub(crate) fn call_if_short(&mut self) {
         let needed_bytes = self.engine.limit_for_busy(self.moment.now_ms);
@@ -176,7 +178,8 @@ impl Shard {
         }
     }
 
-    /// Calls for what is missing of the margin beside busy collections, and lets requests wait if that is much.
+    /// Requests the missing part of the margin for busy collections, and pauses requests if much is
+    /// missing.
     #[inline(never)]
     fn keep_margin(&mut self, needed_bytes: Option<u64>) {
         let can_call = self.facts.shard_count() > 1
@@ -186,7 +189,7 @@ impl Shard {
             |bytes: u64| (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
         let (needed_bytes, margin_bytes) =
             needed_bytes.filter(|_| can_call).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
-        // It keeps more than the margin, so that it calls less often.
+        // Keep more than the margin, so that requests are less frequent.
         self.memory_calls.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
         let (now_ms, memory) = (self.moment.now_ms, &self.engine.effects().memory);
         let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
@@ -219,24 +222,24 @@ impl Shard {
         if waits || has_spare {
             return;
         }
-        // Whoever cannot evict anything would have to refuse writes.
+        // A shard that cannot evict anything would have to reject writes.
         let outlook = self.outlook().unwrap_or(Outlook::BEST);
         self.call(CALLED_STEPS * step_bytes, outlook, false);
     }
 
-    /// Calls for memory, unless another shard does.
+    /// Requests memory, unless another shard is already requesting.
     fn call(&mut self, bytes: u64, outlook: Outlook, is_urgent: bool) {
         let (id, since_ms) = (self.id, self.moment.now_ms);
         if self.engine.effects().memory.pool.begin_call(id, bytes, outlook, since_ms) {
             self.memory_calls.call = Some(Call { bytes_left: bytes, since_ms, is_urgent });
-            // Siblings without clients sleep.
+            // Wake the other shards, which sleep if they have no clients.
             let siblings = (0..self.facts.shard_count() as u16).filter(|shard| *shard != id);
             siblings.for_each(|shard| self.send(shard, Note::MemoryWanted));
         }
     }
 
-    /// Takes what siblings have given to this shard. Its call ends when that is all, or when they give no
-    /// more.
+    /// Takes the memory granted to this shard. The request ends when it is satisfied or the grants
+    /// stop.
     fn take_given(&mut self) {
         let (now_ms, memory) = (self.moment.now_ms, &self.engine.effects().memory);
         let bytes = memory.pool.given.take(memory.generation, u64::MAX);
@@ -261,13 +264,13 @@ impl Shard {
         }
     }
 
-    /// Makes room for a shard that calls, if the items here are worth less than its own. Returns whether
-    /// they are, and it still wants some.
+    /// Frees memory for a requesting shard if the items here are less valuable than its own.
+    /// Returns whether they are and it still needs memory.
     #[cold]
     fn help(&mut self, caller: u16, wire: &impl Wire) -> bool {
         let memory = &self.engine.effects().memory;
         let (step_bytes, mut least_bytes) = (memory.step_bytes(), memory.least_bytes());
-        // Busy collections are evicted only for a write that would be refused otherwise.
+        // Busy collections are evicted only for a write that would otherwise be rejected.
         if memory.pool.outlook() != Outlook::BEST {
             least_bytes = least_bytes.max(self.memory_calls.busy_limit_bytes);
         }
@@ -298,15 +301,15 @@ impl Shard {
         true
     }
 
-    /// Whether this shard has a step of free memory, or would evict what is worth less than the caller's
-    /// items.
+    /// Whether this shard has a step of free memory, or would evict items less valuable than the
+    /// requester's.
     fn yields(&mut self, step_bytes: u64) -> bool {
         let callers = self.engine.effects().memory.pool.outlook();
         self.engine.free_for_others(step_bytes, self.moment.now_ms, 0) == step_bytes
             || self.outlook().is_some_and(|own| own.is_clearly_below(&callers))
     }
 
-    /// What this shard would evict next. It looks ten times a second at most.
+    /// The value of what this shard would evict next, recomputed at most ten times a second.
     fn outlook(&mut self) -> Option<Outlook> {
         let now_ms = self.moment.now_ms;
         if now_ms >= self.memory_calls.looked_ms + TICK_MS {
@@ -316,8 +319,8 @@ impl Shard {
         self.memory_calls.outlook
     }
 
-    /// Whether a value waits until siblings have made room for it, because it is longer than this shard's
-    /// part of the memory.
+    /// Whether a write must wait for other shards to free memory, because its value is larger than
+    /// this shard's quota.
     pub(crate) fn awaits_room(&mut self, value_len: usize) -> bool {
         let lacks_bytes = self.engine.lacks_for(value_len);
         if lacks_bytes == 0 || self.facts.shard_count() == 1 {
@@ -349,12 +352,12 @@ impl Shard {
         true
     }
 
-    /// Keeps free memory for a value that waits for more.
+    /// Reserves the free memory for a write that is waiting for more.
     pub(crate) fn keep_memory(&mut self) {
         self.memory_calls.keeps_until_ms = self.moment.now_ms + CALL_MS_MAX;
     }
 
-    /// Whether siblings could free so much, as far as their figures tell.
+    /// Whether the other shards could free this much, judging by their published metrics.
     fn siblings_have(&self, bytes: u64) -> bool {
         let (policy, least) = (self.engine.policy(), self.engine.effects().memory.least_bytes());
         let could_free = |it: Snapshot| {

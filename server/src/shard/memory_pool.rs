@@ -1,25 +1,27 @@
-//! The node's memory for data. It is one pool, though each shard accounts for a part of its own.
+//! The node's memory for data: one pool, of which each shard accounts for its own quota.
 //!
-//! Memory that a shard does not need is spare: any shard that runs short takes some at once, before it
-//! evicts or refuses anything. Shards give back what they no longer need.
+//! Memory that no shard needs is spare. A shard that runs low takes from it immediately, before
+//! evicting or rejecting anything. Shards return what they no longer need.
 //!
-//! When nothing is spare, a shard that is short calls for memory. Its siblings compare what they would
-//! evict next with what the caller would. Whoever has items that are clearly worth less evicts them for
-//! the caller. So the node evicts about what it would if all shards were one. For a value that is longer
-//! than its shard's part, all siblings make room. One shard calls at a time.
+//! When nothing is spare, a shard that is low requests memory. The other shards compare what they
+//! would evict next with what the requester would, and those whose items are clearly less valuable
+//! evict for it. The node therefore evicts roughly what a single shard with all the memory would.
+//! For a value larger than its shard's quota, all other shards free memory. Only one shard requests
+//! at a time.
 //!
-//! A busy collection, such as a queue, may outgrow its shard's part faster than siblings answer. So its shard keeps a
-//! margin of free or evictable memory beside it, for which all siblings evict. While much of the margin is missing and
-//! a sibling has something to give, the shard's requests wait.
+//! A busy collection, such as a queue, may outgrow its shard's quota faster than the others
+//! respond. Its shard therefore keeps a margin of free or evictable memory, for which all other
+//! shards evict. While much of the margin is missing and another shard has memory to give, the
+//! shard pauses its requests.
 //!
 //! ```text
-//!  shard that is short ── call: how much, and what it would evict ──► siblings
-//!           ▲                                                            │ evict
-//!           └───────────────────────── given ◄───────────────────────────┘
+//!  requester ── request: bytes, and its eviction estimate ──► other shards
+//!      ▲                                                           │ evict
+//!      └───────────────────────── granted ◄────────────────────────┘
 //! ```
 //!
-//! A shard gives only what it has freed. So the parts of all shards, what is spare and what was given never
-//! add up to more than the node's limit, and none of it is lost.
+//! A shard gives only what it has freed. The sum of all quotas, spare memory and granted memory
+//! therefore never exceeds the node's limit, and no memory is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -29,26 +31,27 @@ use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
 use crate::limits::CALL_MS_MAX;
 
-/// One part in this many of a shard's even share moves at a time. A shard keeps up to three of them free.
+/// Memory moves in steps of a shard's fair share divided by this. A shard keeps up to three steps
+/// free.
 const STEP_SHARE: u64 = 64;
 const STEP_BYTES_MIN: u64 = 256 << 10;
 const BYTES_BITS: u32 = 48;
 const BYTES_MASK: u64 = (1 << BYTES_BITS) - 1;
 
-/// Memory that no shard holds at the moment, and the shard that calls for some.
+/// Memory that is assigned to no shard, and the current request for memory.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    /// What any shard may take.
+    /// Available to any shard.
     pub(super) spare: Unheld,
-    /// What was given to the shard that calls.
+    /// Granted to the requester, which has yet to take it.
     pub(super) given: Unheld,
-    /// `caller + 1: 16 │ bytes that nobody has promised yet: 48`; 0 if nobody calls.
+    /// `requester + 1: 16 │ bytes not yet promised: 48`; 0 if there is no request.
     call: AtomicU64,
-    /// `worth: 16 │ idle_ms: 48`: what the caller would evict next.
+    /// `score: 16 │ idle_ms: 48`: what the requester would evict next.
     outlook: AtomicU64,
-    /// When the caller has called, or last got something.
+    /// When the request was made, or last received memory.
     pub(super) since_ms: AtomicU64,
-    /// How many shards could free memory for a sibling's busy collection.
+    /// How many shards could free memory for another shard's busy collection.
     pub(super) donors: AtomicU32,
 }
 
@@ -66,7 +69,7 @@ impl Unheld {
         Self::bytes_of(self.0.load(Ordering::Relaxed), generation).unwrap_or(0)
     }
 
-    /// Takes as much as there is, but at most `bytes_max`.
+    /// Takes up to `bytes_max`, and returns how much it took.
     pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
         let head = u64::from(generation) << BYTES_BITS;
         let rest = |word| {
@@ -83,7 +86,8 @@ impl Unheld {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// The first shard that knows of a new limit scales it. For the others it has another generation.
+    /// Rescales for a new limit. Only the first shard to see the limit does so, because that
+    /// advances the generation.
     pub(super) fn scale(&self, generation: u16, scale: &Scale) {
         let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
         let scaled = |word| Some(next | scale.under_way(Self::bytes_of(word, generation)?));
@@ -92,7 +96,7 @@ impl Unheld {
 }
 
 impl Pool {
-    /// The shard that calls.
+    /// The shard that is requesting memory.
     #[inline]
     pub(super) fn caller(&self) -> Option<u16> {
         Self::caller_of(self.call.load(Ordering::Acquire))
@@ -102,8 +106,8 @@ impl Pool {
         ((word >> BYTES_BITS) as u16).checked_sub(1)
     }
 
-    /// Calls for memory, unless another shard does. One that has got nothing for a while no longer counts, and neither
-    /// does one that could evict its own items if this one cannot.
+    /// Starts a request, unless another shard has one. That request is displaced if it has received
+    /// nothing for a while, or if its shard could evict its own items and this one cannot.
     pub(super) fn begin_call(&self, shard: u16, bytes: u64, outlook: Outlook, now_ms: u64) -> bool {
         let word = self.call.load(Ordering::Relaxed);
         let others = Self::caller_of(word).is_some_and(|caller| caller != shard);
@@ -127,13 +131,13 @@ impl Pool {
         let _ = self.call.fetch_update(Ordering::Relaxed, Ordering::Relaxed, ended);
     }
 
-    /// What the caller would evict next.
+    /// What the requester would evict next.
     pub(super) fn outlook(&self) -> Outlook {
         let word = self.outlook.load(Ordering::Relaxed);
         Outlook { worth: (word >> BYTES_BITS) as u16, idle_ms: word & BYTES_MASK }
     }
 
-    /// Promises at most `bytes_max` of what the caller wants. Returns how much that is.
+    /// Promises up to `bytes_max` of the outstanding request, and returns the amount promised.
     pub(super) fn promise(&self, caller: u16, bytes_max: u64) -> u64 {
         let wanted = |word| (Self::caller_of(word) == Some(caller)).then_some(word & BYTES_MASK);
         let rest = |word| Some(word - wanted(word).filter(|it| *it > 0)?.min(bytes_max));
@@ -142,11 +146,11 @@ impl Pool {
     }
 }
 
-/// How a change of the node's limit changes each part. Every shard keeps `least`.
+/// How a change of the node's limit scales each quota. Every shard keeps `min`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Scale {
     least: u64,
-    /// The old and the new limit, without the minimum of all shards.
+    /// The old and the new limit, less the minimums of all shards.
     pub(super) from: u64,
     pub(super) to: u64,
 }
@@ -157,7 +161,7 @@ impl Scale {
         Self { least, from: beyond(from), to: beyond(to) }
     }
 
-    /// Scales a part in transit.
+    /// Scales an amount that includes no minimum, such as quota in transit.
     pub(crate) fn under_way(&self, part: u64) -> u64 {
         let scaled = u128::from(part) * u128::from(self.to) / u128::from(self.from.max(1));
         scaled as u64
@@ -169,13 +173,13 @@ impl Scale {
     }
 }
 
-/// A shard's access to the pool.
+/// A shard's handle to the pool.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryPart {
     pub(super) pool: Arc<Pool>,
-    /// How often the node's limit had changed when the shard's quota was set.
+    /// How many times the node's limit had changed when the shard's quota was set.
     pub(crate) generation: u16,
-    /// What the shard would have if all had the same.
+    /// The node's limit divided evenly among the shards.
     pub(crate) even_bytes: u64,
 }
 
@@ -184,42 +188,43 @@ impl MemoryPart {
         Self { pool, generation: 0, even_bytes }
     }
 
-    /// The least that moves at a time.
+    /// The smallest amount that moves at a time.
     #[inline]
     pub(super) fn step_bytes(&self) -> u64 {
         (self.even_bytes / STEP_SHARE).max(STEP_BYTES_MIN)
     }
 
-    /// What no shard may give away.
+    /// The quota that a shard always keeps.
     pub(super) fn least_bytes(&self) -> u64 {
         MEMORY_BYTES_MIN.max(2 * self.step_bytes())
     }
 
-    /// What is spare.
+    /// The pool's spare memory.
     #[inline]
     pub(crate) fn spare_bytes(&self) -> u64 {
         self.pool.spare.bytes(self.generation)
     }
 
-    /// Takes what is wanted, or a step if that is more. Returns what there was of it.
+    /// Takes `wanted_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
+    /// available.
     pub(crate) fn take(&self, wanted_bytes: u64, most_bytes: u64) -> u64 {
         let wanted_bytes = wanted_bytes.max(self.step_bytes()).min(most_bytes);
         self.pool.spare.take(self.generation, wanted_bytes)
     }
 
-    /// Gives memory away. Returns false if the node's limit has changed.
+    /// Returns memory to the pool. Fails if the node's limit has changed.
     pub(crate) fn give(&self, given_bytes: u64) -> bool {
         self.pool.spare.add(self.generation, given_bytes)
     }
 
-    /// The node's limit has changed.
+    /// Applies a change of the node's limit.
     pub(crate) fn scale(&mut self, scale: &Scale, even_bytes: u64) {
         self.pool.spare.scale(self.generation, scale);
         self.pool.given.scale(self.generation, scale);
         (self.generation, self.even_bytes) = (self.generation.wrapping_add(1), even_bytes);
     }
 
-    /// All that no shard holds.
+    /// All memory that is assigned to no shard.
     #[cfg(test)]
     pub(crate) fn unheld_bytes(&self) -> u64 {
         self.spare_bytes() + self.pool.given.bytes(self.generation)
@@ -233,7 +238,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    pub(super) fn only_those_who_know_the_latest_limit_take_what_no_shard_holds() {
+    pub(super) fn only_current_generation_takes_unassigned_memory() {
         let pool = Arc::<Pool>::default();
         let [mut one, mut other] = [0; 2].map(|_| MemoryPart::new(Arc::clone(&pool), 64 * MIB));
         assert!(one.give(10 * MIB) && pool.given.add(0, 4 * MIB));
@@ -247,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    pub(super) fn one_shard_calls_at_a_time_and_gets_no_more_promises_than_it_wants() {
+    pub(super) fn one_request_at_a_time_and_promises_do_not_exceed_it() {
         let (pool, outlook) = (Pool::default(), Outlook { worth: 7, idle_ms: 9 });
         assert!(pool.begin_call(0, 10, outlook, 1000));
         assert!(!pool.begin_call(1, 10, outlook, 1000 + CALL_MS_MAX - 1));
         assert_eq!((pool.caller(), pool.outlook()), (Some(0), outlook));
         assert_eq!([pool.promise(1, 6), pool.promise(0, 6), pool.promise(0, 6)], [0, 6, 4]);
         assert_eq!((pool.promise(0, 6), pool.caller()), (0, Some(0)));
-        assert!(pool.begin_call(1, 10, outlook, 1000 + CALL_MS_MAX), "the other one sleeps");
+        assert!(pool.begin_call(1, 10, outlook, 1000 + CALL_MS_MAX), "the first has stalled");
         pool.end_call(0);
         assert_eq!(pool.caller(), Some(1));
         pool.end_call(1);

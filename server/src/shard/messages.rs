@@ -1,4 +1,4 @@
-//! Messages between clients: subscriptions, PUBLISH, and what happens to keys.
+//! Pub/sub on a shard: subscriptions, PUBLISH and keyspace notifications.
 
 use hashbrown::HashMap;
 use velodrome_protocol::command::Topic;
@@ -12,9 +12,9 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-const FULL: &str = "ERR clients have more subscriptions than client-memory-max has room for";
+const FULL: &str = "ERR too many subscriptions: unsubscribe, or raise client-memory-max";
 
-/// One shard's subscriptions, and the messages whose receivers it counts.
+/// One shard's subscriptions, and the PUBLISH commands whose receivers it is counting.
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     pub(crate) subscriptions: Subscriptions,
@@ -22,13 +22,13 @@ pub(crate) struct PubSub {
     next_count: u32,
 }
 
-/// How many clients have got a message so far, and who wants to know.
+/// How many clients have received a message so far, and where to send the total.
 #[derive(Debug)]
 struct Count {
     to: u16,
     ticket: Ticket,
     receivers: u32,
-    /// Shards that have not said how many they have.
+    /// Shards that have not reported their count yet.
     missing: usize,
 }
 
@@ -41,7 +41,7 @@ impl PubSub {
 }
 
 impl Shard {
-    /// SUBSCRIBE and its relatives, which have a reply for each name.
+    /// SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE, which reply once per name.
     pub(crate) fn subscribe(
         &mut self,
         session: &mut Session,
@@ -67,8 +67,8 @@ impl Shard {
         }
     }
 
-    /// UNSUBSCRIBE and its relatives. Without names the client leaves all; if there is none, that is
-    /// confirmed too.
+    /// UNSUBSCRIBE and its variants. Without names, removes all subscriptions of that kind, and
+    /// replies even if there are none.
     pub(crate) fn unsubscribe(
         &mut self,
         session: &mut Session,
@@ -94,7 +94,7 @@ impl Shard {
         }
     }
 
-    /// Ends all subscriptions of a client that disconnects or starts anew.
+    /// Removes all subscriptions of a client that disconnects or sends RESET.
     pub(crate) fn forget_subscriptions(&mut self, session: &mut Session) {
         let Some(mut topics) = session.topics.take() else { return };
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
@@ -105,7 +105,7 @@ impl Shard {
         self.facts.subscribers.sub(self.id, 1);
     }
 
-    /// PUBLISH and SPUBLISH. The answer to `ticket` is how many clients of this node get the message.
+    /// PUBLISH and SPUBLISH. The reply to `ticket` is the number of receivers on this node.
     pub(crate) fn send_message(&mut self, to: u16, ticket: Ticket, message: &Message) {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
@@ -117,18 +117,20 @@ impl Shard {
         self.pubsub.counts.insert(number, count);
     }
 
-    /// Sends a message to all own shards with subscribers and to all other nodes. Returns how many shards
-    /// will count their receivers.
+    /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
+    /// many shards will report their receivers.
     fn spread(&mut self, message: &Message, is_event: bool, count: Option<u32>) -> usize {
         self.send_to_other_nodes(&Message { is_foreign_event: is_event, ..message.clone() });
-        // Publishers wait when there is too much to deliver. Writes do not, so their events get lost.
+        // Publishers are delayed when too much is in transit. Writes are not, so their
+        // notifications are dropped.
         let is_lost = is_event && self.facts.crossing_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
         let shards = if is_lost { Vec::new() } else { self.subscribed_shards() };
         shards.iter().for_each(|shard| self.pass_on(*shard, message.clone(), count));
         shards.len()
     }
 
-    /// A message has arrived. `count` is its number where receivers are counted.
+    /// Handles a published message. `count` is the id under which its receivers are counted, if
+    /// they are.
     pub(crate) fn take_message(
         &mut self,
         from: u16,
@@ -149,7 +151,7 @@ impl Shard {
         }
     }
 
-    /// A shard has delivered a message to so many clients.
+    /// Adds one shard's number of receivers for a message.
     pub(crate) fn count_receivers(&mut self, number: u32, receivers: u32) {
         let Some(count) = self.pubsub.counts.get_mut(&number) else { return };
         count.receivers += receivers;
@@ -167,7 +169,7 @@ impl Shard {
         });
     }
 
-    /// The own shards with subscribers.
+    /// The local shards with subscribers.
     fn subscribed_shards(&self) -> Vec<u16> {
         let shards = self.routes.own().iter().copied();
         shards.filter(|shard| self.facts.subscribers.of(*shard) > 0).collect()
@@ -189,8 +191,8 @@ impl Shard {
         }
     }
 
-    /// Writes a message to this shard's subscribers; returns how many there are. Between two turns of a
-    /// session its output ends with a whole reply, so the message never comes within one.
+    /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
+    /// a session's output ends on a reply boundary, so the message never lands inside a reply.
     fn hand_out(&mut self, message: &Message, wire: &mut impl Wire) -> u32 {
         let Self { pubsub, sessions, flow, .. } = self;
         let mut receivers = 0;
@@ -205,7 +207,7 @@ impl Shard {
             flow.produced(out.len() - start);
             receivers += 1;
             if !session.replies.is_empty() {
-                // Output that is held back for a later reply would delay the message.
+                // Output that is corked for a later reply would delay the message.
                 wire.release(conn);
             }
             if wire.buffered_bytes(conn) > SUBSCRIBER_OUTPUT_BYTES_MAX {
@@ -216,8 +218,8 @@ impl Shard {
         receivers
     }
 
-    /// Tells subscribers of this turn's events, and of those that expiry and eviction caused since the
-    /// last one.
+    /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
+    /// the last turn.
     pub(crate) fn tell_events(&mut self) {
         let events = &mut self.engine.effects_mut().events;
         let (classes, noted) = (events.classes, std::mem::take(&mut events.noted));
@@ -234,7 +236,7 @@ impl Shard {
     }
 }
 
-/// The word for a topic, of those for a channel, a pattern and a shard channel.
+/// Selects the reply kind for a topic from those for a channel, a pattern and a shard channel.
 fn word(topic: Topic, words: [&'static str; 3]) -> &'static str {
     words[topic as usize]
 }

@@ -1,12 +1,13 @@
-//! One shard: its data, its clients' sessions, and its messages to other shards.
+//! One shard: its data, its client sessions, and its messages to other shards.
 //!
-//! It is the lowest room that knows all others. Each module joins one of them to the shard: `log` the log, `copies`, `links`
-//! and `detours` the cluster, `messages`, `tracking` and `monitors` what clients hear, `quota` and `memory_calls` the memory that
-//! shards share. How a request runs stands in `request/`.
+//! This is the lowest module that depends on all the others. Each submodule connects one of them to
+//! the shard: `aof` the append-only log; `replication`, `links` and `forwarding` the cluster;
+//! `pubsub`, `tracking` and `monitors` push messages; `quota` and `memory_requests` the memory that
+//! shards share. Request execution is in `request/`.
 //!
-//! The shard does no I/O. Bytes, parcels and the time come in as arguments, replies go to a
-//! [`Wire`], and parcels wait in the outbox. So a test can run a whole node in one thread from one
-//! seed. Every request gets exactly one reply, in the order of its connection's requests.
+//! The shard does no I/O. Bytes, message batches and the time come in as arguments, replies go to a
+//! [`Wire`], and outgoing batches wait in the outbox. A test can therefore run a whole node in one
+//! thread from one seed. Every request gets exactly one reply, in request order for its connection.
 
 pub(crate) mod client_memory;
 pub(crate) mod clients;
@@ -72,7 +73,7 @@ use crate::shard::scripts::Scripts;
 use crate::tracking::TrackingClients;
 use crate::transaction::Transactions;
 
-/// A shard's data. All consumers hear of its changes.
+/// A shard's storage engine, which reports every change to the [`Consumers`].
 pub(crate) type Engine = velodrome_engine::Engine<Consumers>;
 
 pub(crate) struct Shard {
@@ -87,18 +88,18 @@ pub(crate) struct Shard {
     pub(crate) restricted: bool,
     pub(crate) lists: BatchLists,
     pub(crate) scratch: Vec<u8>,
-    /// When a memcached client wants everything to be removed.
+    /// When a delayed memcached `flush_all` is due.
     pub(crate) flush_at_ms: Option<u64>,
-    /// The system's clock was set, so the deadlines on the disk are wrong.
+    /// The system clock was stepped, so the expiry times on disk are stale.
     pub(crate) must_save_anew: bool,
     /// A client sent SHUTDOWN.
     pub(crate) shutdown_wanted: Option<Shutdown>,
     pub(crate) flow: Flow,
-    /// How many turns have made room for the large value that waits.
+    /// How many turns have been spent freeing memory for the waiting large value.
     pub(crate) room_turns: u32,
-    /// The shard has worked for another one since the last tick.
+    /// This shard has done work for another shard since the last tick.
     pub(crate) served: bool,
-    /// The node's limits, of which this shard's quota is a part.
+    /// The node-wide limits from which this shard's quota is derived.
     pub(crate) whole: Whole,
     pub(crate) memory_calls: MemoryCalls,
     pub(crate) sessions: Sessions,
@@ -106,18 +107,19 @@ pub(crate) struct Shard {
     pub(crate) links: Links,
     pub(crate) detours: Detours,
     pub(crate) copies: Copies,
-    /// Answers that the log or copies have still to confirm.
+    /// Replies deferred until an fsync or until replicas acknowledge.
     pub(crate) held: HeldAnswers,
     pub(crate) log: Option<LogEnd>,
     pub(crate) undurable: Undurable,
-    /// What the disk allows in this turn.
+    /// Backpressure from the append-only log for this turn.
     pub(crate) pace: Pace,
     pub(crate) walk: Walk,
-    /// What this shard changes goes to other copies or to the log.
+    /// This shard's changes are replicated or written to the append-only log.
     pub(crate) is_followed: bool,
-    /// For the control thread, sent at the end of the turn.
+    /// Requests for the control thread, sent at the end of the turn.
     pub(crate) asks: Vec<Ask>,
-    /// What operators want of the cluster, of users, functions or scripts, with the place of the answer if somebody waits.
+    /// Administrative operations on the cluster, users, functions or scripts, each with a ticket if
+    /// a client is waiting for the reply.
     pub(crate) operations: Vec<(Option<Ticket>, Operation)>,
     pub(crate) transactions: Transactions,
     pub(crate) scripts: Scripts,
@@ -127,7 +129,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    /// Shard `id` of the node that `facts` describes.
+    /// Creates shard `id` of a node.
     pub(crate) fn new(
         id: u16,
         engine: Engine,
@@ -198,7 +200,7 @@ impl Shard {
             || !self.mail.outbox[usize::from(self.id)].is_empty()
     }
 
-    /// Starts a turn with the work that the previous one had no room for.
+    /// Starts a turn with the work that did not fit into the previous one.
     pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
         self.moment.now_ms = now_ms;
         self.follow_users(wire);
@@ -213,7 +215,7 @@ impl Shard {
         self.deliver_waiting(wire);
     }
 
-    /// Processes what this shard sent to itself: transactions, split commands and their answers.
+    /// Processes what this shard sent to itself: transactions, split commands and their replies.
     pub(crate) fn settle_own(&mut self, wire: &mut impl Wire) {
         self.hand_to_monitors(wire);
         if !self.engine.effects().events.is_empty() {
@@ -241,13 +243,14 @@ impl Shard {
         }
     }
 
-    /// Whether this shard serves the slot. A node alone always says yes: its shards agree.
+    /// Whether this shard serves the slot. Always true on a standalone node, whose shards never
+    /// disagree on routes.
     #[inline]
     pub(crate) fn serves(&self, slot: u16) -> bool {
         self.routes.cluster.is_none() || self.routes.core(slot) == self.id
     }
 
-    /// The cluster has changed.
+    /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
         self.links.older.retain(|node| cluster.nodes.contains_key(node));
         self.engine.effects_mut().has_older = !self.links.older.is_empty();
@@ -258,7 +261,7 @@ impl Shard {
         }
     }
 
-    /// Another thread has done what a client asked for.
+    /// Replies to a client whose operation another thread has completed.
     pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<Done, String>) {
         self.answer(self.id, ticket, Proto::Resp2, |out| match outcome {
             Ok(done) => done.write(out),
@@ -266,17 +269,18 @@ impl Shard {
         });
     }
 
-    /// Adopts new routes, and sends on what waited for them.
+    /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
         self.mail.reach(routes.end() - 1);
         let moves = |slot: &u16| self.routes.core(*slot) != routes.core(*slot);
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.routes.core(*slot) == self.id) {
-            // Changes of these slots will be made elsewhere, where nobody knows who has read them here.
+            // These slots will be written on another shard, which does not know who read them here.
             self.engine.effects_mut().readers.all_changed();
         }
         if !moving.is_empty() {
-            // What clients have sent may go on over the old shard, and must not be overtaken.
+            // Requests in flight may be forwarded via the old shard, and later ones must not
+            // overtake them.
             for session in self.sessions.places.iter_mut().flatten() {
                 if session.postponed == Postponed::None && !session.replies.is_empty() {
                     session.postponed = Postponed::Next;
@@ -289,7 +293,7 @@ impl Shard {
         self.retry_waits(true);
     }
 
-    /// Whether parcels still wait here. More are then left in the mailbox.
+    /// Whether received batches are still unprocessed. If so, further ones stay in the mailbox.
     pub(crate) fn has_undelivered(&self) -> bool {
         !self.mail.undelivered.is_empty()
     }
@@ -298,13 +302,13 @@ impl Shard {
     pub(crate) fn answered_all(&mut self, conn: ConnId) -> bool {
         self.session(conn).is_none_or(|session| {
             let runnable = session.in_backlog || session.stalled() && !session.closing;
-            // Whoever has gone gets no elements.
+            // A blocked client that has disconnected must not be given an element.
             session.blocked.is_some()
                 || session.replies.is_empty() && !session.scattering && !runnable
         })
     }
 
-    /// The parcel for another shard, if there is anything to send.
+    /// Takes the outgoing batch for another shard, unless it is empty.
     pub(crate) fn take_parcel(&mut self, to: u16) -> Option<Parcel> {
         let parcel = &mut self.mail.outbox[usize::from(to)];
         (!parcel.is_empty()).then(|| {

@@ -1,8 +1,8 @@
-//! MONITOR: clients that see every command.
+//! MONITOR: streams every command to the monitoring clients.
 //!
-//! While any client of the node monitors, each shard records what its own clients run, and sends it
-//! once a turn to the shards with monitors. The amount recorded, in transit or unread is bounded; a
-//! monitor that misses commands is told how many.
+//! While the node has a monitor, each shard records the commands of its own clients and sends them
+//! once per turn to the shards with monitors. The amount recorded, in transit or unread is bounded;
+//! a monitor that misses commands receives their number.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use crate::shard::Shard;
 /// Commands recorded for monitors and not sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Shown {
-    /// Some client of the node monitors.
+    /// The node has at least one monitor.
     pub(crate) wanted: bool,
     lines: String,
     /// Commands that did not fit.
@@ -46,7 +46,7 @@ impl Shard {
         }
     }
 
-    /// Records a command that has run, unless it is an administrator's.
+    /// Records a command that has run, unless it is an admin command.
     pub(crate) fn show(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
         self.show_as(session, session.db, spec, args);
     }
@@ -87,7 +87,7 @@ impl Shard {
         lines.push_str(" \"EXEC\"\r\n");
     }
 
-    /// Sends the recorded commands once all shards with monitors have room for them.
+    /// Sends the recorded commands once no shard with monitors has too many in transit.
     pub(crate) fn hand_to_monitors(&mut self, wire: &mut impl Wire) {
         if self.sessions.shown.is_empty() {
             return;
@@ -140,7 +140,7 @@ fn begin_line(lines: &mut String, wall_ms: u64, db: u8, client: &str) {
     let _ = write!(lines, "+{s}.{ms:03}000 [{db} {client}]");
 }
 
-/// Adds a line in the form of a command that says how many commands are missing, if any are.
+/// Appends a pseudo-command with the number of dropped commands, if there are any.
 fn tell_left_out(lines: &mut String, left_out: &mut usize, wall_ms: u64) {
     if *left_out > 0 {
         begin_line(lines, wall_ms, 0, "0.0.0.0:0");

@@ -1,12 +1,12 @@
 //! Quotas: each shard's part of the node's limits. `memory_pool.rs` moves memory between them.
 //!
-//! Room for items moves by notes. A shard that has none left asks the one with the most. If it would
-//! have to refuse writes otherwise, it asks earlier and for more.
+//! Item quota moves by messages. A shard that has used up its quota requests some from the shard
+//! with the most unused. If it would otherwise have to reject writes, it requests earlier and more.
 //!
-//! When the node's limits change, every shard scales its own quota, so a growing shard never takes what
-//! another still holds. All quotas and what no shard holds never add up to more than the node's
-//! limits. Only while a change is spreading to the shards may they add up to the higher of both limits.
-//! A limit below what the shards need leaves each its minimum.
+//! When the node's limits change, every shard scales its own quota, so a growing shard never takes
+//! what another still uses. All quotas plus the unassigned amount never exceed the node's limits,
+//! except while a change is propagating, when they may reach the higher of the two limits. A limit
+//! below what the shards need leaves each with its minimum.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use crate::shard::Shard;
 use crate::shard::facts::Facts;
 use crate::shard::memory_pool::Scale;
 
-/// The node's limits as this shard knows them, and the latest changes of the one for items.
+/// The node's limits as this shard knows them, and the latest changes to the item limit.
 #[derive(Debug)]
 pub(crate) struct Whole {
     memory_bytes: u64,
@@ -41,12 +41,12 @@ impl Whole {
         Self { memory_bytes, items, item_generation: 0, item_changes: VecDeque::new() }
     }
 
-    /// Whether a quota comes from a limit that this shard has not heard of yet.
+    /// Whether a quota derives from a limit that this shard has not seen yet.
     fn is_behind(&self, quota: Quota) -> bool {
         quota.generation.wrapping_sub(self.item_generation).cast_signed() > 0
     }
 
-    /// How many items a quota in transit is worth under the current limit.
+    /// Converts a quota in transit to a number of items under the current limit.
     fn worth(&self, quota: Quota) -> u64 {
         let behind = self.item_generation.wrapping_sub(quota.generation) as usize;
         if behind > self.item_changes.len() {
@@ -113,9 +113,9 @@ impl Shard {
         self.publish();
     }
 
-    /// Asks the shard with the most room for items for some of it. Usually that is an eighth of this
-    /// shard's quota when that is used up. If writes would be refused then, the shard asks earlier, for
-    /// half of the difference, so that all shards run short at the same time.
+    /// Requests item quota from the shard with the most unused. Normally it requests an eighth of
+    /// its own quota once that is used up. If the policy rejects writes, it requests earlier, for
+    /// half of the difference, so that all shards fill up at the same time.
     pub(crate) fn balance_quota(&mut self) {
         let Some(items_max) = self.engine.limits().items_max else { return };
         let ahead = self.engine.policy().refuses();
@@ -132,7 +132,7 @@ impl Shard {
         }
     }
 
-    /// The other shard with the most `room`, and how much it has.
+    /// The other shard with the most `free_items`, and how many it has.
     fn richest(&self, room: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
         let siblings = (0..self.facts.shard_count()).filter(|at| *at != usize::from(self.id));
         let rooms = siblings.map(|at| (at as u16, room(&self.facts.gauges[at].snapshot())));
@@ -149,12 +149,12 @@ impl Shard {
             let generation = self.whole.item_generation;
             self.send(from, Note::QuotaGiven(Quota { items, generation }));
         }
-        // The other shard may have looked at old figures.
+        // The requester may have acted on stale metrics.
         self.publish();
     }
 
-    /// Adds a quota that another shard gave. Returns it if it comes from a limit that this shard has not
-    /// heard of yet.
+    /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
+    /// shard has not seen yet.
     pub(crate) fn quota_given(&mut self, from: u16, given: Quota) {
         if self.whole.is_behind(given) {
             return self.send(from, Note::QuotaGiven(given));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_under_way_is_worth_its_part_of_the_new_limit() {
+    fn quota_in_transit_is_rescaled_to_the_new_limit() {
         let mut whole = Whole::new(64 * MIB, Some(402));
         let given = Quota { items: 40, generation: 0 };
         assert_eq!(whole.worth(given), 40);

@@ -1,16 +1,17 @@
-//! Memory of replicas: one never acknowledges what it has not stored, and its primaries stop before it is full.
+//! Memory of replicas. A replica never acknowledges what it has not stored, and its primaries back
+//! off before it is full.
 //!
 //! ```text
-//!   used │ 15/16 of the limit         │ the limit              │ the limit and the overdraft
+//!   used │ 15/16 of the limit         │ the limit              │ the limit plus the overdraft
 //!        ┴────────────────────────────┴────────────────────────┴───────────────────────────────►
-//!          primaries evict, or refuse   writes that were under   writes are declined, and the
-//!          writes with OOM              way are still stored     group resynchronises later
+//!          primaries evict, or reject   writes already in        writes are declined, and the
+//!          writes with OOM              flight are stored        group resynchronises later
 //! ```
 
-use velodrome_engine::{Change as What, Effect};
+use velodrome_engine::{Change as EngineChange, Effect};
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
-use velodrome_ring::replication::Message;
+use velodrome_ring::replication::Message as ReplicationMessage;
 
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_OVERDRAFT_BYTES_MIN,
@@ -19,12 +20,17 @@ use crate::mail::copies::Change;
 use crate::mail::parcel::Note;
 use crate::shard::Shard;
 
-/// A primary evicts this share of what a replica lacks for each report. More are under way, also to other primaries.
+/// For each report, a primary evicts the replica's shortfall divided by this. More reports are in
+/// flight, also to other primaries.
 const EVICTED_SHARE: u64 = 16;
 
 impl Shard {
     /// Whether this shard can store the changes of a primary's message.
-    pub(super) fn admits_replication(&mut self, group: u16, message: &Message<Change>) -> bool {
+    pub(super) fn admits_replication(
+        &mut self,
+        group: u16,
+        message: &ReplicationMessage<Change>,
+    ) -> bool {
         if !message.has_changes() {
             return true;
         }
@@ -39,7 +45,7 @@ impl Shard {
         let written: usize = effects().map(|effect| written_bytes(&effect)).sum();
         let (growth, overdraft) = match *message {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
-            Message::Range { after, until, .. } => {
+            ReplicationMessage::Range { after, until, .. } => {
                 let first = group * SLOTS_PER_GROUP as u16;
                 let slots = first..first + SLOTS_PER_GROUP as u16;
                 let replaced = self.engine.range_bytes(slots, after, until, written);
@@ -47,12 +53,12 @@ impl Shard {
             }
             _ => (written as u64, overdraft),
         };
-        // As in Redis, one write may pass the limit, however long it is.
+        // As in Redis, one write may exceed the limit, however large it is.
         let capacity = limit_bytes + self.engine.effects().memory.spare_bytes();
         let fits = growth <= overdraft.saturating_add_signed(headroom)
             || headroom >= 0 && growth <= capacity;
         let is_storable = |effect: Effect<'_>| match effect.change {
-            What::Written { key, .. } => self.engine.check(key.len(), 0).is_ok(),
+            EngineChange::Written { key, .. } => self.engine.check(key.len(), 0).is_ok(),
             _ => true,
         };
         let admits = fits && effects().all(is_storable);
@@ -66,7 +72,7 @@ impl Shard {
         admits
     }
 
-    /// Reports to the primary at `address` if memory runs short here.
+    /// Reports to the primary at `address` if this replica is low on memory.
     pub(super) fn report_shortage(&mut self, address: u16) {
         match self.lacking_bytes() {
             0 => self.end_shortage(),
@@ -95,7 +101,8 @@ impl Shard {
         lacking.max(self.engine.replica_excess_bytes())
     }
 
-    /// The replica at `from` lacks memory, or has enough again. Only the primary may evict for it.
+    /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
+    /// primary may evict for it.
     pub(crate) fn replica_is_short(&mut self, from: u16, lacking_bytes: u64) {
         let now_ms = self.moment.now_ms;
         self.copies.shortages.receive(from, lacking_bytes > 0, now_ms);
@@ -109,7 +116,8 @@ impl Shard {
         }
     }
 
-    /// Whether a write must be refused, because a replica of its group is short of memory and nothing can be evicted.
+    /// Whether a write must be rejected because a replica of its group is low on memory and nothing
+    /// can be evicted.
     #[inline]
     pub(crate) fn replicas_refuse(&mut self, spec: &Spec, group: u16) -> bool {
         self.copies.shortages.replicas(self.moment.now_ms).next().is_some()
@@ -119,7 +127,7 @@ impl Shard {
 
     #[cold]
     fn has_full_replica(&mut self, group: u16) -> bool {
-        // A transaction that has begun to write runs to its end.
+        // A transaction that has started writing runs to completion.
         let unfinished = self.transactions.part.and_then(|(it, _)| self.copies.held_back.of(it));
         let has_begun = unfinished.is_some_and(|it| !it.changes.is_empty());
         let evicts = !self.engine.policy().refuses() || self.engine.evictable_items() > 0;
@@ -131,11 +139,14 @@ impl Shard {
     }
 }
 
-/// About how many bytes an effect adds at most.
+/// An approximate upper bound on the bytes that an effect adds.
 fn written_bytes(effect: &Effect<'_>) -> usize {
     match effect.change {
-        What::Written { key, value, .. } => key.len() + value.len(),
-        What::Edited { edits, .. } => edits.len(),
-        What::Redated { .. } | What::Removed { .. } | What::Flushed | What::Swapped { .. } => 0,
+        EngineChange::Written { key, value, .. } => key.len() + value.len(),
+        EngineChange::Edited { edits, .. } => edits.len(),
+        EngineChange::Redated { .. }
+        | EngineChange::Removed { .. }
+        | EngineChange::Flushed
+        | EngineChange::Swapped { .. } => 0,
     }
 }

@@ -1,6 +1,6 @@
-//! The scripts that clients have sent, and the Lua that runs them.
+//! The script cache and each shard's Lua interpreter.
 //!
-//! The node keeps the texts, and each shard compiles those that it runs.
+//! The node stores the sources, and each shard compiles those that it runs.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -19,18 +19,18 @@ use crate::shard::facts::Facts;
 use crate::shard::functions::{self, Functions};
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const TOO_MANY: &str =
-    "ERR The node has too many or too long scripts: use SCRIPT FLUSH, and pass values as arguments";
+const TOO_MANY: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
-/// Runs that begin with all shards after one has needed them.
+/// After a script has needed other shards, this many runs start as multi-shard transactions.
 const RUNS_TOGETHER: u32 = 100;
 
-/// The texts that all shards know.
+/// Script sources, shared by all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Texts {
     known: Mutex<Known>,
     flushes: AtomicU64,
-    /// Flushes that have reached the scripts on the disk and on other nodes. Until all have, those are ignored.
+    /// Flushes that have also removed the scripts on disk and on other nodes. Those scripts are
+    /// ignored while a flush is pending.
     finished_flushes: AtomicU64,
 }
 
@@ -38,7 +38,8 @@ pub(crate) struct Texts {
 struct Known {
     texts: HashMap<String, Arc<[u8]>>,
     len_bytes: usize,
-    /// Those that came with EVAL, the oldest first. Clients must expect to send them again.
+    /// Scripts cached by EVAL, oldest first. They may be evicted, so clients must be ready to
+    /// resend them.
     evaluated: VecDeque<String>,
 }
 
@@ -47,23 +48,23 @@ impl Texts {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets all scripts, on every shard.
+    /// Removes all scripts, on every shard.
     pub(crate) fn flush(&self) {
         *self.known() = Known::default();
         self.flushes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Another thread has done its part of a flush.
+    /// Records that another thread has completed its part of a flush.
     pub(crate) fn finish_flush(&self) {
         self.finished_flushes.fetch_add(1, Ordering::Release);
     }
 
-    /// How many there are.
+    /// The number of cached scripts.
     pub(crate) fn count(&self) -> usize {
         self.known().texts.len()
     }
 
-    /// The text of a script that somebody has sent here, or that the node has kept.
+    /// The source of a script from this node's cache or from the persistent store.
     pub(crate) fn get(&self, sha1: &[u8], programs: &LatestPrograms) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
         let known = self.known().texts.get(&sha1).cloned();
@@ -75,7 +76,7 @@ impl Texts {
         programs.get().scripts.get(&sha1).map(|text| text[..].into())
     }
 
-    /// Adds the text of a script that came with EVAL.
+    /// Caches the source of a script sent with EVAL.
     fn evaluated(&self, sha1: &str, text: &[u8]) {
         let mut known = self.known();
         if known.texts.contains_key(sha1) {
@@ -90,7 +91,7 @@ impl Texts {
         }
     }
 
-    /// Adds the text of a script that stays until SCRIPT FLUSH.
+    /// Adds the source of a script that is kept until SCRIPT FLUSH.
     fn loaded(&self, sha1: &str, text: &[u8]) -> Result<(), String> {
         let mut known = self.known();
         if !known.texts.contains_key(sha1) {
@@ -113,13 +114,14 @@ impl Known {
     }
 }
 
-/// One shard's Lua.
+/// One shard's Lua interpreter and loaded functions.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     /// `None` until a client needs it, and while a script runs.
     pub(crate) machine: Option<Box<Machine>>,
     functions: Functions,
-    /// Scripts that have needed other shards, and how many more runs begin with these.
+    /// Scripts that have needed other shards, and how many more of their runs start as multi-shard
+    /// transactions.
     together: HashMap<Rc<str>, u32>,
     flushes: u64,
 }
@@ -129,13 +131,13 @@ impl Scripts {
         let flushes = texts.flushes.load(Ordering::Relaxed);
         if self.machine.is_none() {
             let mut machine = Machine::new(REDIS_VERSION)?;
-            // A simulation must repeat itself, so there only steps end a time slice.
+            // The simulation must be deterministic, so there only the step count ends a time slice.
             if !cfg!(test) {
                 machine.set_clock(|| Duration::from_nanos(clock::boot_ns()));
             }
             self.machine = Some(Box::new(machine));
         }
-        let machine = self.machine.as_mut().expect("it has just been made");
+        let machine = self.machine.as_mut().expect("created above");
         if flushes != self.flushes {
             self.flushes = flushes;
             machine.forget();
@@ -143,7 +145,8 @@ impl Scripts {
         Ok(machine)
     }
 
-    /// Whether a run of this script begins with other shards at once. Now and then it is tried without them.
+    /// Whether this script should start as a multi-shard transaction. It is periodically retried on
+    /// a single shard.
     pub(crate) fn begins_together(&mut self, sha1: &str) -> bool {
         let Some(runs) = self.together.get_mut(sha1) else { return false };
         *runs -= 1;
@@ -153,7 +156,7 @@ impl Scripts {
         true
     }
 
-    /// A run of this script has needed other shards.
+    /// Records that a run of this script needed other shards.
     pub(crate) fn has_needed_others(&mut self, sha1: &Rc<str>) {
         if self.together.len() >= EVALUATED_SCRIPTS_MAX {
             self.together.clear();
@@ -188,15 +191,15 @@ impl Scripts {
         found.ok_or_else(|| "ERR Function not found".to_owned())
     }
 
-    /// The libraries that the node has now.
+    /// The node's current function libraries.
     pub(crate) fn functions(&mut self, facts: &Facts) -> Result<&Functions, String> {
         self.machine(&facts.scripts)?;
-        let machine = self.machine.as_mut().expect("it is there now");
+        let machine = self.machine.as_mut().expect("created above");
         self.functions.follow(&facts.programs, machine);
         Ok(&self.functions)
     }
 
-    /// Loads libraries to see whether that is possible.
+    /// Checks that libraries load, without keeping them.
     pub(crate) fn try_libraries(
         &mut self,
         texts: &[&[u8]],
@@ -205,7 +208,7 @@ impl Scripts {
         functions::try_to_load(texts, self.machine(&facts.scripts)?)
     }
 
-    /// SCRIPT LOAD. Returns the script's name.
+    /// SCRIPT LOAD. Returns the script's SHA-1.
     pub(crate) fn load(&mut self, text: &[u8], texts: &Texts) -> Result<String, String> {
         let script = self.machine(texts)?.load(text)?;
         texts.loaded(&script.name, text)?;
@@ -218,7 +221,7 @@ mod tests {
     use crate::simulation::conversation::Conversation;
 
     #[test]
-    fn a_pattern_that_backtracks_for_ever_ends_after_a_minute() {
+    fn endlessly_backtracking_pattern_times_out_after_a_minute() {
         let mut conversation = Conversation::new();
         let endless = "EVAL \"return ('a'):rep(50):find(('a*'):rep(50) .. 'b')\" 0";
         conversation.check(&[(endless, ""), ("@ 61000", "")]);

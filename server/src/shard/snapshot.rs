@@ -1,5 +1,5 @@
-//! A shard's part of a snapshot: all its items, a few at a time. While it serves clients, it rests in between, but never
-//! so long that the log grows faster than the snapshot.
+//! A shard's part of a snapshot: all its items, written incrementally. While serving clients it
+//! pauses between steps, but never so long that the append-only log grows faster than the snapshot.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 
 impl Shard {
-    /// Writes items for a snapshot, if one is being made. Returns in how many milliseconds to go on.
+    /// Writes items if a snapshot is in progress. Returns the delay in milliseconds until the next
+    /// step.
     pub(crate) fn write_items(&mut self, wire: &impl Wire) -> Option<u64> {
         let mut in_ms = self.write_some_items(wire);
         for _ in 1..SNAPSHOT_STEPS_PER_TURN_MAX {
@@ -34,7 +35,7 @@ impl Shard {
             return None;
         }
         if self.engine.is_correcting() {
-            // Their deadlines would be wrong.
+            // Expiry times are still being corrected after a clock step.
             return Some(1);
         }
         let began_ns = wire.now_ns();

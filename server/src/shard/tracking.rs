@@ -1,10 +1,11 @@
-//! What this shard's clients have stored, and who must hear when it changes (see `tracking/`).
+//! CLIENT TRACKING on a shard: registers reads and prefixes, and delivers invalidations (see
+//! `tracking/`).
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Tracking as Wanted;
+use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::{Encoder, Proto};
 
 use crate::limits::{STALE_NOTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
@@ -20,7 +21,7 @@ impl Shard {
     pub(crate) fn track(
         &mut self,
         session: &mut Session,
-        wanted: &Wanted<'_>,
+        wanted: &TrackingOptions<'_>,
         out: &mut Encoder<'_>,
     ) {
         if wanted.redirect.is_some_and(|id| !self.facts.may_have_client(id)) {
@@ -33,7 +34,7 @@ impl Shard {
         if let Some(refused) = refuse(session.tracking.as_deref(), wanted) {
             return out.error(&refused);
         }
-        let Wanted { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *wanted;
+        let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *wanted;
         let before = session.tracking.take().map(|before| before.prefixes);
         let mut prefixes = before.unwrap_or_default();
         let mut added: Vec<Box<[u8]>> = wanted.prefixes().map(Box::from).collect();
@@ -86,14 +87,14 @@ impl Shard {
         }
     }
 
-    /// A client that has tracked keys has disconnected: no shard needs to remember what it has read.
+    /// Removes a disconnected tracking client from the tracking tables of all shards.
     pub(crate) fn forget_reader(&mut self, client: u64) {
         for shard in self.linked_shards() {
             self.send(shard, Note::Unread { client });
         }
     }
 
-    /// Tells all shards which prefixes this shard's clients listen to.
+    /// Sends all shards the BCAST prefixes of this shard's clients.
     fn send_prefixes(&mut self) {
         let mut prefixes: Vec<Arc<[u8]>> = self.tracking.prefixes.keys().cloned().collect();
         prefixes.sort_unstable();
@@ -108,18 +109,18 @@ impl Shard {
         (0..self.routes.end()).filter(is_linked).collect()
     }
 
-    /// The clients of a shard listen to these prefixes from now on.
+    /// Replaces the BCAST prefixes registered for a shard's clients.
     pub(crate) fn listen(&mut self, shard: u16, prefixes: Vec<Shared>) {
         let prefixes = prefixes.into_iter().map(|prefix| prefix.0).collect();
         let is_new = self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
         self.engine.effects_mut().listen();
-        // Siblings send the prefixes before anything that their clients read.
+        // Local shards send their prefixes before any read by their clients.
         if is_new && !self.routes.is_own(shard) {
             self.send_stale(shard, Stale::All);
         }
     }
 
-    /// Remembers that a client of another shard, or of this one, reads these keys.
+    /// Records that a client of this or another shard has read these keys.
     pub(crate) fn remember_reader<'a>(
         &mut self,
         reader: Reader,
@@ -135,7 +136,8 @@ impl Shard {
         self.engine.effects_mut().listen();
     }
 
-    /// A link to another node has ended, and with it perhaps notes in both directions.
+    /// Invalidates everything after a link has closed, since messages may have been lost in both
+    /// directions.
     pub(crate) fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         self.invalidate_all(wire);
         for shard in self.engine.effects().readers.known() {
@@ -145,14 +147,14 @@ impl Shard {
         }
     }
 
-    /// Other nodes may not know yet which prefixes this shard's clients listen to.
+    /// Resends this shard's BCAST prefixes, which other nodes may not have yet.
     pub(crate) fn repeat_prefixes(&mut self) {
         if !self.tracking.prefixes.is_empty() {
             self.send_prefixes();
         }
     }
 
-    /// Tells other shards what has changed, if their clients may have it.
+    /// Sends invalidations to the shards whose clients may have cached the changed keys.
     pub(crate) fn tell_readers(&mut self) {
         let (all, stale) = self.engine.effects_mut().readers.take_stale();
         for shard in all {
@@ -178,7 +180,7 @@ impl Shard {
         items.push_back(Item::Note(Box::new(Note::Stale(vec![stale]))));
     }
 
-    /// Tells this shard's clients what they must no longer use.
+    /// Delivers invalidations to this shard's clients.
     pub(crate) fn invalidate(&mut self, all: Vec<Stale>, wire: &mut impl Wire) {
         for stale in all {
             match stale {
@@ -202,7 +204,7 @@ impl Shard {
         }
     }
 
-    /// Lets all clients of this shard drop everything that they have stored.
+    /// Makes all tracking clients of this shard flush their caches.
     pub(crate) fn invalidate_all(&mut self, wire: &mut impl Wire) {
         let conns: Vec<ConnId> = self.tracking.conns.values().copied().collect();
         conns.into_iter().for_each(|conn| self.invalidate_at(conn, None, wire));
@@ -216,14 +218,13 @@ impl Shard {
             let shard = self.facts.shard_of_client(to);
             return self.send(shard, Note::Redirected { from, to, key: key.cloned() });
         }
-        // A client that speaks RESP2 must name another one, as in Redis.
+        // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto == Proto::Resp3 {
             write_invalidation(session, key, wire);
         }
     }
 
-    /// Writes an invalidation to the client that another one has named. In RESP2 that one must have subscribed
-    /// to something.
+    /// Writes an invalidation to a REDIRECT target. In RESP2 the target must have a subscription.
     pub(crate) fn redirected(
         &mut self,
         (from, to): (u64, u64),
@@ -237,7 +238,7 @@ impl Shard {
         }
     }
 
-    /// The client that should have heard of changes in place of `from` has gone.
+    /// Notifies client `from` that its REDIRECT target has disconnected.
     pub(crate) fn redirect_broken(&mut self, from: u64, to: u64, wire: &mut impl Wire) {
         let Some(conn) = self.tracking.conns.get(&from).copied() else { return };
         let Some(session) = self.session(conn) else { return };

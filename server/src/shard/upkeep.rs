@@ -1,8 +1,8 @@
-//! A shard's background work.
+//! A shard's background maintenance.
 //!
-//! Every turn does a little for the data: expiry, eviction and freeing memory. Ten times a second,
-//! while there are clients, a tick finds idle and stuck connections, balances quotas and publishes
-//! the shard's figures.
+//! Every turn does a little expiry, eviction and freeing of memory. Ten times a second, while there
+//! are clients, a tick finds idle and stuck connections, balances quotas and publishes the shard's
+//! metrics.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
@@ -23,22 +23,23 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-/// The wall clock and the node's own run alike, but cannot be read at the same instant. Smaller
-/// differences say nothing.
+/// Smaller differences between wall time and node time are noise: the clocks run at the same rate
+/// but cannot be read at the same instant.
 const WALL_STEP_MS_MIN: u64 = 10;
-/// If the wall clock was set by this much, everything on the disk gets new deadlines.
+/// A wall clock step of at least this much triggers a snapshot, to rewrite the expiry times on
+/// disk.
 const WALL_STEP_MS_SAVED: u64 = 1000;
 
 impl Shard {
     /// Expires, evicts, compacts and frees within a turn's budget. Returns whether there is more to
-    /// do now, and when the next deadline is.
+    /// do now, and when work is next due.
     pub(crate) fn maintain(&mut self, wire: &impl Wire) -> (bool, Option<u64>) {
         if self.flow.upkeep_waits() {
             return (true, None);
         }
         let now_ms = self.moment.now_ms;
         if self.pausing() {
-            // Nothing expires or is evicted while CLIENT PAUSE holds writes back.
+            // Nothing expires or is evicted during CLIENT PAUSE.
             return (false, Some(self.sessions.pause.until_ms));
         }
         let known = self.flow.upkeep_left();
@@ -61,14 +62,14 @@ impl Shard {
             self.must_save_anew = false;
             self.facts.snapshots.iter().for_each(|snapshots| snapshots.begin_anew());
         }
-        // While the data is being loaded, the limit is wider.
+        // While the data is loading, the limit is temporarily higher.
         let shares = !self.facts.is_loading() && self.share_memory(wire);
         (progress.more || shares, progress.next_due_ms)
     }
 
-    /// Makes room for a value about to be written, if it is large, within a turn's budget. If it
+    /// Frees memory for a large value that is about to be written, within a turn's budget. If it
     /// returns false, the write waits for the next turn. The number of such turns is limited,
-    /// because others may keep taking the room.
+    /// because other writes may keep taking the freed memory.
     #[inline]
     pub(crate) fn has_room(&mut self, value_len: usize) -> bool {
         value_len < HEAVY_VALUE_BYTES || self.make_room(value_len)
@@ -106,7 +107,7 @@ impl Shard {
         self.resume_held();
     }
 
-    /// Lets held commands try again.
+    /// Retries delayed commands.
     pub(crate) fn resume_held(&mut self) {
         let held: Vec<_> = self.sessions().filter(|s| s.held).map(|s| s.conn).collect();
         for conn in held {
@@ -117,10 +118,11 @@ impl Shard {
         }
     }
 
-    /// The system's wall clock is so far ahead of the node's own time.
+    /// Updates the offset of the wall clock from node time.
     pub(crate) fn wall_clock_is(&mut self, ahead_ms: i64) {
         let step_ms = ahead_ms.saturating_sub(self.moment.ahead_ms);
-        // All that is loaded gets deadlines by the clock of the node's start, and follows afterwards.
+        // Loading converts all expiry times with the offset at startup; they are corrected
+        // afterwards.
         if step_ms.unsigned_abs() < WALL_STEP_MS_MIN || self.facts.is_loading() {
             return;
         }
@@ -128,12 +130,12 @@ impl Shard {
         self.engine.effects_mut().ahead_ms = ahead_ms;
         self.engine.clock_was_set(step_ms);
         if step_ms.unsigned_abs() >= WALL_STEP_MS_SAVED {
-            tracing::info!(shard = self.id, ahead_ms, "the system's clock was set; lifetimes stay");
+            tracing::info!(shard = self.id, ahead_ms, "system clock stepped; TTLs are unchanged");
             self.must_save_anew = true;
         }
     }
 
-    /// Removes all items that memcached's clients see, now or later.
+    /// memcached `flush_all`: removes all items in database 0, now or later.
     pub(crate) fn flush_at(&mut self, at: Expiry) {
         let now_ms = self.moment.now_ms;
         self.flush_at_ms = Some(end_of(at, &self.moment).map_or(now_ms, NonZeroU64::get));
@@ -146,7 +148,7 @@ impl Shard {
         }
     }
 
-    /// Whether there are clients to check or figures to publish.
+    /// Whether there are clients to check or metrics to publish.
     pub(crate) fn wants_ticks(&self) -> bool {
         self.sessions.count > 0
             || self.served
@@ -158,8 +160,8 @@ impl Shard {
             || !self.is_published()
     }
 
-    /// Whether the others know how much this shard holds. A shard without clients still expires and
-    /// frees items, and siblings ask it for memory only if they know that it has some.
+    /// Whether the published memory usage is current. A shard without clients still expires and
+    /// frees items, and other shards request its memory only if they can see that it has some.
     fn is_published(&self) -> bool {
         let published = &self.facts.gauges[usize::from(self.id)];
         published.accounted_bytes.load(Ordering::Relaxed) == self.engine.accounted_bytes()
@@ -217,7 +219,8 @@ impl Shard {
         self.publish();
     }
 
-    /// Says, once for each, whose commands wait because the client does not read.
+    /// Warns, once per client, about clients whose commands are stalled because they do not read
+    /// their replies.
     fn tell_unread(&mut self, wire: &impl Wire) {
         let now_ms = self.moment.now_ms;
         let (mut clients, mut first) = (0, None);
@@ -238,13 +241,13 @@ impl Shard {
                 clients,
                 peer,
                 unread_bytes,
-                "clients do not read their replies, so their next commands wait: let them read while they \
-                 send, or raise client-memory-max"
+                "clients do not read their replies, so their next commands wait: read replies \
+                 while pipelining, or raise client-memory-max"
             );
         }
     }
 
-    /// Resumes clients that had to wait while buffers were short.
+    /// Resumes clients that were stalled while buffer memory was low.
     fn wake_unstalled(&mut self, wire: &impl Wire) {
         let stall_bytes = self.allowance(wire).unsent_bytes;
         let unstalled: Vec<ConnId> = self
@@ -256,10 +259,10 @@ impl Shard {
         unstalled.into_iter().for_each(|conn| self.sent(conn));
     }
 
-    /// Publishes this shard's figures for the rest of the node.
+    /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
         let figures = Snapshot {
-            // Those of the HTTP thread are no clients.
+            // The HTTP thread's connections do not count as clients.
             sessions: self.sessions().filter(|session| !session.profile.is_http).count() as u64,
             accepted: self.sessions.accepted,
             rejected: self.sessions.rejected,
@@ -310,7 +313,8 @@ fn overdue(
     let idle_ms = now_ms.saturating_sub(session.active_ms);
     let waits = session.scattering || session.paused || !session.replies.is_empty() || unsent > 0;
     let waits = waits || session.monitors || session.topics.is_some();
-    // One reply may be of any length, but the next is written only after most of it has been read.
+    // A single reply may be of any size, but the next is written only after most of it has been
+    // read.
     if wire.buffered_bytes(session.conn) > unread_bytes_max && slow_ms >= STUCK_MS_MIN {
         Some("unread output above its limit")
     } else if unsent > OUTPUT_SLOW_BYTES && slow_ms > OUTPUT_SLOW_MS_MAX {

@@ -1,4 +1,4 @@
-//! Who this shard's clients are, and what they were denied.
+//! Applies ACL users to this shard's sessions, and records denials.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,13 +17,13 @@ use crate::shard::Shard;
 static NODE: LazyLock<Arc<User>> = LazyLock::new(|| User::unlimited("http", None).into());
 
 impl Shard {
-    /// The user with whom a new connection begins, if it may begin without a password.
+    /// The initial user of a new connection, if it needs no password.
     pub(crate) fn first_user(&self, profile: &Profile) -> Option<Arc<User>> {
         let anybody = || self.access.users.anybody().cloned();
         if profile.is_http { Some(NODE.clone()) } else { anybody() }
     }
 
-    /// Records that a client was denied something.
+    /// Records a denial in the ACL log and the audit log.
     #[cold]
     pub(crate) fn deny(&mut self, session: &Session, denial: &Denial<'_>) {
         let now_ms = self.moment.now_ms;
@@ -39,8 +39,8 @@ impl Shard {
         denials.add(denial, self.facts.users.next_denial(), client, now_ms);
     }
 
-    /// ACL ACT: the HTTP thread asks for something in the name of a user. If there is none, what follows
-    /// is refused.
+    /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is
+    /// disabled, those commands are rejected.
     pub(crate) fn act_as(&self, session: &mut Session, name: &[u8], out: &mut Encoder<'_>) {
         if !session.profile.is_http {
             return out.error("ERR ACL ACT is for the HTTP server's own connections: use AUTH");
@@ -50,7 +50,8 @@ impl Shard {
         out.ok();
     }
 
-    /// Applies changes of users to all sessions but the one that is being served. Returns whether there were any.
+    /// Applies ACL changes to all sessions except the one being served. Returns whether there were
+    /// any.
     #[inline]
     pub(crate) fn follow_users(&mut self, wire: &mut impl Wire) -> bool {
         let have_changed = !self.facts.users.is_latest(&self.access.users);
@@ -77,9 +78,9 @@ impl Shard {
         }
     }
 
-    /// Gives a connection the present rights of its user. It ends if the user was deleted, or may no longer use a
-    /// channel that it has subscribed to. When the node joins a cluster, so does a connection whose password the
-    /// cluster does not know.
+    /// Gives a connection its user's current permissions. Closes it if the user was deleted or has
+    /// lost access to a subscribed channel, or if the node has just joined a cluster that does not
+    /// accept its password.
     pub(crate) fn renew(&mut self, session: &mut Session, have_joined: bool, wire: &mut impl Wire) {
         let Some(before) = &session.user else {
             return session.log_in(self.access.users.anybody().cloned());
@@ -98,7 +99,8 @@ impl Shard {
         }
     }
 
-    /// Closes a connection after the replies to what it has already run. It receives nothing new meanwhile.
+    /// Closes a connection after the replies to the commands that it has already run. It receives
+    /// no more push messages.
     fn expel(&mut self, session: &mut Session, wire: &mut impl Wire) {
         session.closing = true;
         self.forget_subscriptions(session);
@@ -111,7 +113,7 @@ impl Shard {
         settle(session, wire);
     }
 
-    /// Makes a blocking command fail that its user may no longer run. Returns whether that is so.
+    /// Fails a blocking command that its user may no longer run. Returns whether it did.
     fn deny_blocked(&mut self, session: &mut Session) -> bool {
         let Some(mut blocked) = session.blocked.take() else { return false };
         let args = blocked.args.all();

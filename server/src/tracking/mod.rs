@@ -1,33 +1,40 @@
-//! CLIENT TRACKING: clients that store what they read hear when it changes.
+//! Client-side caching (CLIENT TRACKING): clients receive an invalidation when a key that they read
+//! changes.
 //!
-//! The shard that answers a read remembers who has read the key ([`Readers`]). The next effect on that key
-//! removes the entry and sends a note to the reader's own shard, which writes the invalidation to the client.
+//! The shard that serves a read records the reader ([`Readers`]). The next effect on that key
+//! removes the entry and sends a message to the reader's shard, which writes the invalidation to
+//! the client.
 //!
 //! ```text
-//!   client's shard C                       key's shard S
-//!   GET k: reserves a place ──── request ─► remembers (k, client), reads the old value
-//!   fills the place ◄────────── old value ─
-//!                                           somebody writes k: forgets (k, client)
-//!   behind all places ◄───────────── stale ─
+//!   client's shard C                        key's shard S
+//!   GET k: reserves an entry ──── request ─► records (k, client), reads the old value
+//!   fills the entry ◄────────── old value ─
+//!                                            k is written: removes (k, client)
+//!   after all entries ◄────── invalidation ─
 //! ```
 //!
-//! **No client keeps a stale value.** It would if it got the old value after the invalidation. The two may
-//! take different ways: the old value may wait for copies, for other shards, for earlier replies, or arrive
-//! over another link. But its place in the client's replies was reserved before S read it, and so before the
-//! write. C therefore puts an invalidation behind every place that is reserved when it arrives, whether its
-//! reply is there or not. An invalidation may so hit a newer value, which only costs another read.
+//! **No client keeps a stale value.** It would if it received the old value after the invalidation.
+//! The two may take different paths: the old value may wait for replicas, other shards or earlier
+//! replies, or arrive over another link. But its entry in the client's reply queue was reserved
+//! before S read it, and so before the write. C therefore queues an invalidation behind every entry
+//! that is reserved when it arrives, filled or not. An invalidation may thus hit a newer value,
+//! which only costs another read.
 //!
-//! S can fail to tell C. Then C's clients drop all that they have, by an invalidation without a key:
+//! When S cannot notify C reliably, C's clients get an invalidation without a key, which flushes
+//! their caches:
 //!
-//! - S no longer serves some slot, or its keys were flushed or swapped: S tells everybody to drop all.
-//! - A link between the nodes has ended, and notes may be lost: C drops all at once, because S may be dead, and S
-//!   tells C to drop all as soon as there is a link again, because S may have noticed later.
-//! - A read went on from S to another shard, which does not know the client: S tells C to drop all behind the
-//!   reply.
-//! - Too many notes wait for C: one that says "all" replaces them.
+//! - S no longer serves some slot, or its keys were flushed or swapped: S sends a flush to all
+//!   readers.
+//! - A link between the nodes has closed, and messages may be lost: C flushes at once, because S
+//!   may be dead, and S sends C a flush as soon as the link is back, because S may have noticed
+//!   later.
+//! - S forwarded a read to another shard, which does not know the client: S sends C a flush after
+//!   the reply.
+//! - Too many invalidations are queued for C: one flush replaces them.
 //!
-//! With BCAST, C sends the prefixes of its clients to all shards, which then tell C of every change of such a
-//! key. A shard that did not know C before may have missed changes, so it tells C to drop all.
+//! With BCAST, C sends its clients' prefixes to all shards, which then notify C of every change to
+//! a matching key. A shard that did not know C before may have missed changes, so it sends C a
+//! flush.
 
 mod readers;
 pub(crate) mod waiting;
@@ -37,21 +44,21 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::Tracking as Wanted;
+use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::Encoder;
 
 use crate::limits::{PREFIX_LEN_BYTES_MAX, PREFIXES_MAX};
 
 pub(crate) use readers::{Reader, Readers, ReadersMax};
 
-/// What a client has asked for by CLIENT TRACKING ON.
+/// A client's CLIENT TRACKING ON options.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
-    /// The client that hears of changes in place of this one.
+    /// REDIRECT: the client that receives the invalidations instead.
     pub(crate) redirect: Option<u64>,
-    /// That client has gone.
+    /// The REDIRECT target has disconnected.
     pub(crate) is_broken: bool,
-    /// BCAST, and the prefixes of the keys that it is about.
+    /// BCAST mode, and its key prefixes.
     pub(crate) broadcast: bool,
     pub(crate) prefixes: Vec<Box<[u8]>>,
     pub(crate) opt_in: bool,
@@ -62,18 +69,18 @@ pub(crate) struct Tracking {
 }
 
 impl Tracking {
-    /// Whether the next read is remembered.
+    /// Whether the next read is tracked.
     pub(crate) fn tracks_reads(&self) -> bool {
         !self.broadcast && if self.opt_in { self.caching } else { !self.caching }
     }
 
-    /// Whether the client hears of this key without having read it.
+    /// Whether the key matches one of the client's BCAST prefixes.
     pub(crate) fn listens_to(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 }
 
-/// Tells a shard what its clients must no longer use.
+/// An invalidation for a shard's clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Stale {
     /// Everything.
@@ -84,8 +91,8 @@ pub(crate) enum Stale {
         #[serde(with = "velodrome_data::shared")]
         key: Arc<[u8]>,
     },
-    /// A key with a prefix that some client listens to. `by` is the client that has changed it, if that one
-    /// does not want to hear of it.
+    /// A key that matches a BCAST prefix. `by` is the client that changed it, if that client set
+    /// NOLOOP.
     Prefixed {
         by: u64,
         #[serde(with = "velodrome_data::shared")]
@@ -96,11 +103,11 @@ pub(crate) enum Stale {
 /// The clients of one shard that track keys.
 #[derive(Debug, Default)]
 pub(crate) struct TrackingClients {
-    /// Their connections, by their ids.
+    /// Their connections, by client id.
     pub(crate) conns: HashMap<u64, ConnId>,
-    /// Those of them that listen to prefixes.
+    /// Those in BCAST mode.
     pub(crate) listeners: HashMap<u64, ConnId>,
-    /// How many clients listen to each prefix.
+    /// How many clients have registered each prefix.
     pub(crate) prefixes: HashMap<Arc<[u8]>, usize>,
 }
 
@@ -121,9 +128,9 @@ const NOT_OPT_IN: &str =
 const NOT_OPT_OUT: &str =
     "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.";
 
-/// Why these options are impossible, in the order in which Redis checks them.
-pub(crate) fn refuse(before: Option<&Tracking>, wanted: &Wanted<'_>) -> Option<String> {
-    let Wanted { broadcast, opt_in, opt_out, .. } = *wanted;
+/// The error for invalid options, if any. The checks are in the same order as in Redis.
+pub(crate) fn refuse(before: Option<&Tracking>, wanted: &TrackingOptions<'_>) -> Option<String> {
+    let TrackingOptions { broadcast, opt_in, opt_out, .. } = *wanted;
     if !broadcast && wanted.prefixes().next().is_some() {
         return Some("ERR PREFIX option requires BCAST mode to be enabled".into());
     }
@@ -209,6 +216,6 @@ pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
     prefixes.iter().for_each(|prefix| out.bulk(prefix));
 }
 
-/// Bytes that several owners share, in a list.
+/// Reference-counted bytes that can be serialised inside a collection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Shared(#[serde(with = "velodrome_data::shared")] pub(crate) Arc<[u8]>);

@@ -1,7 +1,7 @@
 //! Which clients have read which keys of a shard.
 //!
-//! The table is a consumer of effects. A change takes a key out and tells its readers. A client that reads
-//! the key again comes back in.
+//! The table consumes effects. A change removes the key and invalidates it for its readers. A
+//! client that reads the key again is added again.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::tracking::Stale;
 /// Approximate memory of a key with one reader, without the key's bytes.
 const KEY_BYTES: usize = 160;
 
-/// A client, as the shard knows it that has the key.
+/// Identifies a client to the shard that owns a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reader {
     /// The address of the client's shard.
@@ -23,7 +23,7 @@ pub(crate) struct Reader {
     pub(crate) client: u64,
 }
 
-/// How much the table may hold.
+/// The size limits of the table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadersMax {
     pub(crate) keys: usize,
@@ -34,39 +34,39 @@ type Keys = IndexMap<Arc<[u8]>, Vec<Reader>, DefaultHashBuilder>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Readers {
-    /// The readers of each key, in whatever database.
+    /// The readers of each key, regardless of database.
     keys: Keys,
     bytes: usize,
-    /// Where the next key is that is evicted from a full table.
+    /// The index of the next key to evict from a full table.
     victim: usize,
-    /// The prefixes that clients of each shard listen to.
+    /// The BCAST prefixes of each shard's clients.
     prefixes: HashMap<u16, Vec<Arc<[u8]>>>,
     /// The shards whose clients have ever read something.
     shards: HashSet<u16>,
-    /// Who runs the current command, if that client does not want to hear of what it changes.
+    /// The client running the current command, if it set NOLOOP.
     by: Option<Reader>,
-    /// Changes that have not been told yet, each with the shard that must know.
+    /// Unsent invalidations, each with its destination shard.
     stale: Vec<(u16, Stale)>,
     /// Everything has changed.
     all_stale: bool,
-    /// Disconnected clients, which are removed from their keys. The first `sweep` keys have not been searched
-    /// for them.
+    /// Disconnected clients that are being removed from their keys. The first `sweep` keys have not
+    /// been scanned yet.
     gone: HashSet<Reader>,
     sweep: usize,
-    /// Clients that have disconnected since that search began.
+    /// Clients that have disconnected since that scan began.
     gone_since: HashSet<Reader>,
     /// Tables that are freed in steps.
     retired: Vec<Keys>,
 }
 
 impl Readers {
-    /// Whether nobody needs to hear of changes.
+    /// Whether no key or prefix is tracked.
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
         self.keys.is_empty() && self.prefixes.is_empty()
     }
 
-    /// Whether there is something to tell.
+    /// Whether there are invalidations to send.
     pub(crate) fn has_stale(&self) -> bool {
         self.all_stale || !self.stale.is_empty()
     }
@@ -81,12 +81,12 @@ impl Readers {
         self.keys.len()
     }
 
-    /// Names the client whose command runs now, if it does not want to hear of what it changes.
+    /// Sets the client running the current command, if it set NOLOOP.
     pub(crate) fn set_writer(&mut self, by: Option<Reader>) {
         self.by = by;
     }
 
-    /// A client reads a key. If the table is full, another key is evicted, and its readers must drop it.
+    /// Records a read. If the table is full, another key is evicted and invalidated.
     pub(crate) fn read(&mut self, key: &[u8], reader: Reader, max: ReadersMax) {
         self.shards.insert(reader.shard);
         match self.keys.get_mut(key) {
@@ -107,7 +107,7 @@ impl Readers {
         }
     }
 
-    /// Takes a changed key out and tells its readers.
+    /// Removes a changed key and queues its invalidations.
     pub(crate) fn changed(&mut self, effect: &Effect<'_>) {
         let (key, by) = match effect.change {
             Change::Written { key, .. }
@@ -127,7 +127,7 @@ impl Readers {
         }
     }
 
-    /// Tells the readers of a key that has left the table.
+    /// Queues invalidations for a key that has been removed from the table.
     fn tell(&mut self, key: &Arc<[u8]>, readers: Vec<Reader>, by: Option<Reader>) {
         self.bytes -= KEY_BYTES + key.len() + (readers.len() - 1) * size_of::<Reader>();
         for reader in readers.into_iter().filter(|reader| by != Some(*reader)) {
@@ -136,7 +136,8 @@ impl Readers {
         }
     }
 
-    /// Any key may have changed, or may change elsewhere from now on.
+    /// Invalidates everything: any key may have changed, or may change on another shard from now
+    /// on.
     pub(crate) fn all_changed(&mut self) {
         self.all_stale |= !self.is_idle();
         if !self.keys.is_empty() {
@@ -145,20 +146,19 @@ impl Readers {
         self.bytes = 0;
     }
 
-    /// The shards whose clients must drop everything, and what else must be told.
+    /// Takes the shards whose clients must flush their caches, and the individual invalidations.
     pub(crate) fn take_stale(&mut self) -> (Vec<u16>, Vec<(u16, Stale)>) {
         let all = if std::mem::take(&mut self.all_stale) { self.known() } else { Vec::new() };
         (all, std::mem::take(&mut self.stale))
     }
 
-    /// The shards whose clients may have something from here.
+    /// The shards whose clients may have cached keys of this shard.
     pub(crate) fn known(&self) -> Vec<u16> {
         let listen = self.prefixes.keys().filter(|shard| !self.shards.contains(*shard));
         self.shards.iter().chain(listen).copied().collect()
     }
 
-    /// The clients of a shard listen to these prefixes from now on. Returns whether they did not listen to any
-    /// before.
+    /// Replaces the BCAST prefixes of a shard's clients. Returns whether these are its first.
     pub(crate) fn set_prefixes(&mut self, shard: u16, prefixes: Vec<Arc<[u8]>>) -> bool {
         if prefixes.is_empty() {
             self.prefixes.remove(&shard);
@@ -167,14 +167,14 @@ impl Readers {
         self.prefixes.insert(shard, prefixes).is_none()
     }
 
-    /// A client has disconnected.
+    /// Schedules the removal of a disconnected client.
     pub(crate) fn forget(&mut self, reader: Reader) {
         if self.shards.contains(&reader.shard) {
             self.gone_since.insert(reader);
         }
     }
 
-    /// Whether [`Readers::tidy`] has something to do.
+    /// Whether [`Readers::cleanup_step`] has work to do.
     pub(crate) fn is_untidy(&self) -> bool {
         !self.gone.is_empty() || !self.gone_since.is_empty() || !self.retired.is_empty()
     }
@@ -185,7 +185,7 @@ impl Readers {
             self.gone = std::mem::take(&mut self.gone_since);
             self.sweep = self.keys.len();
         }
-        // Backwards, because the last key takes the place of one that is removed.
+        // Backwards, because a removal moves the last key into the gap.
         self.sweep = self.sweep.min(self.keys.len());
         let end = self.sweep.saturating_sub(READERS_SWEPT_PER_TICK);
         while self.sweep > end {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_tells_the_readers_of_what_it_forgets() {
+    fn full_table_invalidates_evicted_keys() {
         let mut readers = Readers::default();
         (0..150u8).for_each(|key| readers.read(&[key], reader(key.into()), MAX));
         assert_eq!((readers.len(), told(&mut readers).len()), (100, 50));

@@ -1,8 +1,8 @@
-//! Clients that wait for elements: BLPOP, BZPOPMIN and their relatives.
+//! Clients blocked on keys by BLPOP, BZPOPMIN and similar commands.
 //!
-//! The shard that has a key knows who waits for it. When the key gets elements, as many clients are called, first those
-//! who have waited longest, and their own shards try the commands again. Whoever was called gives notice when it is done,
-//! so that the next one is called if anything is left.
+//! The shard that owns a key stores its waiters. When the key gets elements, as many waiters are
+//! woken, longest-waiting first, and their own shards retry the commands. A woken client reports
+//! when it is done, so that the next one is woken if any elements remain.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use velodrome_net::ConnId;
 
 use super::Shared;
 
-/// What a client waits for on one shard.
+/// The keys of one shard that a client blocks on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Wanted {
     pub(crate) conn: ConnId,
@@ -25,7 +25,7 @@ pub(crate) struct Wanted {
     pub(crate) keys: Vec<(Shared, Wish)>,
 }
 
-/// Somebody who waits for a key.
+/// A client blocked on a key.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     pub(crate) shard: u16,
@@ -36,32 +36,34 @@ pub(crate) struct Waiter {
     is_called: bool,
 }
 
-/// A blocked client: the address of its shard, and its id, which clients of other nodes may have as well.
+/// Identifies a blocked client by its shard's address and its id, which is unique only within its
+/// node.
 pub(crate) type WaiterId = (u16, u64);
 
 /// A key with its database.
 type Place = (u8, Box<[u8]>);
 
-/// Who waits for the keys of one shard.
+/// The clients blocked on one shard's keys.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    /// Those who have waited longest first.
+    /// The waiters of each key, longest-waiting first.
     keys: HashMap<Place, Vec<Waiter>>,
-    /// For which keys each client waits.
+    /// The keys that each client is blocked on.
     clients: HashMap<WaiterId, Vec<Place>>,
-    /// Clients who have just begun to wait.
+    /// Clients that have just blocked.
     fresh: Vec<WaiterId>,
-    /// Keys that may have something for those who wait, in the order in which they got it.
+    /// Keys that may be ready, in the order in which they changed.
     touched: IndexSet<Place>,
     /// Any key may have changed.
     is_all_touched: bool,
 }
 
-/// A reason to look whether somebody is to be called.
+/// A key whose waiters may need waking.
 #[derive(Debug)]
 pub(crate) struct Look {
     pub(crate) place: Place,
-    /// A client who has just begun to wait. Others who read the same stream have been looked at before.
+    /// Limits the check to a client that has just blocked. Other readers of the same stream have
+    /// already been checked.
     only: Option<WaiterId>,
 }
 
@@ -74,7 +76,7 @@ impl Waiting {
         !self.touched.is_empty() || !self.fresh.is_empty() || self.is_all_touched
     }
 
-    /// The keys for which somebody may have to be called.
+    /// Takes the pending checks.
     pub(crate) fn take_looks(&mut self) -> Vec<Look> {
         let mut looks = Vec::new();
         for client in std::mem::take(&mut self.fresh) {
@@ -82,7 +84,7 @@ impl Waiting {
             looks.extend(places.map(|place| Look { place, only: Some(client) }));
         }
         if std::mem::take(&mut self.is_all_touched) {
-            // In order, so that a simulation repeats itself.
+            // Sorted, to keep the simulation deterministic.
             self.touched.extend(self.keys.keys().cloned().collect::<BTreeSet<_>>());
         }
         let touched = std::mem::take(&mut self.touched).into_iter();
@@ -90,7 +92,8 @@ impl Waiting {
         looks
     }
 
-    /// Notes for what a client of `shard` waits, and nothing else. Something may have come before.
+    /// Registers a blocked client of `shard`, replacing any earlier registration. It is checked at
+    /// once, since elements may have arrived in the meantime.
     pub(crate) fn add(&mut self, shard: u16, wanted: &Wanted) {
         self.forget((shard, wanted.client));
         let Wanted { conn, client, since_ms, db, .. } = *wanted;
@@ -106,7 +109,8 @@ impl Waiting {
         }
     }
 
-    /// Forgets a client. What it was called for may be there still.
+    /// Removes a client. Its keys are checked again, because the element that it was woken for may
+    /// still be there.
     pub(crate) fn forget(&mut self, client: WaiterId) {
         for place in self.clients.remove(&client).unwrap_or_default() {
             if let Some(waiters) = self.keys.get_mut(&place) {
@@ -120,14 +124,14 @@ impl Waiting {
         }
     }
 
-    /// Forgets all clients of these shards.
+    /// Removes all clients of these shards.
     pub(crate) fn forget_shards(&mut self, shards: &Range<u16>) {
         let lost = self.clients.keys().filter(|(shard, _)| shards.contains(shard));
-        // In order, so that a simulation repeats itself.
+        // Sorted, to keep the simulation deterministic.
         lost.copied().collect::<BTreeSet<_>>().into_iter().for_each(|client| self.forget(client));
     }
 
-    /// A key has changed, or is gone.
+    /// Records that a key was changed or removed.
     pub(crate) fn changed(&mut self, db: u8, key: &[u8]) {
         let place = (db, key.into());
         if self.keys.contains_key(&place) {
@@ -135,13 +139,14 @@ impl Waiting {
         }
     }
 
-    /// Keys were flushed, or databases swapped.
+    /// Records that keys were flushed or databases swapped.
     pub(crate) fn all_changed(&mut self) {
         self.is_all_touched = !self.is_empty();
     }
 
-    /// Those who are to be called. `available` tells for how many clients with a wish there is something. If they take it
-    /// from each other, it is for those who have waited longest, of whom some may have been called already.
+    /// Returns the waiters to wake. `available` gives how many clients with a condition can be
+    /// served. If they compete for elements, the longest-waiting have priority, including any that
+    /// have already been woken.
     pub(crate) fn call(&mut self, look: &Look, available: impl Fn(&Wish) -> u64) -> Vec<Waiter> {
         let Some(waiters) = self.keys.get_mut(&look.place) else { return Vec::new() };
         let (mut left, mut called) = (HashMap::new(), Vec::new());
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_waited_longest_is_called_first() {
+    fn longest_waiting_client_is_woken_first() {
         let (mut waiting, list) = (Waiting::default(), Wish::Element(4));
         waiting.add(0, &wanted(7, 20, &list, &[b"a", b"b"]));
         waiting.add(0, &wanted(9, 10, &list, &[b"a"]));
@@ -196,11 +201,11 @@ mod tests {
         assert_eq!(touched, [b"b"[..].into(), b"a"[..].into()]);
         assert_eq!(call(&mut waiting, &Wish::Element(6), 9), [0; 0]);
         assert_eq!(call(&mut waiting, &list, 1), [9]);
-        // That element is taken soon.
+        // That element is reserved for the woken client.
         assert_eq!(call(&mut waiting, &list, 1), [0; 0]);
         assert_eq!(call(&mut waiting, &list, 2), [7]);
         waiting.take_looks();
-        // The next one must hear what they leave.
+        // The next waiter must be checked for any elements left over.
         waiting.forget((0, 9));
         assert!(waiting.is_touched());
         waiting.forget((0, 7));
@@ -223,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_for_all_who_read_and_for_one_of_a_group() {
+    fn stream_entry_wakes_all_readers_and_one_consumer_per_group() {
         let (mut waiting, group) = (Waiting::default(), Wish::News(b"g".to_vec()));
         let after = Wish::After(b"0-1".to_vec());
         for client in 1..=2 {
@@ -232,7 +237,7 @@ mod tests {
         }
         assert_eq!(call(&mut waiting, &after, 1), [1, 2]);
         assert_eq!(call(&mut waiting, &group, 1), [3]);
-        // Who waits again is called again.
+        // A client that blocks again is woken again.
         waiting.add(0, &wanted(2, 2, &after, &[b"a"]));
         assert_eq!(call(&mut waiting, &after, 1), [2]);
     }
