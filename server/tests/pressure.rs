@@ -1,4 +1,4 @@
-//! Tests memory under pressure: peers that do not read, endless writes, shrinking limits.
+//! Tests memory under pressure: clients that do not read, endless writes, shrinking limits.
 //!
 //! The limits must hold all the time, by `/proc` and by INFO, and well-behaved clients must still
 //! be served.

@@ -13,7 +13,7 @@ on_every_topology! {
     values_of_64_mebibytes,
     large_values_in_a_pipeline,
     values_over_the_limit,
-    a_half_closed_peer_gets_its_replies,
+    half_closed_client_gets_its_replies,
     disconnected_blocked_client_consumes_no_element,
     quit_closes_after_the_replies,
     protocol_errors_are_sent_before_closing,
@@ -202,7 +202,7 @@ fn values_over_the_limit(shape: Shape) {
     peer.expect_last(b"-ERR Protocol error: too big request\r\n");
 }
 
-fn a_half_closed_peer_gets_its_replies(shape: Shape) {
+fn half_closed_client_gets_its_replies(shape: Shape) {
     let node = Node::start(shape, &[]);
     let large = value(8 * MEBIBYTE);
     let (mut sent, mut expected) = (Vec::new(), Vec::new());
@@ -223,7 +223,7 @@ fn a_half_closed_peer_gets_its_replies(shape: Shape) {
     let found = peer.take(expected.len());
     assert!(found == expected, "{} of {} bytes", found.len(), expected.len());
     peer.expect_last(b"");
-    // A peer that sends half a request and closes gets no reply to it.
+    // A client that sends half a request and closes gets no reply to it.
     let mut peer = Peer::connect(node.address());
     peer.send(b"PING\r\n*2\r\n$3\r\nGE");
     peer.shut_down_sending();

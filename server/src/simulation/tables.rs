@@ -5,7 +5,7 @@ use super::node::{Node, Weather};
 use super::seeds::each_seed;
 
 #[test]
-fn a_table_swapped_under_load_loses_no_reply() {
+fn slot_table_swap_under_load_loses_no_reply() {
     each_seed("tables", 900, |seed| {
         let (kills, weight) = ([0, 30][seed as usize % 2], [1, 8192][seed as usize / 2 % 2]);
         let weather = Weather { swaps: 150, kills, weight, ..Weather::default() };

@@ -991,7 +991,7 @@ fn malformed_chunks_close_their_link() {
         [&len[..], &to, &[0; 2], bytes].concat()
     };
     let nonsense = [
-        frame(PIECE, &frame(PIECE, b"a piece of a piece")),
+        frame(PIECE, &frame(PIECE, b"a chunk of a chunk")),
         frame(PIECE, &frame(0, b"no parcel")),
         frame(PIECE, &[u8::MAX; 8]),
     ];
