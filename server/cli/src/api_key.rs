@@ -1,4 +1,4 @@
-//! The sub-command `velodrome api-key`: creates a user whose password is a random key.
+//! `velodrome api-key`: creates an ACL user whose password is a random API key.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
@@ -12,40 +12,40 @@ use velodrome_access::{Role, new_key};
 use velodrome_protocol::resp::Value;
 
 use crate::connection::Node;
-use crate::{Stop, finish};
+use crate::{Failure, finish};
 
 const AFTER_HELP: &str = "\
-Nodes keep only a hash, so write the key down: nobody can show it again. HTTP takes the key alone, and
-Redis and memcached clients log in with NAME and the key. All nodes of a cluster know it at once.
-ACL DELUSER NAME takes it back. ACL SAVE keeps it for the next start, if there is an --aclfile.
+Nodes store only a hash of the key, so save it now: it cannot be shown again. HTTP clients send just
+the key; Redis and memcached clients authenticate with NAME and the key. The user takes effect on
+all nodes of a cluster immediately. ACL DELUSER NAME revokes it. With an --aclfile, ACL SAVE persists
+it across restarts.
 
-Exit code: 0, or 1 when the node refuses or the file cannot be written, or 2 when the arguments are not
-understood or no node answers.";
+Exit codes: 0 on success, 1 if the node rejects the request or the file cannot be written, 2 if the
+arguments are invalid or the node is unreachable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Creates a user for a program, and prints its key",
+    about = "Create an ACL user for an application and print its API key",
     after_help = AFTER_HELP
 )]
 pub(crate) struct ApiKey {
-    /// The user's name, which must be new
+    /// Name of the new user
     name: String,
-    /// What the key allows: to see figures, keys and values; to change data, too; or everything
+    /// Permissions of the key: read metrics, keys and values; also write data; or run every command
     #[arg(long, value_enum, default_value = "read")]
     role: Role,
-    /// Add the user to this file for --aclfile instead, for nodes that do not run yet
+    /// Append the user to this ACL file (see --aclfile) instead, for nodes that are not running yet
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
     node: Node,
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(wanted: &ApiKey) -> ExitCode {
     finish("api-key", create(wanted))
 }
 
-fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Stop> {
+fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure> {
     let key = new_key()?;
     let rules = format!("on >{key} {}", role.rules());
     match file {
@@ -64,10 +64,10 @@ fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Stop> {
 }
 
 fn taken(name: &str) -> String {
-    format!("there is a user '{name}' already: choose another name, or delete it first")
+    format!("user '{name}' already exists: choose another name, or delete it first")
 }
 
-/// Adds a user to a file as ACL LIST would show it.
+/// Appends a user to an ACL file, in the format of ACL LIST.
 fn append(path: &Path, name: &str, rules: &str) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     let file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path);

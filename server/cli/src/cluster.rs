@@ -1,6 +1,4 @@
-//! The sub-command `velodrome cluster`: asks a running node about its cluster, or to change it.
-//!
-//! Exit codes: 0 if done, 1 if the node refuses, 2 for invalid arguments and if no node answers.
+//! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
 use std::process::ExitCode;
 
@@ -9,18 +7,18 @@ use velodrome_control::status::{Location, Place, Status};
 
 use crate::connection::Node;
 use crate::table::table;
-use crate::{Stop, judge};
+use crate::{Failure, judge};
 
 const AFTER_HELP: &str = "\
-Any node of the cluster can be asked. If it wants a password, set VELODROME_REQUIREPASS or name a
-file with --password-file.
+Connect to any node of the cluster. If it requires a password, set VELODROME_REQUIREPASS or pass
+--password-file.
 
-Exit code: 0, or 1 when the node refuses, or 2 when the arguments are not understood or no node
-answers.";
+Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
+node is unreachable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Shows a cluster's nodes, finds keys, and takes nodes out",
+    about = "Show cluster status, locate keys, fail over and remove nodes",
     after_help = AFTER_HELP
 )]
 pub(crate) struct Cluster {
@@ -35,34 +33,33 @@ pub(crate) struct Cluster {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Show the nodes, their health, and whether data is moving
+    /// Show the nodes, their health, and rebalancing progress
     Status,
-    /// Show which nodes have a key
+    /// Show the primary and the replicas of a key
     Locate { key: String },
-    /// Let other nodes take over from a node, for example before you restart it
+    /// Move a node's primary roles to other nodes, for example before restarting it
     Failover { node: String },
-    /// Move all data off a node, then remove it from the cluster
+    /// Migrate all data off a node, then remove it from the cluster
     Leave {
         node: String,
-        /// Only say what would go where
+        /// Only print the migration plan
         #[arg(long)]
         dry_run: bool,
     },
-    /// Keep a node that is about to leave, or take one back that has left
+    /// Cancel a pending leave, or readmit a node that has left
     Stay { node: String },
-    /// Remove a dead node that will not come back
+    /// Remove a failed node that will not come back
     Forget { node: String },
-    /// Say whether another node may be restarted now; if not, exit with 1
+    /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(cluster: &Cluster) -> ExitCode {
     judge("cluster", carry_out(cluster))
 }
 
-/// What to print, and whether the answer is good.
-fn carry_out(cluster: &Cluster) -> Result<(String, bool), Stop> {
+/// Returns the output, and whether to exit with success.
+fn carry_out(cluster: &Cluster) -> Result<(String, bool), Failure> {
     let Cluster { task, node, json } = cluster;
     let words = match task {
         Task::Status | Task::RestartCheck => vec!["CLUSTER", "STATUS"],
@@ -92,22 +89,23 @@ fn carry_out(cluster: &Cluster) -> Result<(String, bool), Stop> {
     Ok((text, true))
 }
 
-/// Why no node may be restarted at the moment. Without it, the others would lack copies or votes.
+/// Returns why restarting a node now would risk a replica quorum or the Raft majority, if it would.
 fn obstacle(status: &Status) -> Option<String> {
     let percent = |groups: usize| format!("{:.1} % of the keys", percent(groups, status.groups));
     if let Some(node) = status.nodes.iter().find(|node| node.state != "up") {
         return Some(format!("node {} is {}", node.name, node.state));
     }
     if status.leader.is_none() && status.nodes.len() > 1 {
-        return Some("no node leads the cluster".to_owned());
+        return Some("the cluster has no Raft leader".to_owned());
     }
     match status {
         Status { groups_unserved: 1.., .. } => {
             Some(format!("{} have no primary", percent(status.groups_unserved)))
         }
-        Status { groups_misplaced: 1.., .. } => {
-            Some(format!("{} are still being copied or moved", percent(status.groups_misplaced)))
-        }
+        Status { groups_misplaced: 1.., .. } => Some(format!(
+            "{} are still being replicated or migrated",
+            percent(status.groups_misplaced)
+        )),
         _ => None,
     }
 }
@@ -115,7 +113,7 @@ fn obstacle(status: &Status) -> Option<String> {
 fn status(status: &Status) -> String {
     let percent = |groups: usize| format!("{:.1} %", percent(groups, status.groups));
     let mut rows = vec![
-        ["node", "state", "cores", "primary of", "copies of", "clients", "nodes", "zone"]
+        ["node", "state", "cores", "primary of", "replica of", "clients", "nodes", "zone"]
             .map(str::to_owned),
     ];
     for node in &status.nodes {
@@ -136,17 +134,17 @@ fn status(status: &Status) -> String {
     text.push('\n');
     text.push_str(&match status.groups_unserved {
         0 => "All keys are served.\n".to_owned(),
-        groups => format!("{} of the keys have no primary at the moment.\n", percent(groups)),
+        groups => format!("{} of the keys currently have no primary.\n", percent(groups)),
     });
     if status.leader.is_none() && status.nodes.len() > 1 {
         text.push_str(
-            "No node leads the cluster. If this lasts, start the nodes that are down, or run velodrome \
-             cluster forget for each that will not come back.\n",
+            "The cluster has no Raft leader. If this persists, start the nodes that are down, \
+             or run velodrome cluster forget for each one that will not come back.\n",
         );
     }
     if status.groups_misplaced > 0 {
         text.push_str(&format!(
-            "{} of the keys are still to be moved.\n",
+            "{} of the keys are waiting to be migrated.\n",
             percent(status.groups_misplaced)
         ));
     }
@@ -164,7 +162,7 @@ fn location(location: &Location) -> String {
     for place in &location.copies {
         rows.push([
             place.node.clone(),
-            if is_primary(place) { "primary" } else { "copy" }.to_owned(),
+            if is_primary(place) { "primary" } else { "replica" }.to_owned(),
             place.state.clone(),
             place.client_address.clone(),
             place.core.map_or("-".to_owned(), |core| core.to_string()),
@@ -180,10 +178,10 @@ mod tests {
     use velodrome_ring::replication::Member;
 
     use super::*;
-    use velodrome_control::status as answers;
+    use velodrome_control::status as replies;
 
     #[test]
-    fn answers_are_tables_for_people() {
+    fn replies_are_formatted_as_tables() {
         let member = Member { node: NodeId(1), incarnation: 1 };
         let cluster = Cluster::alone(NodeInfo {
             name: "n1".into(),
@@ -196,7 +194,7 @@ mod tests {
             cores: 4,
             ..NodeInfo::default()
         });
-        let answer = answers::status(&cluster, member.node, &answers::Council::default());
+        let answer = replies::status(&cluster, member.node, &replies::Council::default());
         let text = status(&serde_json::from_str(&answer).unwrap());
         let line =
             "n1 (this)  up     4      100.0 %     100.0 %    10.0.0.1:6379  10.0.0.1:7946  -\n";
@@ -205,10 +203,13 @@ mod tests {
         let mut told: Status = serde_json::from_str(&answer).unwrap();
         assert_eq!(obstacle(&told), None);
         told.groups_misplaced = 128;
-        assert_eq!(obstacle(&told).unwrap(), "25.0 % of the keys are still being copied or moved");
+        assert_eq!(
+            obstacle(&told).unwrap(),
+            "25.0 % of the keys are still being replicated or migrated"
+        );
         told.nodes[0].state = "down".into();
         assert_eq!(obstacle(&told).unwrap(), "node n1 is down");
-        let text = location(&serde_json::from_str(&answers::locate(&cluster, b"a")).unwrap());
+        let text = location(&serde_json::from_str(&replies::locate(&cluster, b"a")).unwrap());
         assert!(text.starts_with("a is in slot 15495.\n"), "{text}");
         assert!(text.contains("n1    primary  up     10.0.0.1:6379  3\n"), "{text}");
     }

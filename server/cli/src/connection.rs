@@ -1,4 +1,4 @@
-//! A connection to a running node, for one request at a time.
+//! A blocking RESP connection to a node, and the flags that configure it.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
@@ -12,23 +12,24 @@ use velodrome_config::{Address, Config, TlsFiles};
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, own_client_config};
 
-use crate::{NOT_UNDERSTOOD, Stop};
+use crate::{Failure, NOT_UNDERSTOOD};
 
-/// How long connecting, sending and each piece of a reply may take.
+/// Timeout for connecting, and for each read and write.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The port for Redis clients if `--connect` names none.
+/// The RESP port if `--connect` has none.
 const PORT_DEFAULT: u16 = 6379;
 
-/// Flags that say which node a sub-command asks.
+/// Flags that select the node and authenticate to it.
 #[derive(Args, Clone)]
 pub(crate) struct Node {
-    /// The node to ask [default: 127.0.0.1:6379, or where the node's own variables and file say]
+    /// Node to connect to [default: from the node's environment variables and config file, else
+    /// 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", global = true)]
     connect: Option<String>,
-    /// Log in as this user
+    /// ACL user to authenticate as
     #[arg(long, value_name = "NAME", default_value = "default", global = true)]
     user: String,
-    /// File with the user's password
+    /// File containing the user's password
     #[arg(long, value_name = "FILE", global = true)]
     password_file: Option<PathBuf>,
     /// Connect over TLS
@@ -38,30 +39,30 @@ pub(crate) struct Node {
     pub(crate) trust: Trust,
 }
 
-/// Flags that say whom to trust over TLS, and what to show.
+/// TLS flags: trusted CAs and the client certificate.
 #[derive(Args, Clone)]
 pub(crate) struct Trust {
-    /// With TLS: certificates of the authorities to trust, in PEM
+    /// TLS: CA certificates to trust, in PEM format
     #[arg(long, value_name = "FILE", global = true)]
     cacert: Option<PathBuf>,
-    /// With TLS: certificate to show, if the node asks for one
+    /// TLS: client certificate, for mutual TLS
     #[arg(long, value_name = "FILE", global = true, requires = "tls-key")]
     cert: Option<PathBuf>,
-    /// With TLS: key of that certificate
+    /// TLS: private key of the client certificate
     #[arg(id = "tls-key", long = "key", value_name = "FILE", global = true)]
     key: Option<PathBuf>,
-    /// The files of the node itself, if this is its environment.
+    /// The node's own TLS files, if this process runs in the node's environment.
     #[arg(skip)]
     pub(crate) own: Option<TlsFiles>,
 }
 
-/// A connection that may be encrypted.
+/// A plain TCP or TLS stream.
 pub(crate) trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
 impl Trust {
-    /// Encrypts a connection to `HOST:PORT`.
+    /// Wraps a connection to `HOST:PORT` in TLS.
     pub(crate) fn encrypt(&self, address: &str, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
         let config = match (&self.cacert, &self.own) {
             (Some(authorities), _) => {
@@ -81,8 +82,8 @@ impl Trust {
 
 impl Node {
     /// Connects and authenticates.
-    pub(crate) fn open(&self) -> Result<Connection, Stop> {
-        let misused = |text: String| Stop { code: NOT_UNDERSTOOD, text };
+    pub(crate) fn open(&self) -> Result<Connection, Failure> {
+        let misused = |text: String| Failure { code: NOT_UNDERSTOOD, text };
         let own = self.connect.is_none().then(Config::of_environment);
         let address = self.address()?;
         let password = match &self.password_file {
@@ -103,7 +104,7 @@ impl Node {
     }
 
     /// The node's address with its port.
-    pub(crate) fn address(&self) -> Result<String, Stop> {
+    pub(crate) fn address(&self) -> Result<String, Failure> {
         let Some(text) = &self.connect else {
             let own = Config::of_environment();
             let is_encrypted = has_only_tls(&own) || self.tls && own.tls_port != 0;
@@ -118,7 +119,7 @@ fn has_only_tls(own: &Config) -> bool {
     own.resp_port == 0 && own.tls_port != 0
 }
 
-/// Where a node with these settings is reached from its own machine.
+/// The address at which a node with this configuration is reachable from its own host.
 pub(crate) fn own_address(own: &Config, port: u16) -> String {
     let is_near = |ip: &&IpAddr| ip.is_loopback() || ip.is_unspecified();
     let ip = match own.bind.iter().find(is_near).or(own.bind.first()) {
@@ -129,13 +130,14 @@ pub(crate) fn own_address(own: &Config, port: u16) -> String {
     SocketAddr::new(ip, port).to_string()
 }
 
-/// Reads what `--connect` names. Addresses of IPv6 need no brackets, because older nodes show them without.
-pub(crate) fn read_address(text: &str, port_default: u16) -> Result<String, Stop> {
+/// Parses `--connect`. Brackets around IPv6 addresses are optional, because older nodes print them
+/// without.
+pub(crate) fn read_address(text: &str, port_default: u16) -> Result<String, Failure> {
     let refused =
-        |why: String| Stop { code: NOT_UNDERSTOOD, text: format!("--connect: '{text}' {why}") };
+        |why: String| Failure { code: NOT_UNDERSTOOD, text: format!("--connect: '{text}' {why}") };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(refused(format!(
-            "is a port alone: expected HOST:PORT, such as 127.0.0.1:{text}"
+            "is only a port: expected HOST:PORT, such as 127.0.0.1:{text}"
         )));
     }
     let is_six = |host: &str| host.parse::<Ipv6Addr>().is_ok();
@@ -150,71 +152,77 @@ pub(crate) fn read_address(text: &str, port_default: u16) -> Result<String, Stop
     Ok(address.with_port(port_default))
 }
 
-/// The password of the environment, which nodes and sub-commands share.
+/// The password from the environment variable that nodes and sub-commands share.
 pub(crate) fn password() -> Option<String> {
     std::env::var("VELODROME_REQUIREPASS").ok().filter(|text| !text.is_empty())
 }
 
 pub(crate) struct Connection {
     address: String,
-    /// Whether the node runs on this machine, as far as its address tells.
+    /// Whether the peer address is a loopback address.
     pub(crate) is_local: bool,
     stream: Box<dyn Stream>,
     received: Vec<u8>,
 }
 
-/// What refusals begin with that are about the user's rights.
+/// The prefix of ACL permission errors.
 pub(crate) const NO_RIGHT: &str = "NOPERM ";
 
-/// Why there is no answer.
+/// Why a request failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// The node has refused the request, in its own words.
+pub(crate) enum RequestError {
+    /// The node replied with this error.
     Refused(String),
-    /// The node at this address cannot be reached, or does not speak RESP.
+    /// The node at this address is unreachable or does not speak RESP.
     Broken { address: String, error: io::Error },
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        const PASSWORD: &str = "set VELODROME_REQUIREPASS, or name a file with --password-file";
+impl From<RequestError> for Failure {
+    fn from(failure: RequestError) -> Self {
+        const PASSWORD: &str = "set VELODROME_REQUIREPASS or pass --password-file";
         let (code, text) = match failure {
-            Failure::Broken { address, error } if error.kind() == io::ErrorKind::UnexpectedEof => (
+            RequestError::Broken { address, error }
+                if error.kind() == io::ErrorKind::UnexpectedEof =>
+            {
+                (
+                    NOT_UNDERSTOOD,
+                    format!(
+                        "{address} closed the connection: if that is a TLS port, pass --tls --cacert FILE"
+                    ),
+                )
+            }
+            RequestError::Broken { address, error } => (
                 NOT_UNDERSTOOD,
                 format!(
-                    "{address} has closed the connection: if that port is for TLS, say --tls --cacert FILE"
+                    "cannot reach a node at {address} ({error}): specify one with --connect HOST:PORT"
                 ),
             ),
-            Failure::Broken { address, error } => (
-                NOT_UNDERSTOOD,
-                format!(
-                    "no node answers at {address} ({error}): name one with --connect HOST:PORT"
-                ),
-            ),
-            Failure::Refused(text) if text.starts_with("NOAUTH") => {
-                (1, format!("the node wants a password: {PASSWORD}"))
+            RequestError::Refused(text) if text.starts_with("NOAUTH") => {
+                (1, format!("the node requires a password: {PASSWORD}"))
             }
-            Failure::Refused(text) if text.starts_with("WRONGPASS") => {
-                (1, format!("the node refuses this user or password: {PASSWORD}"))
+            RequestError::Refused(text) if text.starts_with("WRONGPASS") => {
+                (1, format!("invalid user name or password: {PASSWORD}"))
             }
-            Failure::Refused(text) if text.starts_with(NO_RIGHT) => (
+            RequestError::Refused(text) if text.starts_with(NO_RIGHT) => (
                 1,
                 format!(
-                    "{}: an admin can allow it with ACL SETUSER, or make a key that is allowed to look at \
-                     everything with velodrome api-key NAME --role read",
+                    "{}: an admin can grant the permission with ACL SETUSER, or create a \
+                     read-only key with velodrome api-key NAME --role read",
                     &text[NO_RIGHT.len()..]
                 ),
             ),
-            Failure::Refused(text) => (1, text.strip_prefix("ERR ").unwrap_or(&text).to_owned()),
+            RequestError::Refused(text) => {
+                (1, text.strip_prefix("ERR ").unwrap_or(&text).to_owned())
+            }
         };
         Self { code, text }
     }
 }
 
 impl Connection {
-    /// Connects to `HOST:PORT`, over TLS if it says whom to trust.
-    pub(crate) fn open(address: &str, trust: Option<&Trust>) -> Result<Self, Failure> {
-        let broken = |error| Failure::Broken { address: address.to_owned(), error };
+    /// Connects to `HOST:PORT`, over TLS if TLS options are given.
+    pub(crate) fn open(address: &str, trust: Option<&Trust>) -> Result<Self, RequestError> {
+        let broken = |error| RequestError::Broken { address: address.to_owned(), error };
         let stream = connected(address).map_err(broken)?;
         let peer = stream.peer_addr();
         let is_local = peer.is_ok_and(|address| address.ip().to_canonical().is_loopback());
@@ -226,22 +234,23 @@ impl Connection {
         Ok(Self { address, is_local, stream, received })
     }
 
-    /// The stream, and what has come from it and was not read yet.
+    /// Returns the stream and the bytes that were received but not yet parsed.
     pub(crate) fn into_parts(self) -> (Box<dyn Stream>, Vec<u8>) {
         (self.stream, self.received)
     }
 
     /// Sends a request and returns the text of the reply.
-    pub(crate) fn ask(&mut self, words: &[&str]) -> Result<String, Failure> {
+    pub(crate) fn ask(&mut self, words: &[&str]) -> Result<String, RequestError> {
         self.read(words, |reply| reply.as_bytes().map(text_of))
     }
 
-    /// Sends a request and returns what `read` makes of the reply; `None` if it does not understand it.
+    /// Sends a request and converts the reply with the callback, which returns `None` for an unexpected
+    /// reply.
     pub(crate) fn read<T>(
         &mut self,
         words: &[&str],
         read: impl FnOnce(&Value<'_>) -> Option<T>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, RequestError> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let mut request = Vec::new();
         encode_command(&mut request, &words);
@@ -250,7 +259,7 @@ impl Connection {
     }
 
     /// Sends requests. Call [`Connection::receive`] once for each of them.
-    pub(crate) fn send(&mut self, requests: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn send(&mut self, requests: &[u8]) -> Result<(), RequestError> {
         self.stream
             .write_all(requests)
             .and_then(|()| self.stream.flush())
@@ -261,27 +270,28 @@ impl Connection {
     pub(crate) fn receive<T>(
         &mut self,
         read: impl FnOnce(&Value<'_>) -> Option<T>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, RequestError> {
         self.next_reply(read).unwrap_or_else(|error| Err(self.broken(error)))
     }
 
-    fn broken(&self, error: io::Error) -> Failure {
-        Failure::Broken { address: self.address.clone(), error }
+    fn broken(&self, error: io::Error) -> RequestError {
+        RequestError::Broken { address: self.address.clone(), error }
     }
 
     fn next_reply<T>(
         &mut self,
         read: impl FnOnce(&Value<'_>) -> Option<T>,
-    ) -> io::Result<Result<T, Failure>> {
+    ) -> io::Result<Result<T, RequestError>> {
         let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text.to_owned());
         let mut parser = ReplyParser::new();
         let mut piece = [0; 16 << 10];
         loop {
-            let reply = parser.next(&self.received).map_err(|_| invalid("this is not RESP"))?;
+            let reply =
+                parser.next(&self.received).map_err(|_| invalid("the reply is not valid RESP"))?;
             if let Some((len, value)) = reply {
                 let answer = match &value {
-                    Value::Error(error) => Err(Failure::Refused(text_of(error))),
-                    other => Ok(read(other).ok_or_else(|| invalid("the reply is not understood"))?),
+                    Value::Error(error) => Err(RequestError::Refused(text_of(error))),
+                    other => Ok(read(other).ok_or_else(|| invalid("unexpected reply"))?),
                 };
                 self.received.drain(..len);
                 return Ok(answer);
@@ -310,7 +320,7 @@ pub(crate) fn connected(address: &str) -> io::Result<TcpStream> {
     Err(failed)
 }
 
-/// Bytes as text that a terminal can show.
+/// Decodes bytes as UTF-8, lossily.
 pub(crate) fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -320,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_as_people_write_them_and_nodes_show_them() {
+    fn addresses_parse_with_or_without_port_and_brackets() {
         for (text, address) in [
             ("cache", "cache:6379"),
             ("10.0.0.1:7000", "10.0.0.1:7000"),
@@ -337,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_asked_where_it_listens() {
+    fn the_default_address_follows_the_bind_setting() {
         for (bind, address) in [
             ("127.0.0.1", "127.0.0.1:1"),
             ("*", "127.0.0.1:1"),

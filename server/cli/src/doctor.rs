@@ -1,8 +1,4 @@
-//! The sub-command `velodrome doctor`: what is wrong with a node and its host, the most harmful first,
-//! each with its cure.
-//!
-//! Exit codes: 0 if nothing is wrong, 1 if something is, 2 for invalid arguments and if no node can be
-//! examined.
+//! `velodrome doctor`: diagnoses a node and its host, and lists problems by severity, each with a fix.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,34 +9,34 @@ use serde::Serialize;
 use velodrome_config::{Config, redis_names};
 use velodrome_control::status::{Status, WAITING};
 use velodrome_monitoring::by_command::CommandLatency;
-use velodrome_monitoring::sizes::Sizes;
+use velodrome_monitoring::sizes::SizingReport;
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
 
-use crate::connection::{Connection, Failure, NO_RIGHT, Node, text_of};
+use crate::connection::{Connection, NO_RIGHT, Node, RequestError, text_of};
 use crate::table::{bytes, has_colour, number};
-use crate::{NOT_UNDERSTOOD, Stop, judge, tune};
+use crate::{Failure, NOT_UNDERSTOOD, judge, tune};
 
-/// Reads and calls that are enough to judge by.
+/// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
-/// A limit counts as reached from this percentage on.
+/// Usage at or above this percentage of a limit is reported.
 const NEAR_PERCENT: u64 = 90;
-/// A certificate that ends sooner should be renewed.
+/// A certificate that expires sooner than this is reported.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
-/// Columns of a line, and those before its text.
+/// Line width and indentation of the report, in columns.
 const WIDTH: usize = 100;
 const INDENT: usize = 10;
 
 const AFTER_HELP: &str = "\
-The host is examined if the node runs on this machine; velodrome tune check tells more about it.
-A key with the role `read` is enough, but does not tell the settings: see velodrome api-key.
+The host is checked only if the node runs on this machine; velodrome tune check gives more detail.
+An API key with the `read` role is sufficient, but cannot read the settings: see velodrome api-key.
 
-Exit code: 0 when nothing is wrong, 1 when something is, or 2 when the arguments are not understood or
-no node can be examined.";
+Exit codes: 0 if no problems are found, 1 if any are, 2 if the arguments are invalid or the node
+cannot be queried.";
 
 #[derive(Parser)]
 #[command(
-    about = "Says what is wrong with a node and its host, the most harmful first, and what helps",
+    about = "Diagnose a node and its host: list problems by severity, each with a fix",
     after_help = AFTER_HELP
 )]
 pub(crate) struct Doctor {
@@ -56,9 +52,9 @@ pub(crate) struct Doctor {
 enum Harm {
     /// Clients get errors, or will soon.
     Severe,
-    /// It costs speed or safety.
+    /// Degrades performance or safety.
     Serious,
-    /// It may be meant so.
+    /// May be intentional.
     Slight,
 }
 
@@ -69,16 +65,15 @@ struct Finding {
     cure: String,
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(doctor: &Doctor) -> ExitCode {
     let tell = if doctor.json { json } else { report };
     let examined = examine(&doctor.node);
     let told = examined.map(|(found, unasked)| (tell(&found, &unasked), found.is_empty()));
-    judge("doctor", told.map_err(|stop| Stop { code: NOT_UNDERSTOOD, ..stop }))
+    judge("doctor", told.map_err(|stop| Failure { code: NOT_UNDERSTOOD, ..stop }))
 }
 
-/// Returns what is wrong, and the commands that this user has no right to.
-fn examine(node: &Node) -> Result<(Vec<Finding>, Vec<&'static str>), Stop> {
+/// Returns the findings, and the commands that the user lacks permission to run.
+fn examine(node: &Node) -> Result<(Vec<Finding>, Vec<&'static str>), Failure> {
     let mut connection = node.open()?;
     let patient = Patient::ask(&mut connection)?;
     let mut findings = diagnose(&patient);
@@ -89,38 +84,38 @@ fn examine(node: &Node) -> Result<(Vec<Finding>, Vec<&'static str>), Stop> {
     Ok((findings, patient.unasked))
 }
 
-/// What is important about this machine.
-fn host() -> Result<Vec<Finding>, Stop> {
-    let findings = tune::findings_here().map_err(|text| Stop { code: NOT_UNDERSTOOD, text })?;
+/// Returns the important tuning findings for this host.
+fn host() -> Result<Vec<Finding>, Failure> {
+    let findings = tune::findings_here().map_err(|text| Failure { code: NOT_UNDERSTOOD, text })?;
     let important = findings.into_iter().filter(|finding| finding.verdict == Verdict::Important);
     let told = important.map(|finding| {
         let tuning::Finding { check, found, wanted, why, fix, .. } = finding;
-        let what = format!("This host: {check} is {found}, wanted is {wanted}: {why}.");
+        let what = format!("This host: {check} is {found}, recommended is {wanted}: {why}.");
         Finding { harm: Harm::Serious, what, cure: fix }
     });
     Ok(told.collect())
 }
 
-/// What a node tells about itself.
+/// The state queried from a node.
 #[derive(Default)]
 struct Patient {
     info: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
-    /// `None` if CLUSTER is turned off.
+    /// `None` if the CLUSTER command is unavailable.
     cluster: Option<Status>,
-    /// The node has not found its cluster.
+    /// The node has not joined its cluster yet.
     is_waiting: bool,
     commands: Vec<CommandLatency>,
     /// The lines of MEMORY DOCTOR.
     memory: String,
-    /// `None` if the node does not tell, as those of earlier releases.
-    sizes: Option<Sizes>,
-    /// Commands that the user has no right to.
+    /// `None` if the node does not support MEMORY FORECAST, as in earlier releases.
+    sizes: Option<SizingReport>,
+    /// Commands that the user lacks permission to run.
     unasked: Vec<&'static str>,
 }
 
 impl Patient {
-    fn ask(connection: &mut Connection) -> Result<Self, Stop> {
+    fn ask(connection: &mut Connection) -> Result<Self, Failure> {
         let info = connection.ask(&["INFO"])?;
         let fields = info.lines().filter_map(|line| line.split_once(':'));
         let info: BTreeMap<String, String> =
@@ -135,7 +130,7 @@ impl Patient {
         let mut is_waiting = false;
         let cluster = match connection.ask(&["CLUSTER", "STATUS"]) {
             Ok(status) => Some(serde_json::from_str(&status)?),
-            Err(Failure::Refused(why)) if !why.starts_with(NO_RIGHT) => {
+            Err(RequestError::Refused(why)) if !why.starts_with(NO_RIGHT) => {
                 is_waiting = why.ends_with(WAITING);
                 None
             }
@@ -151,12 +146,12 @@ impl Patient {
             is_waiting,
             commands: commands.map_or(Ok(Vec::new()), |text| serde_json::from_str(&text))?,
             memory: permitted(memory, "MEMORY DOCTOR", &mut unasked)?.unwrap_or_default(),
-            sizes: connection.read(&["MEMORY", "FORECAST"], Sizes::of_reply).ok(),
+            sizes: connection.read(&["MEMORY", "FORECAST"], SizingReport::of_reply).ok(),
             unasked,
         })
     }
 
-    /// A figure of INFO; 0 if there is none.
+    /// A numeric INFO field; 0 if it is missing.
     fn figure(&self, name: &str) -> u64 {
         self.info.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
@@ -166,14 +161,14 @@ impl Patient {
     }
 }
 
-/// The answer, or `None` if the user has no right to this command, which is then noted.
+/// Turns a permission error into `None` and records the denied command.
 fn permitted<T>(
-    answer: Result<T, Failure>,
+    answer: Result<T, RequestError>,
     command: &'static str,
     unasked: &mut Vec<&'static str>,
-) -> Result<Option<T>, Failure> {
+) -> Result<Option<T>, RequestError> {
     match answer {
-        Err(Failure::Refused(why)) if why.starts_with(NO_RIGHT) => {
+        Err(RequestError::Refused(why)) if why.starts_with(NO_RIGHT) => {
             unasked.push(command);
             Ok(None)
         }
@@ -181,7 +176,7 @@ fn permitted<T>(
     }
 }
 
-/// The settings of a node that does not tell them: the defaults, as far as INFO says nothing else.
+/// Assumed settings for when CONFIG GET is denied: the defaults, overridden by what INFO reports.
 fn usual_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let defaults = redis_names::get(&Config::default(), &mut |_| true);
     let mut settings: BTreeMap<String, String> =
@@ -190,7 +185,7 @@ fn usual_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     settings
 }
 
-/// Everything that is wrong with a node.
+/// Runs all node checks.
 fn diagnose(patient: &Patient) -> Vec<Finding> {
     let checks = [
         unjoined,
@@ -220,8 +215,8 @@ fn unjoined(patient: &Patient) -> Option<Finding> {
     patient.is_waiting.then(|| {
         finding(
             Harm::Severe,
-            "The node has not found its cluster, and serves no keys.",
-            "Its log says for whom it waits, and why. Check --peers or --join.",
+            "The node has not joined its cluster and serves no keys.",
+            "The server log shows which peers it is waiting for, and why. Check --peers or --join.",
         )
     })
 }
@@ -232,7 +227,7 @@ fn unserved(patient: &Patient) -> Option<Finding> {
     Some(finding(
         Harm::Severe,
         format!("{percent:.1} % of the keys have no primary: requests for them wait, then fail."),
-        "Start the nodes that are down: most nodes that have a key must be there to serve it.",
+        "Start the nodes that are down: serving a key requires a majority of its replicas.",
     ))
 }
 
@@ -244,7 +239,7 @@ fn nodes_down(patient: &Patient) -> Option<Finding> {
     Some(finding(
         Harm::Severe,
         format!("Down: {}. The next failure may make keys unavailable.", down.join(", ")),
-        format!("Start it again, or velodrome cluster forget {first} if it will not come back."),
+        format!("Restart it, or run velodrome cluster forget {first} if it will not come back."),
     ))
 }
 
@@ -254,10 +249,10 @@ fn certificate(patient: &Patient) -> Option<Finding> {
     let days = expires_s.saturating_sub(now_s) / 86_400;
     let (harm, what) = match expires_s > now_s {
         true if days >= CERTIFICATE_DAYS_MIN => return None,
-        true => (Harm::Serious, format!("The certificate for TLS ends in {days} days.")),
-        false => (Harm::Severe, "The certificate for TLS has expired: clients refuse it.".into()),
+        true => (Harm::Serious, format!("The TLS certificate expires in {days} days.")),
+        false => (Harm::Severe, "The TLS certificate has expired: clients reject it.".into()),
     };
-    Some(finding(harm, what, "Replace the files: the node reads them again by itself."))
+    Some(finding(harm, what, "Replace the certificate files: the node reloads them automatically."))
 }
 
 fn full(patient: &Patient) -> Option<Finding> {
@@ -269,7 +264,7 @@ fn full(patient: &Patient) -> Option<Finding> {
         finding(
             Harm::Severe,
             format!(
-                "{} of {} are used, and nothing may be evicted: writes will be refused.",
+                "{} of {} are used and eviction is disabled: writes will be rejected.",
                 bytes(used),
                 bytes(limit)
             ),
@@ -283,8 +278,12 @@ fn clients(patient: &Patient) -> Option<Finding> {
     (most > 0 && now * 100 >= most * NEAR_PERCENT).then(|| {
         finding(
             Harm::Severe,
-            format!("{} of {} connections are taken: more are refused.", number(now), number(most)),
-            "CONFIG SET maxclients, or look for clients that open too many: velodrome top.",
+            format!(
+                "{} of {} connections are in use: new ones will be rejected.",
+                number(now),
+                number(most)
+            ),
+            "Raise maxclients with CONFIG SET, or find connection leaks with velodrome top.",
         )
     })
 }
@@ -298,7 +297,10 @@ fn exposed(patient: &Patient) -> Option<Finding> {
     (!open.is_empty() && !has_password).then(|| {
         finding(
             Harm::Serious,
-            format!("Whoever reaches {} can read and delete everything.", open.join(", ")),
+            format!(
+                "No password: any client that reaches {} can read and delete all data.",
+                open.join(", ")
+            ),
             "Set VELODROME_REQUIREPASS, or bind to 127.0.0.1.",
         )
     })
@@ -309,8 +311,8 @@ fn misplaced(patient: &Patient) -> Option<Finding> {
     let percent = cluster.groups_misplaced as f64 * 100.0 / cluster.groups as f64;
     Some(finding(
         Harm::Serious,
-        format!("{percent:.1} % of the keys lack a copy or are still to be moved."),
-        "This mends itself while all nodes are up: velodrome cluster status shows how far it is.",
+        format!("{percent:.1} % of the keys are under-replicated or waiting to be migrated."),
+        "This resolves itself while all nodes are up: velodrome cluster status shows the progress.",
     ))
 }
 
@@ -319,7 +321,7 @@ fn fallback(patient: &Patient) -> Option<Finding> {
     Some(finding(
         Harm::Serious,
         format!("The node uses epoll, which is slower than io_uring: {why}."),
-        "velodrome tune check says what to allow.",
+        "velodrome tune check shows how to enable io_uring.",
     ))
 }
 
@@ -331,16 +333,16 @@ fn hit_ratio(patient: &Patient) -> Option<Finding> {
     (reads >= CALLS_MIN && ratio < wanted).then(|| {
         let cure = match (patient.figure("evicted_keys"), &patient.sizes) {
             (0, _) => {
-                "Nothing was evicted: look whether clients store what they miss, and for how long."
+                "Nothing was evicted: check that clients write keys after a miss, and check their TTLs."
             }
             (_, Some(sizes)) => &format!("{} See velodrome top --sizes.", sizes.advice),
-            (_, None) => "Items were evicted: more memory would keep more. CONFIG SET maxmemory.",
+            (_, None) => "Keys were evicted: raise maxmemory with CONFIG SET to keep more.",
         };
-        finding(Harm::Slight, format!("Only {:.1} % of reads find their key.", ratio * 100.0), cure)
+        finding(Harm::Slight, format!("The hit ratio is only {:.1} %.", ratio * 100.0), cure)
     })
 }
 
-/// The alert's limit for latency in microseconds; `None` if it is turned off.
+/// The p99 alert threshold in microseconds; `None` if the alert is disabled.
 fn latency_us_max(patient: &Patient) -> Option<u64> {
     let ms: f64 = patient.setting("alert-p99-ms").parse().ok()?;
     (ms > 0.0).then_some((ms * 1000.0) as u64)
@@ -349,7 +351,7 @@ fn latency_us_max(patient: &Patient) -> Option<u64> {
 fn slow(patient: &Patient) -> Option<Finding> {
     let us_max = latency_us_max(patient)?;
     let is_slow = |command: &&CommandLatency| command.executed.is_some_and(|it| it.p99_us > us_max);
-    // These ask every core for its figures, so their time is that of the busiest one.
+    // These collect metrics from every shard, so their latency is that of the busiest shard.
     let only_asks = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
     let slow: Vec<String> = (patient.commands.iter().filter(is_slow))
         .filter(|command| !only_asks(&command.name))
@@ -358,13 +360,13 @@ fn slow(patient: &Patient) -> Option<Finding> {
     (!slow.is_empty()).then(|| {
         finding(
             Harm::Serious,
-            format!("Slow, and everybody else on the core waits meanwhile: {}.", slow.join(", ")),
-            "SLOWLOG GET shows their arguments. SCAN spreads the work of KEYS.",
+            format!("Slow commands block the other clients of their shard: {}.", slow.join(", ")),
+            "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.",
         )
     })
 }
 
-/// Commands that run fast but wait for long.
+/// Finds commands whose latency is mostly queueing rather than execution.
 fn waiting(patient: &Patient) -> Option<Finding> {
     let us_max = latency_us_max(patient)?;
     let waits = |command: &&CommandLatency| {
@@ -378,18 +380,18 @@ fn waiting(patient: &Patient) -> Option<Finding> {
     Some(finding(
         Harm::Serious,
         format!(
-            "One in a hundred {} takes {} ms or more, nearly all of it waiting for its core.",
+            "{} has a p99 latency of {} ms, nearly all of it queueing time.",
             command.name.to_uppercase(),
             p99_us / 1000
         ),
-        "velodrome top shows which cores are busy, and with what.",
+        "velodrome top shows which shards are busy, and with which commands.",
     ))
 }
 
 fn json(findings: &[Finding], unasked: &[&str]) -> String {
     let told = serde_json::json!({ "findings": findings, "unasked": unasked });
     let text = serde_json::to_string_pretty(&told);
-    format!("{}\n", text.expect("texts are JSON"))
+    format!("findings are serialisable", text.expect("texts are JSON"))
 }
 
 fn report(findings: &[Finding], unasked: &[&str]) -> String {
@@ -406,7 +408,7 @@ fn report(findings: &[Finding], unasked: &[&str]) -> String {
         let what = tuning::wrap(what, WIDTH - INDENT).join(&format!("\n{:INDENT$}", ""));
         text.push_str(&format!("{what}\n"));
         if !cure.is_empty() {
-            // Not broken: it may be a command to copy.
+            // Not wrapped: the user may want to paste it into a shell.
             text.push_str(&format!("{:INDENT$}-> {cure}\n", ""));
         }
     }
@@ -415,7 +417,9 @@ fn report(findings: &[Finding], unasked: &[&str]) -> String {
     }
     if !unasked.is_empty() {
         let commands = unasked.join(", ");
-        text.push_str(&format!("An admin would see more: this user has no right to {commands}.\n"));
+        text.push_str(&format!(
+            "Some checks were skipped: this user has no permission to run {commands}.\n"
+        ));
     }
     text
 }
@@ -432,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn each_illness_is_found_alone() {
+    fn each_problem_is_detected_independently() {
         let full =
             [("maxmemory", "1000"), ("used_memory", "990"), ("mem_not_counted_for_evict", "20")];
         let busy = [("connected_clients", "95"), ("maxclients", "100")];
@@ -445,10 +449,10 @@ mod tests {
             (&full, &[("maxmemory-policy", "allkeys-lru")], ""),
             (&busy, &[], "95 of 100 connections"),
             (&[], &[("bind", "127.0.0.1 ::1")], ""),
-            (&[], &[("bind", "127.0.0.1,10.0.0.1")], "Whoever reaches 10.0.0.1"),
+            (&[], &[("bind", "127.0.0.1,10.0.0.1")], "any client that reaches 10.0.0.1"),
             (&[], &[("bind", "10.0.0.1"), ("requirepass", "x")], ""),
             (&epoll, &[], "epoll"),
-            (&missed, &[("alert-hit-ratio", "0.9")], "Only 41.7 %"),
+            (&missed, &[("alert-hit-ratio", "0.9")], "only 41.7 %"),
             (&missed, &[("alert-hit-ratio", "0")], ""),
             (&date("86399"), &[], "has expired"),
             (&date("300000"), &[], "in 2 days"),
@@ -464,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_and_waiting_commands_are_told_apart() {
+    fn slow_execution_is_distinguished_from_queueing() {
         let mut patient = patient(&[], &[("alert-p99-ms", "5")]);
         let latency = |us| format!(r#"{{"p50Us":1,"p95Us":1,"p99Us":{us},"p999Us":{us}}}"#);
         let command = |name, total, executed| {
@@ -482,11 +486,11 @@ mod tests {
         ];
         let found = diagnose(&patient);
         assert!(found.len() == 2 && found[0].what.ends_with("KEYS."), "{found:?}");
-        assert!(found[1].what.starts_with("One in a hundred GET takes 7 ms"), "{found:?}");
+        assert!(found[1].what.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
     }
 
     #[test]
-    fn lines_of_the_memory_doctor_are_findings() {
+    fn memory_doctor_lines_become_findings() {
         let mut patient = patient(&[], &[]);
         patient.memory = "Nothing about this node's memory deserves attention.\n".into();
         assert_eq!(diagnose(&patient), []);
@@ -496,12 +500,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_examined_as_far_as_the_user_has_the_rights() {
+    fn checks_without_permission_are_skipped() {
         let mut unasked = Vec::new();
-        let refused = || Err(Failure::Refused("NOPERM this user has no permissions".into()));
+        let refused = || Err(RequestError::Refused("NOPERM this user has no permissions".into()));
         assert_eq!(permitted::<()>(refused(), "CONFIG GET", &mut unasked).unwrap(), None);
         assert_eq!(permitted(Ok(1), "INFO", &mut unasked).unwrap(), Some(1));
-        assert!(report(&[], &unasked).contains("Nothing is wrong.\nAn admin would see more"));
+        assert!(report(&[], &unasked).contains("Nothing is wrong.\nSome checks were skipped"));
         let full =
             [("maxmemory", "1000"), ("used_memory", "990"), ("maxmemory_policy", "noeviction")];
         let mut patient = patient(&full, &[]);

@@ -1,7 +1,4 @@
-//! The sub-command `velodrome keys`: which keys take most memory or are used most, and what is below a
-//! prefix.
-//!
-//! Exit codes: 0 if done, 1 if the node refuses, 2 for invalid arguments and if no node answers.
+//! `velodrome keys`: lists big keys and hot keys, and breaks memory down by key prefix.
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
@@ -12,46 +9,46 @@ use serde::Serialize;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, Failure, Node, text_of};
+use crate::connection::{Connection, Node, RequestError, text_of};
 use crate::table::{bar, bytes, duration, number, shown, table};
-use crate::{Stop, finish};
+use crate::{Failure, finish};
 
-/// Names that a node is asked for; the largest of them are shown.
+/// The COUNT argument of KEYTREE. Only the largest of the returned entries are shown.
 const NAMES_ASKED: &str = "10000";
 
 const AFTER_HELP: &str = "\
 Examples:
-  velodrome keys --big                 the keys that take most memory
+  velodrome keys --big                 the keys that use the most memory
   velodrome keys --hot                 the keys with more than 1 % of the last minute's traffic
-  velodrome keys --tree                how many keys there are, and their memory, by prefix
-  velodrome keys --tree user:          the same below user:
+  velodrome keys --tree                key count and memory by prefix
+  velodrome keys --tree user:          the same, for the keys that start with user:
 
-A cluster is asked as a whole. --tree looks at every key; the nodes do that beside their other work.
+Results cover the whole cluster. --tree scans every key incrementally while the nodes keep serving.
 
-Exit code: 0, or 1 when the node refuses, or 2 when the arguments are not understood or no node
-answers.";
+Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
+node is unreachable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Shows which keys take most memory or are used most, and sums them up by prefix",
+    about = "List big keys and hot keys, or break memory down by key prefix",
     override_usage = "velodrome keys --big|--hot|--tree [PREFIX] [OPTIONS]",
     after_help = AFTER_HELP,
     group = ArgGroup::new("what").required(true)
 )]
 pub(crate) struct Keys {
-    /// The keys that take most memory
+    /// List the keys that use the most memory
     #[arg(long, group = "what")]
     big: bool,
-    /// The keys that are used most
+    /// List the most frequently accessed keys
     #[arg(long, group = "what")]
     hot: bool,
-    /// The folders and keys below a prefix
+    /// Show key count and memory for each prefix one level below PREFIX
     #[arg(long, group = "what", value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
     tree: Option<String>,
-    /// What ends the name of a folder
+    /// Delimiter between the levels of a key name
     #[arg(long, value_name = "TEXT", default_value = ":", requires = "tree")]
     separator: String,
-    /// Most rows
+    /// Maximum number of rows
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
     /// Print JSON
@@ -61,12 +58,11 @@ pub(crate) struct Keys {
     node: Node,
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(keys: &Keys) -> ExitCode {
     finish("keys", carry_out(keys))
 }
 
-fn carry_out(keys: &Keys) -> Result<String, Stop> {
+fn carry_out(keys: &Keys) -> Result<String, Failure> {
     let mut connection = keys.node.open()?;
     let bars = io::stdout().is_terminal();
     if let Some(prefix) = &keys.tree {
@@ -81,7 +77,7 @@ fn carry_out(keys: &Keys) -> Result<String, Stop> {
     if keys.json { json(&found) } else { Ok(big_table(&found, bars)) }
 }
 
-fn json(value: &impl Serialize) -> Result<String, Stop> {
+fn json(value: &impl Serialize) -> Result<String, Failure> {
     Ok(format!("{}\n", serde_json::to_string_pretty(value)?))
 }
 
@@ -92,8 +88,11 @@ struct BigKey {
     bytes: u64,
 }
 
-/// Asks for the keys that are used most.
-pub(crate) fn hot_keys(connection: &mut Connection, count: u32) -> Result<Vec<HotKey>, Failure> {
+/// Queries the most frequently accessed keys.
+pub(crate) fn hot_keys(
+    connection: &mut Connection,
+    count: u32,
+) -> Result<Vec<HotKey>, RequestError> {
     rows(connection, "HOTKEYS", count, |row| {
         let percent: f64 = name_of(row.field("percent")?)?.parse().ok()?;
         let (accesses, share) = (row.field("accesses")?.as_count()?, percent / 100.0);
@@ -102,7 +101,7 @@ pub(crate) fn hot_keys(connection: &mut Connection, count: u32) -> Result<Vec<Ho
     })
 }
 
-fn big_keys(connection: &mut Connection, count: u32) -> Result<Vec<BigKey>, Failure> {
+fn big_keys(connection: &mut Connection, count: u32) -> Result<Vec<BigKey>, RequestError> {
     rows(connection, "BIGKEYS", count, |row| {
         let (db, bytes) = (row.field("db")?.as_count()?, row.field("bytes")?.as_count()?);
         Some(BigKey { key: name_of(row.field("key")?)?, db, bytes })
@@ -118,7 +117,7 @@ fn rows<T>(
     command: &str,
     count: u32,
     read: impl Fn(&Value<'_>) -> Option<T>,
-) -> Result<Vec<T>, Failure> {
+) -> Result<Vec<T>, RequestError> {
     connection.read(&[command, "COUNT", &count.to_string()], |reply| {
         let Value::Array(rows) = reply else { return None };
         rows.iter().map(&read).collect()
@@ -129,7 +128,7 @@ fn hot_table(keys: &[HotKey], bars: bool) -> String {
     if keys.is_empty() {
         return "No key had more than 1 % of the last minute's traffic.\n".into();
     }
-    let mut rows = vec![["uses/min", "share", "db", "key", ""].map(str::to_owned)];
+    let mut rows = vec![["ops/min", "share", "db", "key", ""].map(str::to_owned)];
     rows.extend(keys.iter().map(|key| {
         let share = format!("{:.1} %", key.share * 100.0);
         let drawn = if bars { bar(key.share) } else { String::new() };
@@ -149,15 +148,15 @@ fn big_table(keys: &[BigKey], bars: bool) -> String {
     table(&rows, 2)
 }
 
-/// The answer to KEYTREE.
+/// One level of the prefix tree: the reply to KEYTREE.
 #[derive(Debug, Serialize)]
 struct Level {
     prefix: String,
     separator: String,
     folders: Vec<Named>,
-    /// Keys outside of folders.
+    /// Keys with no further separator after the prefix.
     keys: Vec<Named>,
-    /// Folders and keys that the node has not told one by one.
+    /// Totals of the prefixes and keys that the node did not list individually.
     omitted: Sum,
 }
 
@@ -193,7 +192,11 @@ impl Sum {
 }
 
 impl Level {
-    fn ask(connection: &mut Connection, prefix: &str, separator: &str) -> Result<Self, Failure> {
+    fn ask(
+        connection: &mut Connection,
+        prefix: &str,
+        separator: &str,
+    ) -> Result<Self, RequestError> {
         let words = ["KEYTREE", "PREFIX", prefix, "SEPARATOR", separator, "COUNT", NAMES_ASKED];
         connection.read(&words, |reply| {
             let [folders, keys, more, rest] = reply.items() else { return None };
@@ -204,7 +207,7 @@ impl Level {
         })
     }
 
-    /// The largest folders and keys.
+    /// Formats the largest entries as a table.
     fn table(&self, count: usize, bars: bool) -> String {
         let mut all: Vec<Named> = self.keys.clone();
         all.extend(self.folders.iter().map(|folder| Named {
@@ -260,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_are_shown_and_the_others_summed_up() {
+    fn the_largest_entries_are_listed_and_the_rest_aggregated() {
         let named = |name: &str, keys, bytes| {
             let next_expiry_ms = (keys > 2).then_some(90_000);
             let sum = Sum { keys, bytes, expiring: keys / 2, next_expiry_ms };

@@ -1,4 +1,4 @@
-//! Sub-commands of the binary, for operators. Without one, the binary is a node.
+//! The operator sub-commands of the `velodrome` binary. Without a sub-command, the binary runs a node.
 
 mod api_key;
 mod cluster;
@@ -18,20 +18,20 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
-use velodrome_process::failure::Failure as Stop;
+use velodrome_process::failure::Failure;
 
-/// The exit code for arguments that are not understood, and when no node answers.
+/// The exit code for invalid arguments and for an unreachable node.
 const NOT_UNDERSTOOD: u8 = 2;
-/// Set for nodes of `velodrome local`: the process that they must not outlive.
+/// The variable in which `velodrome local` passes its PID to the nodes, which must not outlive it.
 const PARENT: &str = "VELODROME_LOCAL_PARENT";
 
-/// Runs the sub-command that the first argument names. `args` begins with the program's name. Returns
-/// `None` if the arguments are for a node.
+/// Runs the sub-command named by the first argument after the program name. Returns `None` if that is
+/// not a sub-command, in which case the caller starts a node.
 #[must_use]
 pub fn run_if_asked(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
     let name = args.first()?.to_str()?.to_owned();
-    // What help and errors call the program.
+    // The program name shown in help and error messages.
     args[0] = format!("velodrome {name}").into();
     match name.as_str() {
         "api-key" => Some(parsed(&args, api_key::run)),
@@ -61,7 +61,7 @@ fn parsed<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
     }
 }
 
-/// Lets this process end with `velodrome local`, if that has started it.
+/// If `velodrome local` started this process, arranges for it to terminate when that parent exits.
 pub fn end_with_parent() {
     let parent = std::env::var(PARENT).ok().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
     if let Some(parent) = parent {
@@ -72,19 +72,19 @@ pub fn end_with_parent() {
     }
 }
 
-/// Prints what a sub-command has found out, or why it could not.
-fn finish(name: &str, outcome: Result<String, Stop>) -> ExitCode {
+/// Prints a sub-command's output or error, and returns the exit code.
+fn finish(name: &str, outcome: Result<String, Failure>) -> ExitCode {
     judge(name, outcome.map(|text| (text, true)))
 }
 
-/// The same for a sub-command that also says whether all is well.
-fn judge(name: &str, outcome: Result<(String, bool), Stop>) -> ExitCode {
+/// Like `finish`, but exits with 1 if the flag that accompanies the output is false.
+fn judge(name: &str, outcome: Result<(String, bool), Failure>) -> ExitCode {
     match outcome {
         Ok((text, is_well)) => {
             print(&text);
             u8::from(!is_well).into()
         }
-        Err(Stop { code, text }) => {
+        Err(Failure { code, text }) => {
             eprintln!("velodrome {name}: {text}");
             code.into()
         }

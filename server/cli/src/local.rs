@@ -1,6 +1,7 @@
-//! The sub-command `velodrome local`: a cluster on this machine, to try things out.
+//! `velodrome local`: runs a development cluster on this machine.
 //!
-//! Nodes are child processes on loopback. They end with this process, however it ends.
+//! The nodes are child processes bound to loopback. They terminate with this process, even if it is
+//! killed.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -15,33 +16,32 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use velodrome_tuning::Host;
 
-use crate::connection::{Connection, Failure, connected, password};
-use crate::{PARENT, Stop, finish, print};
+use crate::connection::{Connection, RequestError, connected, password};
+use crate::{Failure, PARENT, finish, print};
 
-/// Most nodes.
 const NODES_MAX: i64 = 16;
 /// How long the nodes may take to form a cluster.
 const START_MAX: Duration = Duration::from_secs(30);
 /// How long the nodes may take to stop before they are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// Time between two looks at the nodes while they start or stop.
+/// Polling interval while the nodes start or stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// How many lines are shown of the log of a node that has failed.
+/// Lines of the server log to print when a node fails.
 const LOG_LINES_SHOWN: usize = 5;
 
 #[derive(Parser)]
 #[command(
-    about = "Starts a cluster on this machine, to try it out. Ctrl-C ends all its nodes",
+    about = "Start a development cluster on this machine. Ctrl-C stops all its nodes",
     after_help = "Example:\n  velodrome local --nodes 5 -- --replicas 2 --max-memory 1gb"
 )]
 pub(crate) struct Local {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
     nodes: u16,
-    /// The first node's port for Redis clients. If a port is taken, the next free one is used
+    /// RESP port of the first node. Ports that are in use are skipped
     #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
-    /// Flags for every node
+    /// Flags passed to every node
     #[arg(last = true, value_name = "FLAGS")]
     flags: Vec<String>,
 }
@@ -51,16 +51,15 @@ struct Node {
     port: u16,
     http: u16,
     log: PathBuf,
-    /// None once it has ended.
+    /// `None` once the process has exited.
     process: Option<Child>,
 }
 
-/// All nodes. They stop when this is dropped.
+/// The running nodes. Dropping this stops them.
 struct Nodes(Vec<Node>);
 
-/// Runs the sub-command.
 pub(crate) fn run(local: &Local) -> ExitCode {
-    finish("local", carry_out(local).map(|()| String::new()).map_err(Stop::from))
+    finish("local", carry_out(local).map(|()| String::new()).map_err(Failure::from))
 }
 
 fn carry_out(local: &Local) -> Result<(), String> {
@@ -82,7 +81,9 @@ fn carry_out(local: &Local) -> Result<(), String> {
         }
         if Instant::now() > until {
             let (folder, after_s) = (folder.display(), START_MAX.as_secs());
-            return Err(format!("no cluster after {after_s} s: the logs in {folder} say why"));
+            return Err(format!(
+                "the cluster did not form within {after_s} s: see the server logs in {folder}"
+            ));
         }
         std::thread::sleep(LOOK_PAUSE);
     }
@@ -94,7 +95,7 @@ fn carry_out(local: &Local) -> Result<(), String> {
             eprintln!("{failed}");
         }
         if nodes.0.iter().all(|node| node.process.is_none()) {
-            return Err("no node is left".into());
+            return Err("all nodes have exited".into());
         }
     }
     drop(nodes);
@@ -108,9 +109,11 @@ fn carry_out(local: &Local) -> Result<(), String> {
 
 fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> {
     let count = usize::from(local.nodes);
-    let program = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
+    let program = std::env::current_exe()
+        .map_err(|error| format!("cannot locate this executable: {error}"))?;
     let clients = free_ports(local.port, count)?;
-    // Two clusters that start together must not find the same ports free.
+    // Derive the peer ports from the RESP port, so that clusters started concurrently do not race for
+    // them.
     let peers = free_ports(local.port.checked_add(7946 - 6379).unwrap_or(7946), count)?;
     let (http, memcached) = (free_ports(8080, count)?, free_ports(11211, count)?);
     let all_peers: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -122,7 +125,7 @@ fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> 
         let output = File::create(&log).map_err(failed)?;
         let errors = output.try_clone().map_err(failed)?;
         let mut command = Command::new(&program);
-        // Flags outweigh variables, so the user's own flags count.
+        // Flags override environment variables, so the user's flags take precedence.
         let settings = [
             ("BIND", "127.0.0.1".to_owned()),
             ("NODE_ID", name.clone()),
@@ -138,7 +141,7 @@ fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> 
         command.envs(settings.map(|(name, value)| (format!("VELODROME_{name}"), value)));
         command.env(PARENT, std::process::id().to_string()).args(&local.flags);
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
-        // Ctrl-C reaches only this process, which then stops the nodes in peace.
+        // In its own process group, a node misses Ctrl-C; this process then stops it gracefully.
         let process = command.process_group(0).spawn();
         let process = process.map_err(|error| format!("{}: {error}", program.display()))?;
         let (port, http) = (clients[index], http[index]);
@@ -147,7 +150,7 @@ fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> 
     Ok(())
 }
 
-/// The first free ports from `first` on. Nodes also use the port 10000 above the one for Redis clients.
+/// Returns `count` free ports, starting at `first`. A node also binds its RESP port + 10000.
 fn free_ports(first: u16, count: usize) -> Result<Vec<u16>, String> {
     let is_free = |port: &u16| {
         let address = (Ipv4Addr::LOCALHOST, *port);
@@ -158,12 +161,13 @@ fn free_ports(first: u16, count: usize) -> Result<Vec<u16>, String> {
     };
     let ports: Vec<u16> = (first..=u16::MAX).filter(is_free).take(count).collect();
     if ports.len() < count {
-        return Err(format!("from {first} on there are only {} free ports", ports.len()));
+        return Err(format!("too few free ports from {first} upwards: found {}", ports.len()));
     }
     Ok(ports)
 }
 
-/// The CPUs of one node, such as `0,1`: its part, or one that it shares if there are too few.
+/// A node's CPU list, such as `0,1`: an equal share, or one shared CPU if there are more nodes than
+/// CPUs.
 fn own_cpus(cpus: &[usize], index: usize, count: usize) -> String {
     if cpus.is_empty() {
         return "auto".into();
@@ -176,7 +180,7 @@ fn own_cpus(cpus: &[usize], index: usize, count: usize) -> String {
 }
 
 impl Node {
-    fn info(&self) -> Result<String, Failure> {
+    fn info(&self) -> Result<String, RequestError> {
         let mut connection = Connection::open(&format!("127.0.0.1:{}", self.port), None)?;
         if let Some(password) = password() {
             connection.ask(&["AUTH", &password])?;
@@ -184,7 +188,7 @@ impl Node {
         connection.ask(&["CLUSTER", "INFO"])
     }
 
-    /// A line about the dashboard, unless the flags have turned it off.
+    /// A line with the dashboard URL; empty if the flags disabled HTTP.
     fn dashboard(&self) -> String {
         let address = format!("127.0.0.1:{}", self.http);
         connected(&address).map_or(String::new(), |_| format!("  http://{address}/\n"))
@@ -197,13 +201,13 @@ impl Nodes {
         let known = format!("cluster_known_nodes:{}\r\n", self.0.len());
         self.0.iter().all(|node| match node.info() {
             Ok(info) => info.contains("cluster_state:ok") && info.contains(&known),
-            // The flags set a password. It is enough that the node answers.
-            Err(Failure::Refused(text)) => text.starts_with("NOAUTH"),
-            Err(Failure::Broken { .. }) => false,
+            // The user's flags set a password, so treat any reply as ready.
+            Err(RequestError::Refused(text)) => text.starts_with("NOAUTH"),
+            Err(RequestError::Broken { .. }) => false,
         })
     }
 
-    /// One text for each node that has ended since the last call.
+    /// Returns a message for each node that has exited since the last call.
     fn ended(&mut self) -> Vec<String> {
         let mut texts = Vec::new();
         for node in &mut self.0 {
@@ -214,7 +218,7 @@ impl Nodes {
                 let lines: Vec<&str> = log.lines().collect();
                 let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
                 let (name, path) = (&node.name, node.log.display());
-                texts.push(format!("{name} has ended ({status}):\n{}\n{path}", last.join("\n")));
+                texts.push(format!("{name} exited ({status}):\n{}\n{path}", last.join("\n")));
             }
         }
         texts
@@ -226,7 +230,7 @@ impl Nodes {
             self.0.iter().map(|node| format!("  {}  127.0.0.1:{}", node.name, node.port)).collect();
         format!(
             "\
-The cluster is ready. Any node answers any key:
+The cluster is ready. Any node serves any key:
 {nodes}
 
 To try it:
@@ -255,7 +259,7 @@ impl Drop for Nodes {
     fn drop(&mut self) {
         for process in self.0.iter().filter_map(|node| node.process.as_ref()) {
             if let Some(pid) = Pid::from_raw(process.id() as i32) {
-                // This fails only if the node has just ended by itself.
+                // Fails only if the node has just exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
@@ -277,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_share_the_processors() {
+    fn cpus_are_divided_among_nodes() {
         let parts = |cpus: &[usize], count| {
             (0..count).map(|index| own_cpus(cpus, index, count)).collect::<Vec<_>>().join(" ")
         };
@@ -287,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_ports_are_left_out() {
+    fn ports_in_use_are_skipped() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         assert!(free_ports(port, 1).is_ok_and(|ports| ports[0] > port));

@@ -1,6 +1,4 @@
-//! The sub-command `velodrome ready`: asks a node whether it can take requests, for containers and scripts.
-//!
-//! Exit codes: 0 if it is ready, 1 if not yet, 2 for invalid arguments and if no node answers.
+//! `velodrome ready`: a readiness probe for containers and scripts.
 
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
@@ -9,33 +7,33 @@ use clap::Parser;
 use velodrome_config::Config;
 
 use crate::connection::{Trust, connected, own_address, read_address};
-use crate::{NOT_UNDERSTOOD, Stop, finish};
+use crate::{Failure, NOT_UNDERSTOOD, finish};
 
-/// The port for HTTP if `--connect` names none.
+/// The HTTP port if `--connect` has none.
 const PORT_DEFAULT: u16 = 8080;
 
 #[derive(Parser)]
 #[command(
-    about = "Tells whether a node has joined its cluster and takes requests",
-    after_help = "Exit code: 0 if the node is ready, 1 if it is not, 2 if none answers."
+    about = "Check whether a node has joined its cluster and accepts requests",
+    after_help = "Exit codes: 0 if the node is ready, 1 if it is not, 2 if it is unreachable."
 )]
 pub(crate) struct Ready {
-    /// The node's port for HTTP [default: 127.0.0.1:8080, or where its own variables and file say]
+    /// HTTP address of the node [default: from the node's environment variables and config file, else
+    /// 127.0.0.1:8080]
     #[arg(long, value_name = "HOST:PORT")]
     connect: Option<String>,
-    /// The port is one for HTTPS
+    /// Connect over HTTPS
     #[arg(long)]
     tls: bool,
     #[command(flatten)]
     trust: Trust,
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(ready: &Ready) -> ExitCode {
     finish("ready", carry_out(ready))
 }
 
-fn carry_out(ready: &Ready) -> Result<String, Stop> {
+fn carry_out(ready: &Ready) -> Result<String, Failure> {
     let mut trust = ready.trust.clone();
     let (address, is_encrypted) = match &ready.connect {
         Some(text) => (read_address(text, PORT_DEFAULT)?, ready.tls),
@@ -44,8 +42,9 @@ fn carry_out(ready: &Ready) -> Result<String, Stop> {
             let is_encrypted = own.has_only_https() || ready.tls && own.http_tls_port != 0;
             let port = if is_encrypted { own.http_tls_port } else { own.http_port };
             if port == 0 {
-                let text = "VELODROME_HTTP_PORT is 0, and this asks over HTTP".to_owned();
-                return Err(Stop { code: NOT_UNDERSTOOD, text });
+                let text =
+                    "VELODROME_HTTP_PORT is 0, but the readiness check needs HTTP".to_owned();
+                return Err(Failure { code: NOT_UNDERSTOOD, text });
             }
             let address = own_address(&own, port);
             trust.own = Some(own.tls);
@@ -53,8 +52,10 @@ fn carry_out(ready: &Ready) -> Result<String, Stop> {
         }
     };
     let silent = |error: io::Error| {
-        let text = format!("no node answers HTTP at {address} ({error}): name one with --connect");
-        Stop { code: NOT_UNDERSTOOD, text }
+        let text = format!(
+            "cannot reach a node over HTTP at {address} ({error}): specify one with --connect"
+        );
+        Failure { code: NOT_UNDERSTOOD, text }
     };
     let answer = ask(&address, is_encrypted.then_some(&trust)).map_err(silent)?;
     if answer.starts_with("HTTP/1.1 200 ") {
@@ -62,7 +63,7 @@ fn carry_out(ready: &Ready) -> Result<String, Stop> {
     }
     let (_, problem) = answer.split_once("\r\n\r\n").unwrap_or_default();
     let problem: serde_json::Value = serde_json::from_str(problem)?;
-    Err(Stop { code: 1, text: problem["detail"].as_str().unwrap_or("not ready").to_owned() })
+    Err(Failure { code: 1, text: problem["detail"].as_str().unwrap_or("not ready").to_owned() })
 }
 
 fn ask(address: &str, trust: Option<&Trust>) -> io::Result<String> {

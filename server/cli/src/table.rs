@@ -1,13 +1,13 @@
-//! Tables and numbers for people.
+//! Human-readable formatting of tables, sizes, counts and durations.
 
 use std::io::{self, IsTerminal};
 
-/// Longest text from outside in a table, in letters.
+/// Maximum characters of untrusted text in a table cell.
 const SHOWN_LEN_MAX: usize = 80;
 /// Width of a full bar.
 const BAR_WIDTH: f64 = 20.0;
 
-/// Aligns the columns, of which the first `numbers` are aligned to the right.
+/// Formats rows as aligned columns. The first `numbers` columns are right-aligned.
 pub(crate) fn table<const N: usize>(rows: &[[String; N]], numbers: usize) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: Vec<usize> = (0..N).filter_map(width).collect();
@@ -24,20 +24,20 @@ pub(crate) fn table<const N: usize>(rows: &[[String; N]], numbers: usize) -> Str
     text
 }
 
-/// Whether standard output shows colours.
+/// Whether to colour standard output.
 pub(crate) fn has_colour() -> bool {
     let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     io::stdout().is_terminal() && !plain
 }
 
-/// A bar for a share from 0 to 1.
+/// Draws a bar for a fraction from 0 to 1.
 pub(crate) fn bar(share: f64) -> String {
     const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
     let eighths = (share.clamp(0.0, 1.0) * BAR_WIDTH * 8.0).round() as usize;
     format!("{}{}", "█".repeat(eighths / 8), EIGHTHS[eighths % 8])
 }
 
-/// Bytes in the largest unit that leaves a number above 1: `1.5 MiB`.
+/// Formats a size with a binary unit: `1.5 MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
     let mut amount = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {
@@ -54,7 +54,7 @@ fn in_unit(amount: f64, unit: &str) -> String {
     format!("{amount:.decimals$} {unit}")
 }
 
-/// A number with a comma between each three digits.
+/// Formats a number with thousands separators.
 pub(crate) fn number(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -67,7 +67,7 @@ pub(crate) fn number(number: u64) -> String {
     text
 }
 
-/// A time in whole units, the largest that is not too coarse: `90 s`.
+/// Formats a duration as a whole number of a suitable unit: `90 s`.
 pub(crate) fn duration(ms: u64) -> String {
     match ms {
         1..1000 => format!("{ms} ms"),
@@ -78,7 +78,7 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
-/// A key or another text from outside, without control characters and with a bounded length.
+/// Makes a key or other untrusted text safe to print: replaces control characters and truncates it.
 pub(crate) fn shown(text: &str) -> String {
     let visible = |letter: char| if letter.is_control() { '?' } else { letter };
     let mut shown: String = text.chars().take(SHOWN_LEN_MAX).map(visible).collect();
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_short() {
+    fn values_are_formatted_compactly() {
         for (amount, expected) in [
             (0, "0 B"),
             (999, "999 B"),

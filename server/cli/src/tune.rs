@@ -1,7 +1,6 @@
-//! The sub-command `velodrome tune`: checks the host, applies safe settings, and undoes them.
+//! `velodrome tune`: checks the host's kernel settings, applies the safe ones, and reverts them.
 //!
-//! Exit codes: 0 if all is well, 1 if something important is off or could not be done, 2 for
-//! invalid arguments. Only `apply` and `undo` change anything.
+//! Only `apply` and `undo` change the host's settings.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,22 +10,21 @@ use velodrome_net::{Driver, DriverConfig, DriverKind};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Outcome, Verdict};
 
 use crate::table::has_colour;
-use crate::{Stop, judge};
+use crate::{Failure, judge};
 
 const AFTER_HELP: &str = "\
 Examples:
-  velodrome tune check                 what is set badly, why it matters, how to change it
-  velodrome tune apply --dry-run       what apply would set
-  velodrome tune apply                 sets it until the next start of the host
-  velodrome tune undo                  restores what was there before
-  velodrome tune systemd --output DIR  units and a sysctl file, to keep it
+  velodrome tune check                 list poor settings, their impact and their fix
+  velodrome tune apply --dry-run       show what apply would change
+  velodrome tune apply                 apply the safe settings until the next reboot
+  velodrome tune undo                  restore the previous values
+  velodrome tune systemd --output DIR  write systemd units and a sysctl file to persist them
 
-Exit code: 0, or 1 when something important is off or could not be done, or 2 when the arguments
-are not understood.";
+Exit codes: 0 on success, 1 if an important check or a change fails, 2 if the arguments are invalid.";
 
 #[derive(Parser)]
 #[command(
-    about = "Looks at the host a node is to run on, sets what is safe, and undoes it",
+    about = "Check the host's kernel settings, apply the safe ones, or revert them",
     after_help = AFTER_HELP
 )]
 pub(crate) struct Tune {
@@ -36,7 +34,7 @@ pub(crate) struct Tune {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Print what the host has, what a node wants, why, and the command that changes it
+    /// Print current and recommended settings, with the reason and the command for each change
     Check {
         #[command(flatten)]
         view: View,
@@ -44,21 +42,21 @@ enum Task {
         #[arg(long)]
         explain: bool,
     },
-    /// Set what is safe to set: sysctls and sysfs files; the previous values are kept
+    /// Apply the safe sysctl and sysfs settings, saving the previous values
     Apply {
         #[command(flatten)]
         change: Change,
     },
-    /// Restore what was there before apply
+    /// Restore the values that apply saved
     Undo {
         #[command(flatten)]
         change: Change,
     },
-    /// Print a systemd unit for hosts like this one, or write it with the sysctl file
+    /// Print systemd units and a sysctl file for hosts like this one
     Systemd {
         #[command(flatten)]
         view: Root,
-        /// Write the files into this folder
+        /// Write the files to this directory instead
         #[arg(long, value_name = "DIR")]
         output: Option<PathBuf>,
     },
@@ -71,7 +69,7 @@ enum Task {
 
 #[derive(Args)]
 struct Root {
-    /// The host whose /proc and /sys stand under this folder, as a container may see its own
+    /// Use the /proc and /sys under this directory, such as a host's mounted into a container
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 }
@@ -92,7 +90,7 @@ struct Change {
     /// Only print what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Where previous values are kept [default: /var/lib/velodrome/tune.json]
+    /// File that stores the previous values [default: /var/lib/velodrome/tune.json]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 }
@@ -104,12 +102,11 @@ impl Change {
     }
 }
 
-/// Runs the sub-command.
 pub(crate) fn run(tune: &Tune) -> ExitCode {
-    judge("tune", carry_out(&tune.task).map_err(Stop::from))
+    judge("tune", carry_out(&tune.task).map_err(Failure::from))
 }
 
-/// Returns what to print and whether all is well.
+/// Returns the output, and whether to exit with success.
 fn carry_out(task: &Task) -> Result<(String, bool), String> {
     match task {
         Task::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
@@ -117,7 +114,7 @@ fn carry_out(task: &Task) -> Result<(String, bool), String> {
             let (root, state) = (&change.view.at.root, change.state());
             let findings = findings(&change.view.at)?;
             let outcomes = tuning::apply(root, &state, &findings, change.dry_run)?;
-            Ok(told(change, &outcomes, "nothing to set: what is safe to set is as wanted\n"))
+            Ok(told(change, &outcomes, "nothing to set: all safe settings are already applied\n"))
         }
         Task::Undo { change } => {
             at(&change.view.at)?;
@@ -129,14 +126,14 @@ fn carry_out(task: &Task) -> Result<(String, bool), String> {
     }
 }
 
-/// The folder with the host's files, or an error if it does not exist.
+/// Returns the root directory, or an error if it contains neither `proc` nor `sys`.
 fn at(root: &Root) -> Result<&Path, String> {
     let shown = root.root.display();
     let proc = root.root.join("proc").is_dir() || root.root.join("sys").is_dir();
     if proc { Ok(&root.root) } else { Err(format!("--root {shown}: has neither proc nor sys")) }
 }
 
-/// The findings about this machine.
+/// Checks the host that this process runs on.
 pub(crate) fn findings_here() -> Result<Vec<Finding>, String> {
     findings(&Root { root: PathBuf::from("/") })
 }
@@ -147,7 +144,7 @@ fn findings(root: &Root) -> Result<Vec<Finding>, String> {
     Ok(tuning::findings(root, if here { probe() } else { IoUring::NotTried }))
 }
 
-/// Creates the same io_uring driver as a shard, and drops it.
+/// Tests io_uring by creating the driver that a shard would use.
 fn probe() -> IoUring {
     match Driver::new(DriverConfig::default()) {
         Ok(driver) if driver.kind() == DriverKind::IoUring => IoUring::Works,
@@ -175,7 +172,8 @@ fn told(change: &Change, outcomes: &[Outcome], nothing: &str) -> (String, bool) 
 }
 
 fn systemd(findings: &[Finding], output: Option<&Path>) -> Result<(String, bool), String> {
-    let binary = std::env::current_exe().map_err(|error| format!("this program: {error}"))?;
+    let binary = std::env::current_exe()
+        .map_err(|error| format!("cannot locate this executable: {error}"))?;
     let files = tuning::systemd_files(findings, &binary.to_string_lossy());
     let mut told = String::new();
     for (name, text) in files {

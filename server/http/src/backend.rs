@@ -29,16 +29,16 @@ pub trait Backend: Send + Sync {
     /// The node's identifier on the ring.
     fn id(&self) -> NodeId;
 
-    /// Its name, start time, port and kernel interface.
+    /// The node's name, start time, port and I/O driver.
     fn identity(&self) -> Identity<'_>;
 
-    /// The current settings, including changes by CONFIG SET.
+    /// The current settings, including changes made by CONFIG SET.
     fn config(&self) -> Arc<Config>;
 
     /// The current ACL users.
     fn users(&self) -> &LatestUsers;
 
-    /// The certificates for TLS.
+    /// The TLS certificates.
     fn certificates(&self) -> &Arc<Certificates>;
 
     /// The cluster as this node sees it. A standalone node is a cluster of one.
@@ -53,7 +53,7 @@ pub trait Backend: Send + Sync {
     /// Whether the node has loaded its data, joined its cluster and synchronised its replicas.
     fn is_ready(&self, config: &Config) -> bool;
 
-    /// Whether the append-only log is on.
+    /// Whether the append-only log is enabled.
     fn is_aof_enabled(&self) -> bool;
 
     /// Whether the node can write snapshots.

@@ -1,8 +1,8 @@
-//! What requests and answers carry: JSON, raw bytes, and keys in paths.
+//! Request extractors, and the mapping between JSON and stored values.
 //!
-//! Values are bytes. JSON strings are stored as their text and whole numbers as their digits, so that
-//! Redis clients and INCR understand them. What would be read back as something else is marked with
-//! client flags: other JSON, and strings that look like numbers.
+//! Values are bytes. A JSON string is stored as its text and an integer as its digits, so that Redis
+//! clients and INCR can use them. Values that would not round-trip this way are marked with client
+//! flags: all other JSON, and strings that look like integers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::problem::Problem;
 /// How long a client may take to send a body.
 const SENT_WITHIN: Duration = Duration::from_secs(30);
 
-/// A value as it is stored.
+/// A value's stored bytes and client flags.
 pub(crate) struct Stored {
     pub(crate) bytes: Bytes,
     pub(crate) flags: u32,
@@ -56,7 +56,7 @@ impl Stored {
     }
 }
 
-/// Any JSON as somebody wrote it, so that numbers keep all their digits and objects their order.
+/// Any JSON value, kept verbatim so that numbers keep their precision and objects their field order.
 #[derive(Clone, Debug, Serialize)]
 #[serde(transparent)]
 pub(crate) struct AnyJson(Box<RawValue>);
@@ -64,7 +64,7 @@ pub(crate) struct AnyJson(Box<RawValue>);
 impl<'de> Deserialize<'de> for AnyJson {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let raw = Box::<RawValue>::deserialize(from)?;
-        // What others could not read is refused: half a character, numbers without an end, any depth.
+        // Reject what a full parser would: lone surrogates, out-of-range numbers and excessive nesting.
         serde_json::from_str::<Json>(raw.get()).map_err(D::Error::custom)?;
         Ok(Self(raw))
     }
@@ -89,17 +89,17 @@ impl AnyJson {
         self.0.get()
     }
 
-    /// The text if it is one.
+    /// Returns the contents if this is a JSON string.
     fn as_text(&self) -> Option<String> {
         self.get().starts_with('"').then(|| serde_json::from_str(self.get()).ok())?
     }
 
-    /// An argument of a command.
+    /// Converts the value to a command argument.
     pub(crate) fn into_word(self) -> String {
         self.as_text().unwrap_or_else(|| compact(self.get()))
     }
 
-    /// Whether both mean the same. The order of fields does not matter, but every digit does.
+    /// Compares semantically: field order is ignored, but numbers are compared at full precision.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         is_same(&self.0, &other.0)
     }
@@ -128,13 +128,13 @@ fn is_same(one: &RawValue, other: &RawValue) -> bool {
                 one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_same(a, b))
             })
         }
-        // More digits than these do not fit into the numbers that are compared.
         (Some(b'"'), Some(b'"')) => read::<String>(one) == read::<String>(other),
+        // Numbers longer than 15 characters may lose precision as `f64`, so they must match verbatim.
         _ => one.get().len().max(other.get().len()) <= 15 && read::<Json>(one) == read(other),
     }
 }
 
-/// JSON without the white space between its parts.
+/// Removes insignificant whitespace from JSON.
 fn compact(json: &str) -> String {
     let (mut in_text, mut is_escaped) = (false, false);
     let keeps = |letter: &char| {
@@ -150,14 +150,14 @@ fn compact(json: &str) -> String {
     json.chars().filter(keeps).collect()
 }
 
-/// A stored value as JSON. Bytes that are no text become an object with `base64`.
+/// Converts a stored value to JSON. Bytes that are not UTF-8 become an object with a `base64` field.
 pub(crate) fn json_of(bytes: &[u8], flags: u32) -> AnyJson {
     let written = std::str::from_utf8(bytes).ok().filter(|_| flags == IS_JSON);
     let written = written.and_then(|text| RawValue::from_string(text.to_owned()).ok());
     written.map_or_else(|| plain(bytes, flags).into(), AnyJson)
 }
 
-/// The same for a value that is no JSON.
+/// Converts a value that was not stored as JSON.
 fn plain(bytes: &[u8], flags: u32) -> Json {
     match std::str::from_utf8(bytes) {
         Ok(text) if flags != IS_TEXT && is_integer(text) => {
@@ -168,7 +168,7 @@ fn plain(bytes: &[u8], flags: u32) -> Json {
     }
 }
 
-/// A collection as JSON. `parts` are names and values in turn, or elements.
+/// Converts a collection to JSON. `parts` contains its elements, or alternating names and values.
 pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
     let json = |value: &Value<'_>| plain(value.as_bytes().unwrap_or_default(), 0);
     let pairs = parts.chunks_exact(2);
@@ -200,7 +200,7 @@ pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
     .into()
 }
 
-/// A score as a number. Infinite ones stay text.
+/// Converts a score to a JSON number. Infinite scores remain strings.
 fn number(score: Json) -> Json {
     if let Some(whole) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
         return whole.into();
@@ -209,15 +209,15 @@ fn number(score: Json) -> Json {
     fraction.and_then(serde_json::Number::from_f64).map_or(score, Json::Number)
 }
 
-/// Whether INCR would take this text for a number.
+/// Whether INCR would accept this text as an integer.
 fn is_integer(text: &str) -> bool {
     text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
 }
 
-/// A JSON object in a request, whatever `Content-Type` says: `curl -d` sends none that fits.
+/// Extracts a JSON object regardless of `Content-Type`, which `curl -d` sets to a form type.
 pub(crate) struct Body<T>(pub(crate) T);
 
-/// A JSON array.
+/// Extracts a JSON array.
 pub(crate) struct List<T>(pub(crate) Vec<T>);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for List<T> {
@@ -236,26 +236,27 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     }
 }
 
-/// The body of a request as it came.
+/// Reads the raw request body.
 pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Problem> {
     let read = tokio::time::timeout(SENT_WITHIN, Bytes::from_request(request, state)).await;
     let read = read.map_err(|_| {
-        Problem::new(StatusCode::REQUEST_TIMEOUT, "The body of the request did not come in time")
+        Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")
     })?;
     read.map_err(|rejection: BytesRejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
-            Problem::new(rejection.status(), "The body is too long: --http-body-max allows more")
+            Problem::new(rejection.status(), "The body is too large: raise --http-body-max")
         }
         status => Problem::new(status, rejection.body_text()),
     })
 }
 
-/// Reads a JSON object.
+/// Parses a JSON object.
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     read(bytes, b'{')
 }
 
-/// Reads JSON that begins like this. serde would also take an array for a structure.
+/// Parses JSON that must start with `begin`. Without this check, serde would accept an array for a
+/// struct.
 fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
     if bytes.trim_ascii_start().first() != Some(&begin) {
         let what = if begin == b'{' { "object" } else { "array" };
@@ -268,28 +269,29 @@ fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
     Ok(body)
 }
 
-/// Refuses a field that looks like a misspelling of one that is missing. Other unknown fields are ignored.
+/// Rejects an unknown field that looks like a misspelling of a missing one. Other unknown fields are
+/// ignored.
 fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
     let mut known: &[&str] = &[];
     let _ = T::deserialize(FieldNames(&mut known));
     if known.is_empty() {
         return Ok(());
     }
-    // Broken JSON is refused later, with a better text.
+    // Malformed JSON is rejected later, with a better message.
     let Ok(given) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(bytes) else {
         return Ok(());
     };
     for name in given.keys().filter(|name| !known.contains(&name.as_str())) {
         let mut missing = known.iter().filter(|known| !given.contains_key(**known));
         if let Some(right) = missing.find(|right| is_misspelt(name, right)) {
-            return Err(Problem::bad(format!("There is no field '{name}': use '{right}'")));
+            return Err(Problem::bad(format!("Unknown field '{name}': use '{right}'")));
         }
     }
     Ok(())
 }
 
-/// Whether somebody who wrote `name` may have meant `right`: another case, one wrong letter, or two that
-/// have changed places.
+/// Whether `name` is a likely misspelling of `right`: different case or separators, one edit, or two
+/// transposed letters.
 fn is_misspelt(name: &str, right: &str) -> bool {
     let fold = |text: &str| text.to_ascii_lowercase().replace(['_', '-', ' '], "");
     let letters = |text: &str| {
@@ -302,7 +304,7 @@ fn is_misspelt(name: &str, right: &str) -> bool {
     name.len() > 2 && (distance <= 1 || distance == 2 && letters(&name) == letters(&right))
 }
 
-/// Reads nothing, but notes which fields a structure has.
+/// A deserializer that only records a struct's field names.
 struct FieldNames<'a>(&'a mut &'static [&'static str]);
 
 impl<'de> Deserializer<'de> for FieldNames<'_> {
@@ -328,27 +330,28 @@ impl<'de> Deserializer<'de> for FieldNames<'_> {
     }
 }
 
-/// Whether a request carries a value as it is to be stored, and not JSON.
+/// Whether the request body is a raw value rather than JSON.
 pub(crate) fn is_raw(headers: &HeaderMap) -> bool {
     header_text(headers, header::CONTENT_TYPE).is_some_and(|kind| {
         ["application/octet-stream", "text/", "image/"].iter().any(|raw| kind.starts_with(raw))
     })
 }
 
-/// Whether the client wants an answer of this type before all others.
+/// Whether this media type comes first in the `Accept` header.
 pub(crate) fn is_wanted(headers: &HeaderMap, kind: &str) -> bool {
     header_text(headers, header::ACCEPT).is_some_and(|accepted| accepted.starts_with(kind))
 }
 
-// What older caches answer when something is done. No doc comment, as the API would show it.
+// The success response of the legacy routes. Not a doc comment, which would appear in OpenAPI.
 #[derive(Serialize, ToSchema)]
-pub(crate) struct Done {
+#[schema(as = Done)]
+pub(crate) struct LegacySuccess {
     status: &'static str,
     message: Json,
 }
 
-impl Done {
-    /// Answers JSON, or only the message to those who want text.
+impl LegacySuccess {
+    /// Responds with JSON, or with just `text` if the client prefers `text/plain`.
     pub(crate) fn answer(headers: &HeaderMap, message: Json, text: &str) -> Response {
         match is_wanted(headers, "text/plain") {
             true => text.to_owned().into_response(),
@@ -357,7 +360,7 @@ impl Done {
     }
 }
 
-/// A name in the path, percent-decoded, or several.
+/// Extracts one or more percent-decoded path parameters.
 pub(crate) struct Name<T = String>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T> {
@@ -369,14 +372,14 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T>
             if let PathRejection::FailedToDeserializePathParams(failure) = rejection
                 && let ErrorKind::ParseError { value, .. } = failure.kind()
             {
-                return Problem::bad(format!("'{value}' in the path must be a whole number"));
+                return Problem::bad(format!("'{value}' in the path must be an integer"));
             }
-            Problem::bad("The path is no text in UTF-8: use the Redis protocol for such keys")
+            Problem::bad("The path is not valid UTF-8: use the Redis protocol for such keys")
         })
     }
 }
 
-/// The parameters behind the question mark.
+/// Extracts the query parameters.
 pub(crate) struct Parameters<T>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
@@ -389,7 +392,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> 
     }
 }
 
-/// `X-Consistency-Level`: how many copies must agree.
+/// Extracts the consistency level from `X-Consistency-Level`.
 pub(crate) struct Level(pub(crate) Option<Consistency>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Level {
@@ -414,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn json_comes_back_as_it_went_in() {
+    fn json_round_trips() {
         for (json, text) in [
             (r#""hello""#, "hello"),
             (r#""5""#, "5"),
@@ -435,11 +438,11 @@ mod tests {
             assert_eq!(json_of(&stored.bytes, stored.flags).get(), json);
         }
         assert_eq!(Stored::of_json(&given(" { \"a b\" : [ 1 ,\n2 ] } ")).bytes, r#"{"a b":[1,2]}"#);
-        assert!(serde_json::from_str::<AnyJson>(r#""\ud83d""#).is_err(), "half a character");
+        assert!(serde_json::from_str::<AnyJson>(r#""\ud83d""#).is_err(), "lone surrogate");
     }
 
     #[test]
-    fn values_of_other_clients_are_text_numbers_or_base64() {
+    fn values_from_other_protocols_become_strings_numbers_or_base64() {
         for (bytes, flags, json) in [
             (&b"7"[..], 0, "7"),
             (b"007", 0, r#""007""#),
@@ -469,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_compared_by_what_they_mean() {
+    fn values_are_compared_semantically() {
         for (one, other, same) in [
             (r#"{"a":1,"b":[2]}"#, r#"{ "b": [2], "a": 1 }"#, true),
             (r#"{"a":1}"#, r#"{"a":2}"#, false),
@@ -483,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_fields_are_named_and_others_ignored() {
+    fn misspelt_fields_are_rejected_and_other_unknown_fields_ignored() {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Setting {

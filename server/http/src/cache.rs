@@ -1,4 +1,4 @@
-//! Single keys: `/cache/{key}` and what is below it; `/get` and `/set`, which older caches have.
+//! Single-key routes: `/cache/{key}` with its sub-routes, and the legacy `/get` and `/set`.
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Request, State};
@@ -14,7 +14,7 @@ use velodrome_config::Consistency;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{
-    AnyJson, Body, Done, Level, Name, Parameters, Stored, json_of, json_of_collection,
+    AnyJson, Body, LegacySuccess, Level, Name, Parameters, Stored, json_of, json_of_collection,
 };
 use crate::gateway::{Batch, Reply};
 use crate::guard::{header_text, refuse_hidden_site};
@@ -34,11 +34,11 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
         .routes(routes!(set_by_query, set_by_body))
 }
 
-/// The item that a request is about.
+/// The key that a request addresses.
 pub(crate) struct Entry {
     pub(crate) web: Web,
     pub(crate) key: String,
-    /// How many copies must agree.
+    /// The requested consistency level.
     pub(crate) level: Option<Consistency>,
 }
 
@@ -53,7 +53,7 @@ impl FromRequestParts<Web> for Entry {
 }
 
 impl Entry {
-    /// Runs a command on the key. `rest` are the arguments behind it.
+    /// Runs a command on the key. `rest` contains the arguments after the key.
     async fn ask(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
         let words = [&[command, self.key.as_bytes()], rest].concat();
         self.web.gateway.ask_at(self.level, &words).await
@@ -73,7 +73,7 @@ impl Entry {
     }
 }
 
-/// The node that has the key.
+/// The key's primary node.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Routing {
@@ -91,9 +91,9 @@ impl Routing {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Item {
     key: String,
-    /// JSON as it was stored. Bytes that are no text come as an object with `base64`.
+    /// The value as JSON. Bytes that are not UTF-8 are returned as an object with a `base64` field.
     value: AnyJson,
-    /// Seconds left to live, rounded up; -1 if the item does not expire.
+    /// Remaining TTL in seconds, rounded up; -1 if the key does not expire.
     ttl: i64,
     ttl_ms: i64,
     version: String,
@@ -101,16 +101,16 @@ pub(crate) struct Item {
     routing: Routing,
 }
 
-/// An item as the node has it.
+/// An item as returned by GETITEM.
 pub(crate) struct Found {
-    /// A hash is here as the JSON object that it looks like.
+    /// A collection is converted to its JSON representation.
     pub(crate) stored: Stored,
     version: String,
     ttl_ms: i64,
 }
 
 impl Found {
-    /// The reply to GETITEM; `None` if there is no such key.
+    /// Parses the reply to GETITEM; `None` if the key does not exist.
     pub(crate) fn of(reply: &Reply) -> Option<Self> {
         let Value::Array(fields) = reply.value() else { return None };
         let [version, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
@@ -137,8 +137,8 @@ impl Found {
     params(("key" = String, Path, description = "Percent-encoded"),
         ("X-Consistency-Level" = Option<String>, Header, description = "ONE, QUORUM or ALL")),
     responses((status = 200, body = Item, description = "With `Accept: application/octet-stream`, \
-            the value itself"),
-        (status = 304, description = "The version is the one in If-None-Match"),
+            the raw value"),
+        (status = 304, description = "The version matches If-None-Match"),
         (status = 404, body = Problem)))]
 async fn get(entry: Entry, headers: HeaderMap) -> Result<Response, Problem> {
     let found = entry.find().await?;
@@ -156,7 +156,8 @@ async fn get(entry: Entry, headers: HeaderMap) -> Result<Response, Problem> {
     Ok(([(header::ETAG, tag)], Json(item)).into_response())
 }
 
-/// A value as it is stored. Whatever it is, it must never run as a script of the dashboard.
+/// Responds with the raw value. The headers prevent a browser from running it as a script on the
+/// dashboard's origin.
 fn raw(found: &Found, tag: String) -> Response {
     let fixed = HeaderValue::from_static;
     let headers = [
@@ -184,33 +185,34 @@ pub(crate) struct NewValue {
     #[schema(required = true)]
     #[serde(default, deserialize_with = "present")]
     value: Option<AnyJson>,
-    /// Seconds to live. 0 or nothing: the node's default. -1: never expire.
+    /// TTL in seconds. 0 or omitted: the node's default TTL. -1: no expiry.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
-/// Tells `null` from a value that is missing.
+/// Distinguishes an explicit `null` from a missing field.
 fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<AnyJson>, D::Error> {
     AnyJson::deserialize(from).map(Some)
 }
 
-/// Where the body is the value itself, and for those who write it there anyway.
+/// The TTL as query parameters. Needed for raw bodies, and also accepted with JSON.
 #[derive(Deserialize, IntoParams)]
 #[serde(rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 struct Lifetime {
-    /// Seconds to live, if the body does not say it.
+    /// TTL in seconds, used if the body specifies none.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Written {
+#[schema(as = Written)]
+pub(crate) struct SetResponse {
     key: String,
-    /// Seconds to live, rounded up; -1 if the item does not expire.
+    /// TTL in seconds, rounded up; -1 if the key does not expire.
     ttl: i64,
     ttl_ms: i64,
     message: &'static str,
@@ -222,10 +224,10 @@ pub(crate) struct Written {
 /// Stores a value.
 #[utoipa::path(method(post, put), path = "/cache/{key}", tag = "Keys", request_body = NewValue,
     params(("key" = String, Path, description = "Percent-encoded"), Lifetime),
-    responses((status = 201, body = Written),
-        (status = 200, body = Written, description = "PUT has replaced a value"),
+    responses((status = 201, body = SetResponse),
+        (status = 200, body = SetResponse, description = "PUT replaced an existing value"),
         (status = 400, body = Problem),
-        (status = 412, body = Problem, description = "If-Match or If-None-Match does not hold"),
+        (status = 412, body = Problem, description = "The If-Match or If-None-Match precondition failed"),
         (status = 503, body = Problem)))]
 async fn store(
     entry: Entry,
@@ -244,16 +246,17 @@ async fn store(
     let in_query = wanted_ms(query.ttl, query.ttl_ms)?;
     let ttl_ms = ttl_ms.or(in_query).unwrap_or(0);
     let condition = Condition::of(&headers)?.settle(&entry).await?;
-    // POST has always answered 201.
+    // POST returns 201 even for an existing key, for compatibility.
     let mut existed = false;
     let asks = (method == Method::PUT).then_some(&mut existed);
     let version = entry.write(&stored, Some(ttl_ms), condition, asks).await?;
     let status = if existed { StatusCode::OK } else { StatusCode::CREATED };
     let tag = tag_of(&version);
-    Ok((status, [(header::ETAG, tag)], Json(Written::of(entry, ttl_ms, version))).into_response())
+    Ok((status, [(header::ETAG, tag)], Json(SetResponse::of(entry, ttl_ms, version)))
+        .into_response())
 }
 
-impl Written {
+impl SetResponse {
     fn of(entry: Entry, ttl_ms: i64, version: String) -> Self {
         let ttl_ms = match (ttl_ms, entry.web.backend.config().default_ttl_ms) {
             (0, 0) => -1,
@@ -266,7 +269,7 @@ impl Written {
     }
 }
 
-/// When a value is written.
+/// The precondition of a write.
 pub(crate) enum Condition {
     Always,
     Absent,
@@ -274,24 +277,24 @@ pub(crate) enum Condition {
     Version(String),
     /// The version must be one of these.
     Among(Vec<String>),
-    /// It must be none of these.
+    /// The version must not be one of these.
     Except(Vec<String>),
 }
 
-/// The versions in a list of ETags. Proxies that compress answers make tags weak, but a version is still
-/// that of the same value.
+/// Extracts the versions from a list of ETags. Weak tags are accepted: compressing proxies weaken tags,
+/// but the version still identifies the value.
 fn versions(tags: &str) -> impl Iterator<Item = &str> {
     tags.split(',').map(|tag| {
         let tag = tag.trim();
         let version = tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"');
-        // No item has ever had another tag.
+        // Map foreign tags to version 0, which matches no item.
         if version.parse::<u64>().is_ok() { version } else { "0" }
     })
 }
 
 impl Condition {
     fn of(headers: &HeaderMap) -> Result<Self, Problem> {
-        // What cannot be read matches nothing.
+        // An unreadable header matches nothing.
         let text =
             |name| headers.get(name).map(|it: &HeaderValue| it.to_str().unwrap_or("?").trim());
         let listed = |tags| versions(tags).map(str::to_owned).collect();
@@ -305,7 +308,7 @@ impl Condition {
         }
     }
 
-    /// Turns a list into what a command can check.
+    /// Reduces a version list to a condition that a single command can check.
     async fn settle(self, entry: &Entry) -> Result<Self, Problem> {
         let (listed, wanted) = match self {
             Self::Among(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
@@ -326,14 +329,13 @@ impl Condition {
 }
 
 fn unmet(key: &str, version: Option<String>) -> Problem {
-    let text = "The key has changed, or is not as If-Match or If-None-Match expects";
+    let text = "The key does not satisfy the If-Match or If-None-Match precondition";
     Problem::new(StatusCode::PRECONDITION_FAILED, text).about(key).with_version(version)
 }
 
 impl Entry {
-    /// Writes a value. Returns its new version, or the problem 412 if the condition does not hold.
-    /// Without `ttl_ms` the key lives as long as it would have. `existed` learns whether it had a value
-    /// before.
+    /// Writes a value. Returns its new version, or a 412 problem if the precondition fails. Without
+    /// `ttl_ms` the key keeps its TTL. `existed` is set to whether the key existed before.
     pub(crate) async fn write(
         &self,
         stored: &Stored,
@@ -395,7 +397,7 @@ pub(crate) struct Removed {
 async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Problem> {
     let condition = Condition::of(&headers)?;
     if let Condition::Absent = condition {
-        return Err(entry.bad("A key that must not exist cannot be deleted"));
+        return Err(entry.bad("If-None-Match: * is not valid for DELETE"));
     }
     let condition = condition.settle(&entry).await?;
     let wanted: &[&[u8]] = match &condition {
@@ -417,7 +419,7 @@ async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Probl
 
 #[derive(Deserialize, ToSchema)]
 struct Increment {
-    /// 1 if it is missing.
+    /// Defaults to 1.
     #[schema(example = 5)]
     delta: Option<i64>,
 }
@@ -430,11 +432,11 @@ struct Incremented {
     routing: Routing,
 }
 
-/// Adds to a number.
+/// Increments an integer value atomically.
 #[utoipa::path(post, path = "/cache/{key}/incr", tag = "Keys", request_body = Option<Increment>,
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Incremented),
-        (status = 400, body = Problem, description = "The value is no number")))]
+        (status = 400, body = Problem, description = "The value is not an integer")))]
 async fn incr(entry: Entry, request: Request) -> Result<Json<Incremented>, Problem> {
     let body = body::bytes(request, &entry.web).await?;
     let delta = if body.is_empty() { None } else { body::parse::<Increment>(&body)?.delta };
@@ -450,30 +452,33 @@ async fn incr(entry: Entry, request: Request) -> Result<Json<Incremented>, Probl
 #[serde(rename_all = "camelCase")]
 #[schema(example = json!({"expected": 41, "value": 42}))]
 struct CompareAndSet {
-    /// The value that the key must have.
+    /// The expected current value.
     #[serde(default, deserialize_with = "present")]
     expected: Option<AnyJson>,
-    /// The version that the key must have, in place of `expected`.
+    /// The expected current version, as an alternative to `expected`.
     version: Option<JsonValue>,
     /// The new value.
     #[schema(required = true)]
     #[serde(default, deserialize_with = "present")]
     value: Option<AnyJson>,
-    /// Seconds to live, as for writing. Without it the key lives as long as it would have.
+    /// TTL in seconds, as when storing a value. If omitted, the key keeps its TTL.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
-/// Replaces a value that nobody else has changed.
+/// Compare-and-set: replaces a value only if it has the expected value or version.
 #[utoipa::path(post, path = "/cache/{key}/cas", tag = "Keys", request_body = CompareAndSet,
     params(("key" = String, Path, description = "Percent-encoded")),
-    responses((status = 200, body = Written), (status = 400, body = Problem),
-        (status = 409, body = Problem, description = "With the version that the key has now")))]
-async fn cas(entry: Entry, Body(wanted): Body<CompareAndSet>) -> Result<Json<Written>, Problem> {
+    responses((status = 200, body = SetResponse), (status = 400, body = Problem),
+        (status = 409, body = Problem, description = "The comparison failed. Includes the key's current version")))]
+async fn cas(
+    entry: Entry,
+    Body(wanted): Body<CompareAndSet>,
+) -> Result<Json<SetResponse>, Problem> {
     let value = wanted.value.ok_or_else(|| entry.bad("Value is required"))?;
     let conflict = |version| {
-        let text = "The key has another value or version";
+        let text = "The key has a different value or version";
         Problem::new(StatusCode::CONFLICT, text).about(&entry.key).with_version(version)
     };
     let version = match (&wanted.version, &wanted.expected) {
@@ -505,7 +510,7 @@ async fn cas(entry: Entry, Body(wanted): Body<CompareAndSet>) -> Result<Json<Wri
             _ => -1,
         },
     };
-    Ok(Json(Written::of(entry, ttl_ms, version)))
+    Ok(Json(SetResponse::of(entry, ttl_ms, version)))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -514,7 +519,7 @@ struct Existence {
     exists: bool,
 }
 
-/// Tells whether a key exists.
+/// Checks whether a key exists.
 #[utoipa::path(get, path = "/cache/{key}/exists", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Existence)))]
@@ -526,7 +531,7 @@ async fn exists(entry: Entry) -> Result<Json<Existence>, Problem> {
 #[serde(rename_all = "camelCase")]
 struct TimeToLive {
     key: String,
-    /// Seconds, rounded up; -1 if the item does not expire.
+    /// Remaining TTL in seconds, rounded up; -1 if the key does not expire.
     ttl: i64,
     ttl_ms: i64,
 }
@@ -541,13 +546,13 @@ impl TimeToLive {
 #[serde(rename_all = "camelCase")]
 #[schema(example = json!({"ttl": "2h"}))]
 struct NewTimeToLive {
-    /// Seconds; -1: never expire.
+    /// TTL in seconds; -1 removes the expiry.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
-/// Tells how long a key will live.
+/// Returns a key's remaining TTL.
 #[utoipa::path(get, path = "/cache/{key}/ttl", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
@@ -558,7 +563,7 @@ async fn ttl(entry: Entry) -> Result<Json<TimeToLive>, Problem> {
     }
 }
 
-/// Changes how long a key will live.
+/// Sets or removes a key's TTL.
 #[utoipa::path(post, path = "/cache/{key}/expire", tag = "Keys", request_body = NewTimeToLive,
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
@@ -572,7 +577,7 @@ async fn expire(
         -1 => entry.ask(b"PERSIST", &[]).await?,
         _ => entry.ask(b"PEXPIRE", &[ttl_ms.to_string().as_bytes()]).await?,
     };
-    // PERSIST answers 0 also for a key that does not expire anyway.
+    // PERSIST also returns 0 for an existing key without a TTL.
     if reply.value() == Value::Integer(0) && (ttl_ms != -1 || !entry.exists().await?) {
         return Err(Problem::no_key(&entry.key));
     }
@@ -586,15 +591,15 @@ struct Pair {
     key: String,
     #[param(example = "41")]
     value: String,
-    /// Seconds to live.
+    /// TTL in seconds.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
-/// Stores a text.
-#[utoipa::path(get, path = "/set", tag = "Older routes", params(Pair),
-    responses((status = 200, body = Done), (status = 400, body = Problem)))]
+/// Stores a string.
+#[utoipa::path(get, path = "/set", tag = "Legacy routes", params(Pair),
+    responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_query(
     State(web): State<Web>,
     Parameters(Pair { key, value, ttl, ttl_ms }): Parameters<Pair>,
@@ -602,7 +607,7 @@ async fn set_by_query(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     refuse_hidden_site(&Method::GET, &headers)?;
-    // Numbers come back as numbers, like those of Redis clients.
+    // Stored without flags, so integers read back as numbers, as when a Redis client writes them.
     let stored = Stored::raw(value.into());
     set(&Entry { web, key, level }, &stored, wanted_ms(ttl, ttl_ms)?, &headers).await
 }
@@ -613,15 +618,15 @@ async fn set_by_query(
 struct JsonPair {
     key: String,
     value: AnyJson,
-    /// Seconds to live.
+    /// TTL in seconds.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
 /// Stores a value.
-#[utoipa::path(post, path = "/set", tag = "Older routes", request_body = JsonPair,
-    responses((status = 200, body = Done), (status = 400, body = Problem)))]
+#[utoipa::path(post, path = "/set", tag = "Legacy routes", request_body = JsonPair,
+    responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
     State(web): State<Web>,
     Level(level): Level,
@@ -639,7 +644,7 @@ async fn set(
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     entry.write(stored, Some(ttl_ms.unwrap_or(0)), Condition::Always, None).await?;
-    Ok(Done::answer(headers, "OK".into(), "OK"))
+    Ok(LegacySuccess::answer(headers, "OK".into(), "OK"))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -649,7 +654,8 @@ struct KeyParameter {
 }
 
 #[derive(Serialize, ToSchema)]
-struct Got {
+#[schema(as = Got)]
+struct LegacyGetResponse {
     status: &'static str,
     /// The same as `value`.
     message: AnyJson,
@@ -657,8 +663,8 @@ struct Got {
 }
 
 /// Reads a value.
-#[utoipa::path(get, path = "/get", tag = "Older routes", params(KeyParameter),
-    responses((status = 200, body = Got), (status = 404, body = Problem)))]
+#[utoipa::path(get, path = "/get", tag = "Legacy routes", params(KeyParameter),
+    responses((status = 200, body = LegacyGetResponse), (status = 404, body = Problem)))]
 async fn get_by_query(
     State(web): State<Web>,
     Parameters(KeyParameter { key }): Parameters<KeyParameter>,
@@ -670,5 +676,5 @@ async fn get_by_query(
         return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
     }
     let value = found.json();
-    Ok(Json(Got { status: "success", message: value.clone(), value }).into_response())
+    Ok(Json(LegacyGetResponse { status: "success", message: value.clone(), value }).into_response())
 }

@@ -1,4 +1,4 @@
-//! The clients of this node: what they do, and how to slow them down or end them.
+//! Routes that list, throttle and disconnect this node's clients.
 
 use axum::Json;
 use axum::extract::State;
@@ -34,33 +34,34 @@ struct Client {
     name: String,
     core: u64,
     db: u64,
-    /// The latest one.
+    /// The most recent command.
     command: String,
     age_ms: u64,
     idle_ms: u64,
     memory_bytes: u64,
     library: String,
     user: String,
-    /// In the last second, like the bytes.
+    /// Measured over the last second, like the byte rates.
     commands_per_s: u64,
     input_bytes_per_s: u64,
     output_bytes_per_s: u64,
-    /// The commands a second that it was slowed down to; 0 if it was not.
+    /// The throttle limit in commands per second; 0 if there is none.
     commands_per_s_max: u64,
-    /// What it has sent most in the last seconds.
-    top_commands: Vec<Favourite>,
-    /// The keys that it has used most. Long ones are cut.
-    top_keys: Vec<Favourite>,
+    /// The client's most frequent commands in the last few seconds.
+    top_commands: Vec<UsageShare>,
+    /// The client's most frequently accessed keys. Long names are truncated.
+    top_keys: Vec<UsageShare>,
 }
 
 #[derive(Serialize, ToSchema)]
-struct Favourite {
+#[schema(as = Favourite)]
+struct UsageShare {
     name: String,
     /// 0 to 1.
     share: f64,
 }
 
-/// Lists the connections of Redis and memcached clients to this node.
+/// Lists this node's Redis and memcached client connections.
 #[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
 async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
     let lines = web.gateway.ask_text(&[b"CLIENT", b"LIST"]).await?;
@@ -89,17 +90,17 @@ async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
             top_keys: favourites(&text("top-keys")),
         }
     });
-    // The connections of this very thread say nothing to anybody.
+    // Hide the HTTP thread's own connections.
     let clients = clients.filter(|client| client.address != CLIENT_ADDRESS);
     Ok(Json(Clients { clients: clients.collect() }))
 }
 
-/// Reads `get:80,set:20`.
-fn favourites(list: &str) -> Vec<Favourite> {
+/// Parses `get:80,set:20`.
+fn favourites(list: &str) -> Vec<UsageShare> {
     let read = |entry: &str| {
         let (name, percent) = entry.rsplit_once(':')?;
         let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
-        Some(Favourite { name, share: percent.parse::<f64>().ok()? / 100.0 })
+        Some(UsageShare { name, share: percent.parse::<f64>().ok()? / 100.0 })
     };
     list.split(',').filter_map(read).collect()
 }
@@ -107,12 +108,12 @@ fn favourites(list: &str) -> Vec<Favourite> {
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Throttle {
-    /// Further commands wait. 0 lifts the limit.
+    /// Commands above this rate are delayed. 0 removes the limit.
     #[schema(example = 100)]
     commands_per_s_max: u32,
 }
 
-/// Slows a connection down.
+/// Throttles a connection.
 #[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
     request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
 async fn throttle(

@@ -1,4 +1,4 @@
-//! The nodes: what they do, where keys are, and how nodes come and go.
+//! Cluster routes: status, statistics, key location and membership changes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,9 +42,10 @@ pub(crate) fn figures() -> OpenApiRouter<Web> {
     OpenApiRouter::new().routes(routes!(overview)).routes(routes!(add_node, remove_node))
 }
 
-/// Where HTTP clients reach a node.
+/// A node's base URL for HTTP clients.
 pub(crate) fn url_of(web: &Web, node: &NodeInfo) -> String {
-    // Nodes do not tell each other whether they have only HTTPS. All of a cluster are taken to be alike.
+    // Nodes do not advertise whether they are HTTPS-only, so assume that all are configured like this
+    // one.
     let scheme = if web.config.has_only_https() { "https" } else { "http" };
     format!("{scheme}://{}:{}", node.client_host, node.http_port)
 }
@@ -61,7 +62,7 @@ pub(crate) fn down(web: &Web) -> Vec<String> {
     down.map(|node| node.info.name.clone()).collect()
 }
 
-/// The node that has a key. Empty while another primary is being chosen.
+/// The URL of a key's primary; empty during a failover.
 pub(crate) fn url_of_primary(web: &Web, key: &[u8]) -> String {
     let cluster = web.backend.cluster(&web.config);
     let primary = cluster.primary(velodrome_ring::slot(key));
@@ -69,25 +70,25 @@ pub(crate) fn url_of_primary(web: &Web, key: &[u8]) -> String {
     node.map_or_else(String::new, |node| url_of(web, &node.info))
 }
 
-/// Ports that are turned off are 0.
+/// The node's client addresses. A disabled port is 0.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Addresses {
-    /// From `--announce`. Without it, use the host that you have sent this request to.
+    /// The host from `--announce`. If `null`, use the host to which you sent this request.
     host: Option<String>,
-    /// For Redis clients.
+    /// The port for Redis clients.
     port: u16,
-    /// Whether that port speaks TLS.
+    /// Whether that port uses TLS.
     tls: bool,
-    /// Whether clients over TLS must show a certificate.
+    /// Whether TLS clients must present a certificate.
     needs_certificate: bool,
     unix_socket: Option<String>,
     memcached_port: u16,
-    /// Your name, if clients have to log in.
+    /// The caller's user name, if authentication is required.
     user: Option<String>,
 }
 
-/// Tells how clients connect to this node.
+/// Returns the addresses at which clients connect to this node.
 #[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
 async fn addresses(
     State(web): State<Web>,
@@ -108,26 +109,27 @@ async fn addresses(
 
 #[derive(Serialize, ToSchema)]
 struct Overview {
-    copies: Copies,
-    nodes: Vec<NodeNow>,
+    copies: ReplicaCounts,
+    nodes: Vec<NodeOverview>,
 }
 
-/// How many copies of the keys are on nodes that are up, the primary's included.
+/// The number of replicas on live nodes, counting the primary.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Copies {
-    /// `--replicas`.
+#[schema(as = Copies)]
+struct ReplicaCounts {
+    /// The replication factor (`--replicas`).
     wanted: usize,
-    /// Every key has at least this many.
+    /// The lowest replica count of any key.
     fewest: usize,
-    /// The share of slots (0 to 1) that have no more than that.
+    /// The fraction of slots (0 to 1) that have that lowest count.
     share_with_fewest: f64,
 }
 
-impl Copies {
+impl ReplicaCounts {
     fn of(cluster: &Cluster) -> Self {
         let counts = cluster.groups.iter().map(|group| {
-            // A node that has come back without its memory is another member.
+            // A node that restarted without its data is a new incarnation, and does not match.
             let up = cluster.nodes.values().filter(|node| !node.is_down);
             up.filter(|node| group.configuration.copies.contains(&node.info.member)).count()
         });
@@ -140,77 +142,80 @@ impl Copies {
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct NodeNow {
+#[schema(as = NodeNow)]
+struct NodeOverview {
     name: String,
-    /// `null` if it serves no HTTP.
+    /// `null` if the node's HTTP port is disabled.
     url: Option<String>,
     is_down: bool,
-    /// Its part of the totals in the last second; `null` if it is silent or of an older release.
+    /// The node's latest sample; `null` if it is not reporting or runs an older release.
     latest: Option<Sample>,
 }
 
-/// Tells how many copies the keys have, and what each node did in the last second. Waits for no other node.
+/// Returns replica counts and each node's latest sample, without contacting other nodes.
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
 async fn overview(State(web): State<Web>) -> Json<Overview> {
     let cluster = web.backend.cluster(&web.config);
-    let nodes = cluster.nodes.iter().map(|(id, node)| NodeNow {
+    let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
         url: (node.info.http_port != 0).then(|| url_of(&web, &node.info)),
         is_down: node.is_down,
         latest: web.observer.latest_of(*id),
     });
-    Json(Overview { copies: Copies::of(&cluster), nodes: nodes.collect() })
+    Json(Overview { copies: ReplicaCounts::of(&cluster), nodes: nodes.collect() })
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Located {
+#[schema(as = Located)]
+struct KeyLocation {
     key: String,
     slot: u16,
-    /// Slots that move together.
+    /// The replication group, whose slots migrate together.
     group: u16,
-    /// Where the slot is on the ring, 0 to 1.
+    /// The slot's position on the consistent-hashing ring, from 0 to 1.
     point: f64,
     node_url: String,
-    /// All nodes with a copy.
+    /// The URLs of all nodes with a replica.
     all_nodes: Vec<String>,
-    primary: Option<Copy>,
-    copies: Vec<Copy>,
+    primary: Option<Replica>,
+    copies: Vec<Replica>,
 }
 
 #[derive(Serialize, ToSchema)]
-struct Copy {
+#[schema(as = Copy)]
+struct Replica {
     node: String,
     core: Option<u16>,
     address: String,
     state: String,
 }
 
-impl From<Place> for Copy {
+impl From<Place> for Replica {
     fn from(place: Place) -> Self {
         let Place { node, client_address: address, core, state } = place;
         Self { node, core, address, state }
     }
 }
 
-/// Tells which node and core have a key.
+/// Returns a key's slot, primary and replicas.
 #[utoipa::path(get, path = "/cluster/locate/{key}", tag = "Cluster",
     params(("key" = String, Path, description = "Percent-encoded")),
-    responses((status = 200, body = Located)))]
-async fn locate(State(web): State<Web>, Name(key): Name) -> Result<Json<Located>, Problem> {
+    responses((status = 200, body = KeyLocation)))]
+async fn locate(State(web): State<Web>, Name(key): Name) -> Result<Json<KeyLocation>, Problem> {
     let text = web.gateway.ask_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
     let location: Location = read(&text)?;
     let cluster = web.backend.cluster(&web.config);
     let urls = location.copies.iter().map(|copy| url_of_name(&web, &cluster, &copy.node));
-    Ok(Json(Located {
+    Ok(Json(KeyLocation {
         node_url: url_of_primary(&web, key.as_bytes()),
         all_nodes: urls.collect(),
         slot: location.slot,
         group: location.group,
         point: on_ring(slot_point(location.slot)),
-        primary: location.primary.map(Copy::from),
-        copies: location.copies.into_iter().map(Copy::from).collect(),
+        primary: location.primary.map(Replica::from),
+        copies: location.copies.into_iter().map(Replica::from).collect(),
         key,
     }))
 }
@@ -219,7 +224,7 @@ fn on_ring(point: u64) -> f64 {
     point as f64 / u64::MAX as f64
 }
 
-/// Reads what a command has answered as JSON.
+/// Parses a command's JSON reply.
 pub(crate) fn read<T: DeserializeOwned>(json: &str) -> Result<T, Problem> {
     serde_json::from_str(json).map_err(|_| Problem::unanswered())
 }
@@ -231,7 +236,7 @@ struct ClusterInfo {
     nodes: Vec<Member>,
 }
 
-/// The node that was asked.
+/// The node that handled this request.
 #[derive(Serialize, ToSchema)]
 struct Coordinator {
     port: u16,
@@ -242,9 +247,9 @@ struct Coordinator {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Ring {
-    /// Points on the ring for each node.
+    /// Ring points per node.
     virtual_nodes: u32,
-    /// The addresses of those that answer.
+    /// The URLs of the nodes that are up.
     active_nodes: Vec<String>,
 }
 
@@ -254,9 +259,9 @@ struct Member {
     url: String,
     healthy: bool,
     node_id: String,
-    /// Seconds; `null` if the node does not answer.
+    /// Seconds; `null` if the node is unreachable.
     uptime: Option<u64>,
-    /// When this node last heard of the others, in milliseconds since 1970.
+    /// The time of this response, as Unix time in milliseconds.
     last_check: u64,
     consecutive_failures: u32,
     error: Option<&'static str>,
@@ -281,7 +286,7 @@ async fn info(State(web): State<Web>) -> Result<Json<ClusterInfo>, Problem> {
             uptime,
             last_check: wall_ms(),
             consecutive_failures: u32::from(!healthy) * FAILURES_UNTIL_DOWN,
-            error: (!healthy).then_some("The node does not answer"),
+            error: (!healthy).then_some("The node is unreachable"),
         }
     });
     let active = cluster.nodes.values().filter(|node| !node.is_down);
@@ -298,7 +303,7 @@ async fn info(State(web): State<Web>) -> Result<Json<ClusterInfo>, Problem> {
     }))
 }
 
-/// Gossip tries a node directly, through others, and once more before it is down.
+/// Gossip probes a node directly, indirectly, and once more before declaring it down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
 
 pub(crate) async fn stats_of_all(web: &Web) -> Result<ClusterStats, Problem> {
@@ -311,7 +316,7 @@ struct ClusterTotals {
     total_nodes: usize,
     total_hits: u64,
     total_misses: u64,
-    /// Items.
+    /// The number of items.
     total_size: u64,
     #[serde(rename = "totalMemoryMB")]
     total_memory_mb: String,
@@ -320,17 +325,18 @@ struct ClusterTotals {
     total_sets: u64,
     total_deletes: u64,
     total_evictions: u64,
-    per_node: Vec<NodeFigures>,
-    /// Milliseconds since 1970.
+    per_node: Vec<NodeTotals>,
+    /// Unix time in milliseconds.
     timestamp: u64,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct NodeFigures {
+#[schema(as = NodeFigures)]
+struct NodeTotals {
     node_id: String,
     node_url: String,
-    /// If not, its figures are 0.
+    /// Whether the node was reachable. If not, its counters are 0.
     answers: bool,
     /// 0 to 1; `null` without reads.
     hit_rate: Option<f64>,
@@ -338,20 +344,20 @@ struct NodeFigures {
     figures: Figures,
 }
 
-/// The share of reads that found their key; `None` without reads.
+/// The hit ratio; `None` if there were no reads.
 pub(crate) fn hit_rate(hits: u64, misses: u64) -> Option<f64> {
     let reads = hits + misses;
     (reads > 0).then(|| hits as f64 / reads as f64)
 }
 
-/// Sums up the figures of all nodes.
+/// Returns statistics aggregated over all nodes.
 #[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
     responses((status = 200, body = ClusterTotals)))]
 async fn stats(State(web): State<Web>) -> Result<Json<ClusterTotals>, Problem> {
     let cluster = web.backend.cluster(&web.config);
     let nodes = stats_of_all(&web).await?.nodes.into_iter().map(|node| {
         let figures = node.figures.unwrap_or_default();
-        NodeFigures {
+        NodeTotals {
             node_url: url_of_name(&web, &cluster, &node.name),
             node_id: node.name,
             answers: node.answers,
@@ -359,7 +365,7 @@ async fn stats(State(web): State<Web>) -> Result<Json<ClusterTotals>, Problem> {
             figures,
         }
     });
-    let nodes: Vec<NodeFigures> = nodes.collect();
+    let nodes: Vec<NodeTotals> = nodes.collect();
     let sum = |figure: fn(&Figures) -> u64| nodes.iter().map(|node| figure(&node.figures)).sum();
     let (hits, misses, bytes): (u64, u64, u64) =
         (sum(|it| it.hits), sum(|it| it.misses), sum(|it| it.memory_bytes));
@@ -385,20 +391,20 @@ struct NodeState {
     id: String,
     /// `up`, `down`, `leaving` or `handing over`.
     state: String,
-    /// For Redis clients.
+    /// The address for Redis clients.
     address: String,
     url: String,
     peer_address: String,
     zone: Option<String>,
     cores: u16,
-    /// It plans moves.
+    /// Whether the node is the Raft leader, which plans migrations.
     is_leader: bool,
     is_voter: bool,
-    /// Groups that it is primary of.
+    /// The number of groups for which it is the primary.
     primaries: usize,
-    /// Groups that it has a copy of, those above included.
+    /// The number of groups of which it has a replica, including as primary.
     copies: usize,
-    /// Groups that it is copying.
+    /// The number of groups that it is still synchronising as a new replica.
     learning: usize,
 }
 
@@ -424,19 +430,19 @@ impl NodeState {
 
 #[derive(Serialize, ToSchema)]
 struct ClusterStatus {
-    /// The name of the node that plans moves; `null` while it is being chosen.
+    /// The name of the Raft leader; `null` during an election.
     leader: Option<String>,
     term: u64,
     nodes: Vec<NodeState>,
     timestamp: u64,
 }
 
-/// Tells who leads, and what the nodes are doing.
+/// Returns the Raft leader and the state of each node.
 #[utoipa::path(get, path = "/cluster/status", tag = "Cluster",
     responses((status = 200, body = ClusterStatus)))]
 async fn status(State(web): State<Web>) -> Result<Json<ClusterStatus>, Problem> {
     let Status { leader, term, nodes, this_node, .. } = status_of(&web).await?;
-    // A node alone needs nobody's vote.
+    // A single node is its own leader without an election.
     let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
     let cluster = web.backend.cluster(&web.config);
     let nodes = nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect();
@@ -461,19 +467,19 @@ struct Topology {
     copying: usize,
     unserved: usize,
     misplaced: usize,
-    copies: Copies,
+    copies: ReplicaCounts,
     nodes: Vec<NodeState>,
     /// Points on the ring, 0 to 1, each with the index of its node.
     ring: Vec<(f64, usize)>,
-    /// The node that is primary of each group; -1 if there is none.
+    /// The index of each group's primary node; -1 if there is none.
     owners: Vec<i32>,
-    /// The nodes with a copy of each group.
+    /// The indexes of each group's replica nodes.
     replicas: Vec<Vec<usize>>,
-    /// The core of each group's primary.
+    /// The shard that owns each group on its primary.
     cores_of: Vec<u16>,
 }
 
-/// Describes the ring and who has which slots.
+/// Returns the consistent-hashing ring and the placement of all groups.
 #[utoipa::path(get, path = "/cluster/topology", tag = "Cluster",
     responses((status = 200, body = Topology)))]
 async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
@@ -509,7 +515,7 @@ async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
         copying: status.groups_copying,
         unserved: status.groups_unserved,
         misplaced: status.groups_misplaced,
-        copies: Copies::of(&cluster),
+        copies: ReplicaCounts::of(&cluster),
         nodes: status.nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect(),
         ring: ring(&cluster, &index),
         owners: owners.collect(),
@@ -533,7 +539,7 @@ struct NodeUrl {
 }
 
 impl NodeUrl {
-    /// The member that is meant. `me` is this node, whose machine is `localhost`.
+    /// Looks up the member. `me` is this node, whose host `localhost` refers to.
     fn find<'a>(
         &self,
         cluster: &'a Cluster,
@@ -575,10 +581,11 @@ struct NodeAdded {
     status: &'static str,
 }
 
-/// Adds a node. Nodes join by themselves: this confirms it, or says how to start one.
+/// Adds a node. Nodes normally join on their own: this confirms membership, or explains how to start
+/// the node.
 #[utoipa::path(post, path = "/admin/node", tag = "Cluster", request_body = NodeUrl,
     responses((status = 200, body = NodeAdded), (status = 400, body = Problem),
-        (status = 501, body = Problem, description = "How to start a node that joins")))]
+        (status = 501, body = Problem, description = "Explains how to start the node so that it joins")))]
 async fn add_node(
     State(web): State<Web>,
     Extension(who): Extension<Arc<User>>,
@@ -594,15 +601,16 @@ async fn add_node(
     let own = own.filter(|address| !address.is_empty());
     let neighbour = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
     let neighbour = neighbour.filter(|node| node.http_port.is_some());
-    // One that has left the cluster, and waits until somebody wants it back.
+    // Readmit the node if it has left the cluster.
     if web.gateway.ask_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
         return Ok(Json(NodeAdded { message: "Node added successfully", status: "joining" }));
     }
-    let mut reason = "Nodes join by themselves".to_owned();
+    let mut reason = "Nodes join on their own".to_owned();
     if let (Some(_), Some(node)) = (&own, neighbour) {
-        // One that runs alone on this machine is invited, with this node's password, whoever asks.
+        // Invite a standalone node on this host. The invitation uses this node's password rather than
+        // the caller's, so check the caller's permission here.
         if !who.may_run("cluster|join") {
-            let text = format!("'{}' has no right to CLUSTER JOIN", who.name);
+            let text = format!("'{}' has no permission to run CLUSTER JOIN", who.name);
             return Err(Problem::new(StatusCode::FORBIDDEN, text));
         }
         match invitation::invite(&web.config, &node).await {
@@ -610,12 +618,14 @@ async fn add_node(
                 let (message, status) = ("Node added successfully", "joining");
                 return Ok(Json(NodeAdded { message, status }));
             }
-            Err(refusal) => reason = format!("{url} does not join: {refusal}"),
+            Err(refusal) => reason = format!("{url} cannot join: {refusal}"),
         }
     }
     Err(Problem::not_yet(match own {
         Some(own) => format!("{reason}: start velodrome on {url} with --join {own}"),
-        None => "This node is alone: start all nodes with --peers, naming each other".to_owned(),
+        None => {
+            "This node is standalone: start every node with --peers listing the others".to_owned()
+        }
     }))
 }
 
@@ -626,7 +636,7 @@ struct NodeRemoved {
     remaining_nodes: usize,
 }
 
-/// Takes a node out of the cluster. Its data moves to the others first.
+/// Removes a node from the cluster, after migrating its data to the other nodes.
 #[utoipa::path(delete, path = "/admin/node", tag = "Cluster", request_body = NodeUrl,
     responses((status = 200, body = NodeRemoved), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
@@ -647,7 +657,8 @@ async fn remove_node(
 }
 
 #[derive(Serialize, ToSchema)]
-struct Checked {
+#[schema(as = Checked)]
+struct HealthCheckResponse {
     message: &'static str,
     results: Vec<HealthResult>,
 }
@@ -659,10 +670,10 @@ struct HealthResult {
     healthy: bool,
 }
 
-/// Asks every node whether it answers.
+/// Checks that every node is reachable.
 #[utoipa::path(post, path = "/admin/health-check", tag = "Cluster",
-    responses((status = 200, body = Checked)))]
-async fn check_health(State(web): State<Web>) -> Result<Json<Checked>, Problem> {
+    responses((status = 200, body = HealthCheckResponse)))]
+async fn check_health(State(web): State<Web>) -> Result<Json<HealthCheckResponse>, Problem> {
     let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&web)).await;
     let answering = stats.map_err(|_| Problem::late())??.nodes;
     let cluster = web.backend.cluster(&web.config);
@@ -670,29 +681,30 @@ async fn check_health(State(web): State<Web>) -> Result<Json<Checked>, Problem> 
         node_url: url_of(&web, &node.info),
         healthy: answering.iter().any(|known| known.name == node.info.name && known.answers),
     });
-    Ok(Json(Checked { message: "Health check completed", results: results.collect() }))
+    Ok(Json(HealthCheckResponse { message: "Health check completed", results: results.collect() }))
 }
 
 #[derive(Serialize, ToSchema)]
-struct Operated {
+#[schema(as = Operated)]
+struct OperationResponse {
     message: String,
 }
 
-/// Hands a node's keys over, moves its data away for good, stops that, or forgets a dead node.
+/// Fails over a node, makes it leave the cluster, cancels a leave, or forgets a failed node.
 #[utoipa::path(post, path = "/cluster/nodes/{name}/{operation}", tag = "Cluster",
     params(("name" = String, Path),
         ("operation" = String, Path, description = "failover, leave, stay or forget", example = "failover")),
-    responses((status = 200, body = Operated), (status = 400, body = Problem),
+    responses((status = 200, body = OperationResponse), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn operate(
     State(web): State<Web>,
     Name((name, operation)): Name<(String, String)>,
-) -> Result<Json<Operated>, Problem> {
+) -> Result<Json<OperationResponse>, Problem> {
     if !["failover", "leave", "stay", "forget"].contains(&&*operation) {
         let text =
-            format!("There is no operation {operation}: expected failover, leave, stay or forget");
+            format!("Unknown operation {operation}: expected failover, leave, stay or forget");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     }
     let words = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
-    Ok(Json(Operated { message: web.gateway.ask_text(&words).await? }))
+    Ok(Json(OperationResponse { message: web.gateway.ask_text(&words).await? }))
 }

@@ -1,4 +1,4 @@
-//! Any command over HTTP, for the dashboard's console and its page of keys.
+//! Runs arbitrary commands over HTTP, for the dashboard's console and key browser.
 
 use axum::Json;
 use axum::extract::State;
@@ -16,9 +16,9 @@ use crate::body::Body;
 use crate::gateway::{Batch, integer, spec_of, text};
 use crate::problem::Problem;
 
-/// Most commands in one request.
+/// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
-/// Commands about a connection, which HTTP clients do not keep, or with more replies than one.
+/// Commands that need a persistent connection, or that do not produce exactly one reply.
 const UNFIT: [&str; 14] = [
     "acl|act",
     "auth",
@@ -35,7 +35,7 @@ const UNFIT: [&str; 14] = [
     "shutdown",
     "client|reply",
 ];
-/// Commands that lose data, stop the node or make everybody wait.
+/// Commands that can lose data, stop the node or block other clients.
 const DANGEROUS: [&str; 10] = [
     "flushall",
     "flushdb",
@@ -53,16 +53,16 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
     OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands)).routes(routes!(binary))
 }
 
-/// Adds a command that somebody has sent, if it fits HTTP.
+/// Adds a client-supplied command to the batch, unless it is unsupported over HTTP.
 pub(crate) fn add(batch: &mut Batch, words: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
     let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
     if words.is_empty() {
         return Err(Problem::bad("The command is empty"));
     }
-    // Unknown commands answer an error by themselves.
+    // The shard rejects unknown commands.
     if let Some(spec) = spec_of(&words).filter(|spec| UNFIT.contains(&spec.full_name)) {
         let name = spec.full_name.replace('|', " ").to_ascii_uppercase();
-        let text = format!("{name} makes no sense over HTTP: use the Redis protocol for it");
+        let text = format!("{name} is not supported over HTTP: use the Redis protocol");
         return Err(Problem::bad(text));
     }
     batch.add_unknown(&words);
@@ -74,39 +74,41 @@ struct Request {
     /// The command and its arguments.
     #[schema(example = json!(["GET", "visits"]))]
     args: Vec<String>,
-    /// The database; 0 if it is missing.
+    /// The database; defaults to 0.
     db: Option<u8>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
-    /// With its type: `{"type": "integer", "value": 1}`, `{"type": "list", "items": […]}`.
+#[schema(as = Answer)]
+struct CommandResponse {
+    /// The typed reply: `{"type": "integer", "value": 1}`, `{"type": "list", "items": […]}`.
     reply: JsonValue,
-    /// The cores that ran the command, or parts of it.
-    ran_on: Vec<Run>,
-    /// How many of them were not the core that received it.
+    /// The shards that executed the command or part of it.
+    ran_on: Vec<Execution>,
+    /// How many of those differ from the shard that received the command.
     hops: usize,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Run {
+#[schema(as = Run)]
+struct Execution {
     node: String,
     core: u64,
-    /// How long the request waited, in microseconds.
+    /// Queueing time in microseconds.
     queued_us: f64,
     executed_us: f64,
 }
 
-/// Runs a command, and tells what it cost.
+/// Runs a command and reports where it ran and how long it took.
 #[utoipa::path(post, path = "/command", tag = "Commands", request_body = Request,
-    responses((status = 200, body = Answer), (status = 400, body = Problem),
+    responses((status = 200, body = CommandResponse), (status = 400, body = Problem),
         (status = 403, body = Problem)))]
 async fn command(
     State(web): State<Web>,
     Body(Request { args, db }): Body<Request>,
-) -> Result<Json<Answer>, Problem> {
+) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), web.config.databases);
     if db >= databases {
         return Err(Problem::bad(format!("There is no database {db}: there are {databases}")));
@@ -116,7 +118,7 @@ async fn command(
     batch.first(&[b"HELLO", b"3"]);
     batch.first(&[b"SELECT", db.as_bytes()]);
     batch.first(&[b"CLIENT", b"COST", b"ON"]);
-    // Forgets what commands before have cost.
+    // Discard the cost of the preceding setup commands.
     batch.first(&[b"CLIENT", b"COST", b"GET"]);
     add(&mut batch, &args)?;
     batch.add(&[b"CLIENT", b"COST", b"GET"]);
@@ -124,19 +126,19 @@ async fn command(
     let replies = web.gateway.run(batch).await?;
     let [reply, cost, client] = &replies[..] else { return Err(Problem::unanswered()) };
     let cost = cost.value();
-    let runs = cost.items().iter().map(Value::items).map(|run| Run {
+    let runs = cost.items().iter().map(Value::items).map(|run| Execution {
         node: text(run.first()),
         core: integer(run.get(1)),
         queued_us: microseconds(run.get(2)),
         executed_us: microseconds(run.get(3)),
     });
-    let ran_on: Vec<Run> = runs.collect();
+    let ran_on: Vec<Execution> = runs.collect();
     let received_by = (web.backend.identity().name, core_of(&text(Some(&client.value()))));
     let hops = ran_on.iter().filter(|run| (&*run.node, run.core) != received_by).count();
-    Ok(Json(Answer { reply: typed(&reply.value()), ran_on, hops }))
+    Ok(Json(CommandResponse { reply: typed(&reply.value()), ran_on, hops }))
 }
 
-/// Microseconds with one digit, which is as exact as they are.
+/// Rounds microseconds to one decimal, the precision of the measurement.
 fn microseconds(value: Option<&Value<'_>>) -> f64 {
     match value {
         Some(Value::Double(us)) => (us * 10.0).round() / 10.0,
@@ -144,13 +146,13 @@ fn microseconds(value: Option<&Value<'_>>) -> f64 {
     }
 }
 
-/// The core that a client is connected to, as CLIENT INFO tells.
+/// Extracts the connection's shard from the output of CLIENT INFO.
 fn core_of(client: &str) -> u64 {
     let core = client.split(' ').find_map(|field| field.strip_prefix("core="));
     core.and_then(|core| core.trim().parse().ok()).unwrap_or(0)
 }
 
-/// A reply with its types.
+/// Converts a reply to JSON, tagged with its RESP type.
 fn typed(value: &Value<'_>) -> JsonValue {
     let all = |values: &[Value<'_>]| values.iter().map(typed).collect::<Vec<_>>();
     let entries = |pairs: &[(Value<'_>, Value<'_>)]| {
@@ -160,7 +162,7 @@ fn typed(value: &Value<'_>) -> JsonValue {
     match value {
         Value::Simple(status) => json!({ "type": "status", "value": text(status) }),
         Value::Error(error) => json!({ "type": "error", "value": text(error) }),
-        // JavaScript rounds larger numbers.
+        // JavaScript loses precision above 2^53.
         Value::Integer(number) if number.unsigned_abs() >> 53 == 0 => {
             json!({ "type": "integer", "value": number })
         }
@@ -187,7 +189,7 @@ fn typed(value: &Value<'_>) -> JsonValue {
 
 #[derive(Deserialize, ToSchema)]
 struct BinaryCommands {
-    /// Each command is a list of words in Base64.
+    /// Each command is a list of Base64-encoded arguments.
     #[schema(example = json!([["UElORw=="]]))]
     commands: Vec<Vec<String>>,
 }
@@ -198,7 +200,7 @@ struct BinaryReplies {
     replies: Vec<JsonValue>,
 }
 
-/// Runs commands whose arguments and replies may be any bytes, one after the other.
+/// Runs a pipeline of binary-safe commands, with Base64-encoded arguments and replies.
 #[utoipa::path(post, path = "/commands/base64", tag = "Commands", request_body = BinaryCommands,
     responses((status = 200, body = BinaryReplies), (status = 400, body = Problem)))]
 async fn binary(
@@ -209,7 +211,7 @@ async fn binary(
         let count = commands.len();
         return Err(Problem::bad(format!("{count} commands: expected at most {COMMANDS_MAX}")));
     }
-    let not_base64 = |_| Problem::bad("A word is not Base64: encode all, also the command's name");
+    let not_base64 = |_| Problem::bad("Invalid Base64: encode every argument and the command name");
     let mut batch = Batch::default();
     for words in commands {
         let words: Result<Vec<_>, _> = words.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
@@ -241,7 +243,7 @@ struct Description {
     summary: &'static str,
     group: &'static str,
     writes: bool,
-    /// Ask before sending it: it loses data, stops the node or makes everybody wait.
+    /// Whether to confirm first: the command can lose data, stop the node or block other clients.
     dangerous: bool,
 }
 
@@ -269,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_about_a_connection_do_not_fit() {
+    fn connection_commands_are_rejected() {
         for (text, fits) in [("get k", true), ("nonsense", true), ("Client reply off", false)] {
             let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
             assert_eq!(add(&mut Batch::default(), &words).is_ok(), fits, "{text}");
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_commands_exist() {
+    fn listed_commands_exist() {
         for name in UNFIT.iter().chain(&DANGEROUS) {
             assert!(velodrome_protocol::command::find_full(name.as_bytes()).is_some(), "{name}");
         }

@@ -1,13 +1,13 @@
-//! Runs commands on the shards, which serve this thread like any other client: over sockets.
+//! Runs commands on the shards as an ordinary RESP client, over a pool of socket pairs.
 //!
-//! So every command works over HTTP as it does over the Redis protocol, on one node and on several.
-//! A connection carries one batch of commands at a time and is then reused. Their number is limited,
-//! and with it the work that all HTTP clients together can give the shards.
+//! Every command therefore behaves over HTTP as it does over RESP, standalone or in a cluster. A
+//! connection carries one batch at a time and then returns to the pool. The pool size bounds the load
+//! that all HTTP clients together can put on the shards.
 
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream as Pair;
+use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,20 +26,20 @@ use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use crate::backend::Backend;
 use crate::problem::Problem;
 
-/// Most connections to the shards, and so most batches under way.
+/// The pool size, and so the maximum number of batches in flight.
 const LINES_MAX: usize = 32;
-/// Connections that were not used for this long are closed.
+/// Connections idle for this long are closed.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// How long a batch may take, with the wait for a free connection.
+/// Timeout for a batch, including the wait for a free connection.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// How long the shards may take until the node counts as stuck.
+/// Timeout of the liveness check.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
-/// Most bytes of replies to one batch.
+/// Maximum total size of the replies to one batch.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
-/// Most KiB of replies that HTTP clients have not taken yet.
+/// Maximum total size, in KiB, of the replies buffered for HTTP clients.
 const HELD_KIB_MAX: usize = 256 << 10;
 
-/// The way to the shards.
+/// A pool of RESP connections to the shards.
 pub(crate) struct Gateway {
     backend: Arc<dyn Backend>,
     shards: u16,
@@ -50,30 +50,30 @@ pub(crate) struct Gateway {
     held_kib: Arc<Semaphore>,
 }
 
-/// Commands that are sent together.
+/// A pipeline of commands.
 #[derive(Default)]
 pub(crate) struct Batch {
     bytes: Vec<u8>,
     count: usize,
-    /// Replies before and after those that were asked for.
+    /// The number of setup replies before, and cleanup replies after, the caller's replies.
     skipped: (usize, usize),
-    /// Some command may leave the connection in another state.
+    /// Whether a command may change the connection's state, so that it needs a RESET.
     marks: bool,
-    /// Where the commands begin that were asked for.
+    /// The byte offset of the caller's first command.
     begin: usize,
-    /// Those that operators want to know about later.
+    /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
 }
 
 tokio::task_local! {
-    /// The database that the request names.
+    /// The database selected by the current request.
     pub(crate) static DATABASE: u32;
-    /// Who has sent the request that is served, and from where. Its commands have only this user's rights.
-    /// Without a request they may do everything.
+    /// The user and address of the current request. Its commands run with that user's permissions.
+    /// Outside a request, commands are unrestricted.
     pub(crate) static SENDER: (Arc<User>, IpAddr);
 }
 
-/// The row of a command, if there is such a command.
+/// Looks up a command or subcommand in the command table.
 pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
     let spec = find(words.first()?)?;
     let sub = words.get(1).and_then(|word| spec.subcommand(word));
@@ -84,14 +84,14 @@ pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
 #[derive(Clone, Debug)]
 pub(crate) struct Reply(Bytes);
 
-/// One connection. Its other end belongs to a shard.
+/// A pooled connection. A shard serves the other end.
 struct Line {
     socket: UnixStream,
     received: BytesMut,
     used: Instant,
 }
 
-/// A reply that counts towards `HELD_KIB_MAX` until all of its batch are dropped.
+/// A reply that counts towards `HELD_KIB_MAX` until all replies of its batch are dropped.
 struct Counted {
     bytes: Bytes,
     _room: Option<Arc<OwnedSemaphorePermit>>,
@@ -104,7 +104,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl Batch {
-    /// A batch whose commands need the agreement of this many copies.
+    /// Creates a batch that runs at this consistency level.
     pub(crate) fn at(level: Option<Consistency>) -> Self {
         let mut batch = Self::default();
         if let Some(level) = level {
@@ -113,20 +113,20 @@ impl Batch {
         batch
     }
 
-    /// Runs before the commands of the batch. Its reply is not returned.
+    /// Adds a setup command, which runs before the caller's commands. Its reply is discarded.
     pub(crate) fn first(&mut self, words: &[&[u8]]) {
-        assert_eq!(self.count, self.skipped.0, "preparations come first");
+        assert_eq!(self.count, self.skipped.0, "setup commands must come first");
         self.add_unknown(words);
         self.skipped.0 += 1;
         self.begin = self.bytes.len();
     }
 
-    /// Gives what was asked for, but not its preparations, the rights of a user.
+    /// Runs the caller's commands, but not the setup commands, with this user's permissions.
     fn act_as(&mut self, user: &str) {
         self.prepare(&[b"ACL", b"ACT", user.as_bytes()]);
     }
 
-    /// Inserts a command before those that were asked for, which changes the connection for them.
+    /// Inserts a state-changing setup command just before the caller's commands.
     fn prepare(&mut self, words: &[&[u8]]) {
         let asked = self.bytes.split_off(self.begin);
         encode_command(&mut self.bytes, words);
@@ -134,20 +134,20 @@ impl Batch {
         (self.count, self.skipped.0, self.marks) = (self.count + 1, self.skipped.0 + 1, true);
     }
 
-    /// Adds a command that may change the connection, such as SELECT.
+    /// Adds a command that may change the connection's state, such as SELECT.
     pub(crate) fn add_unknown(&mut self, words: &[&[u8]]) {
         self.marks = true;
         self.add(words);
     }
 
-    /// Adds a command that leaves the connection as it is.
+    /// Adds a command that does not change the connection's state.
     pub(crate) fn add(&mut self, words: &[&[u8]]) {
         encode_command(&mut self.bytes, words);
         self.count += 1;
         self.audited.extend(spec_of(words).filter(|spec| audit::is_audited(spec)));
     }
 
-    /// Leaves the connection as if it were new.
+    /// Appends a RESET if needed, so that the connection can be reused.
     fn reset(&mut self) {
         if self.marks {
             self.add(&[b"RESET"]);
@@ -162,7 +162,7 @@ impl Reply {
         parsed.ok().flatten().map_or(Value::Null, |(_, value)| value)
     }
 
-    /// The value, or the problem that the command has answered.
+    /// Returns the value, or converts an error reply to a problem.
     pub(crate) fn checked(&self) -> Result<Value<'_>, Problem> {
         match self.value() {
             Value::Error(error) => Err(Problem::refused(error)),
@@ -170,18 +170,18 @@ impl Reply {
         }
     }
 
-    /// The same bytes as `part`, which must lie in this reply, without a copy.
+    /// Returns `part`, which must be a slice of this reply, without copying it.
     pub(crate) fn share(&self, part: &[u8]) -> Bytes {
         self.0.slice_ref(part)
     }
 }
 
-/// A number that is not negative; 0 for anything else.
+/// Returns a non-negative integer reply, or 0 for anything else.
 pub(crate) fn integer(value: Option<&Value<'_>>) -> u64 {
     value.and_then(Value::as_count).unwrap_or(0)
 }
 
-/// A text; empty for anything else.
+/// Returns a string reply, or an empty string for anything else.
 pub(crate) fn text(value: Option<&Value<'_>>) -> String {
     let bytes = value.and_then(Value::as_bytes).unwrap_or_default();
     String::from_utf8_lossy(bytes).into_owned()
@@ -199,12 +199,12 @@ impl Gateway {
         }
     }
 
-    /// Runs a command. An error that it answers becomes a problem.
+    /// Runs a command. An error reply becomes a problem.
     pub(crate) async fn ask(&self, words: &[&[u8]]) -> Result<Reply, Problem> {
         self.ask_at(None, words).await
     }
 
-    /// Runs a command that needs the agreement of this many copies.
+    /// Runs a command at this consistency level.
     pub(crate) async fn ask_at(
         &self,
         level: Option<Consistency>,
@@ -217,14 +217,14 @@ impl Gateway {
         Ok(reply)
     }
 
-    /// Runs a command that answers text.
+    /// Runs a command that returns a string.
     pub(crate) async fn ask_text(&self, words: &[&[u8]]) -> Result<String, Problem> {
         let reply = self.ask(words).await?;
         let text = reply.value().as_bytes().map(String::from_utf8_lossy).map(|it| it.into_owned());
         text.ok_or_else(Problem::unanswered)
     }
 
-    /// Runs commands one after the other on one connection. Errors are among the replies.
+    /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
         let _ = SENDER.try_with(|(user, address)| {
             let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
@@ -233,7 +233,8 @@ impl Gateway {
                 batch.act_as(&user.name);
             }
         });
-        // This comes before preparations, which may select another one, and before the user's rights begin.
+        // SELECT goes first: setup commands may select another database, and the user may lack
+        // permission to run it.
         if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
             batch.begin = 0;
             batch.prepare(&[b"SELECT", db.to_string().as_bytes()]);
@@ -246,7 +247,8 @@ impl Gateway {
             let replies = line.exchange(&batch).await?;
             line.used = Instant::now();
             self.idle().push(line);
-            // Other batches have to wait meanwhile, so that slow readers cannot fill memory.
+            // Backpressure: the connection permit is kept while waiting here, so slow HTTP clients
+            // cannot exhaust memory.
             let kib = replies.iter().map(Bytes::len).sum::<usize>() >> 10;
             let room = self.held_kib.clone().acquire_many_owned(kib as u32).await;
             Ok((replies, room.map(Arc::new).ok()))
@@ -263,7 +265,7 @@ impl Gateway {
         Ok(replies.map(held).collect())
     }
 
-    /// Whether every shard of this node answers soon.
+    /// Whether every shard of this node replies to PING in time.
     pub(crate) async fn every_shard_answers(&self) -> bool {
         let mut ping = Batch::default();
         ping.add(&[b"PING"]);
@@ -276,7 +278,7 @@ impl Gateway {
         matches!(timeout(ALIVE_WITHIN, asked).await, Ok(Ok(())))
     }
 
-    /// Closes connections that nobody has used for a while.
+    /// Closes the connections that have been idle for too long.
     pub(crate) fn close_idle(&self) {
         self.idle().retain(|line| line.used.elapsed() < IDLE_MAX);
     }
@@ -285,7 +287,7 @@ impl Gateway {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An idle connection, or a new one to the next shard.
+    /// Takes an idle connection, or opens one to the next shard in round-robin order.
     fn line(&self) -> io::Result<Line> {
         if let Some(line) = self.idle().pop() {
             return Ok(line);
@@ -294,7 +296,7 @@ impl Gateway {
     }
 
     fn open(&self, shard: u16) -> io::Result<Line> {
-        let (ours, theirs) = Pair::pair()?;
+        let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
         self.backend.connect(shard, OwnedFd::from(theirs))?;
         let socket = UnixStream::from_std(ours)?;
@@ -306,11 +308,12 @@ impl Line {
     async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
         let Self { socket, received, .. } = self;
         let (mut reader, mut writer) = socket.split();
-        // The shard may answer before it has read everything, and must not have to wait.
+        // Read while writing: the shard may reply before it has read the whole batch, and must not
+        // stall.
         let write = writer.write_all(&batch.bytes);
         let read = read_replies(&mut reader, received, batch.count);
         let ((), replies) = tokio::try_join!(write, read)?;
-        // A long value must not keep its memory in an idle connection.
+        // Free the buffer, which a large reply may have grown.
         *received = BytesMut::new();
         Ok(replies)
     }

@@ -1,8 +1,7 @@
-//! What every request passes: its id, its client's rate, who asks, and whether that may be.
+//! Request middleware: request IDs, rate limits, authentication and authorisation.
 //!
-//! A browser sends what any website tells it to. So requests that another site has caused are refused,
-//! even reading ones, since `GET /set` writes. Without keys, names that a foreign DNS server could
-//! point at this machine are refused as well.
+//! Cross-site requests are rejected to prevent CSRF, including GET requests, because `GET /set` writes.
+//! For unauthenticated requests, host names that could be used for DNS rebinding are rejected too.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -32,18 +31,18 @@ use crate::port::Peer;
 use crate::problem::Problem;
 
 const COOKIE: &str = "velodrome-session";
-/// Browsers take a cookie of such a name only over TLS, and only from this very host.
+/// Browsers accept a `__Host-` cookie only over TLS, and only from the exact host.
 const COOKIE_TLS: &str = "__Host-velodrome-session";
 const REQUEST_ID: &str = "x-request-id";
 const REQUEST_ID_LEN_MAX: usize = 64;
-/// Wrong keys that one address may try in a minute.
+/// Failed password attempts allowed per address and minute.
 const WRONG_KEYS_PER_MINUTE: u32 = 20;
 
-/// How often each address has asked.
+/// Per-address rate limits.
 pub(crate) struct Rates {
     requests: Option<DefaultKeyedRateLimiter<IpAddr>>,
     clock: DefaultClock,
-    /// Wrong keys in the current minute.
+    /// Failed password attempts in the current minute.
     wrong_keys: Mutex<HashMap<IpAddr, u32>>,
 }
 
@@ -58,7 +57,7 @@ impl Rates {
         }
     }
 
-    /// Begins a new minute, and forgets addresses that have been quiet.
+    /// Resets the failed-attempt counts and drops idle addresses. Called once a minute.
     pub(crate) fn forget(&self) {
         self.requests.iter().for_each(RateLimiter::retain_recent);
         self.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -74,7 +73,7 @@ impl Rates {
     }
 }
 
-/// The id of a request, which its answer and the log repeat.
+/// A request's ID, which is echoed in the response and the server log.
 #[derive(Clone)]
 pub(crate) struct RequestId(pub(crate) String);
 
@@ -92,7 +91,8 @@ impl RequestId {
     }
 }
 
-/// Frames every request: counts it, names it, logs it, and completes errors.
+/// The outermost middleware: assigns the request ID, applies the rate limit, renders problems, and
+/// counts and logs the request.
 pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Next) -> Response {
     let began = Instant::now();
     let id = RequestId::of(request.headers());
@@ -109,7 +109,7 @@ pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Ne
         detail = problem.detail.to_string();
         let headers = std::mem::take(response.headers_mut());
         response = problem.respond();
-        // Others have added headers about the request, such as ALLOW, or that a website may read this.
+        // Keep the headers that inner layers added, such as Allow and the CORS headers.
         for (name, value) in &headers {
             if ![header::CONTENT_TYPE, header::CONTENT_LENGTH].contains(name) {
                 response.headers_mut().insert(name, value.clone());
@@ -125,7 +125,7 @@ pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Ne
     }
     let (status, took_us) = (response.status().as_u16(), began.elapsed().as_micros() as u64);
     web.answered.count(response.status().is_server_error(), took_us);
-    // A node that starts answers 503 to the probes that ask whether it is ready.
+    // A 503 from the readiness probe is normal during startup.
     if response.status().is_server_error() && path != "/ready" {
         tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
     } else if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
@@ -136,7 +136,7 @@ pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Ne
     response
 }
 
-/// The address that a request comes from.
+/// Extracts the client's IP address.
 pub(crate) struct Sender(pub(crate) IpAddr);
 
 impl<S: Send + Sync> FromRequestParts<S> for Sender {
@@ -151,8 +151,8 @@ fn address(extensions: &Extensions) -> IpAddr {
     extensions.get::<Peer>().map_or(IpAddr::from([0, 0, 0, 0]), |peer| peer.address)
 }
 
-/// Lets a request through if its sender is a user. Handlers find the user in the extensions; the shards
-/// check commands.
+/// Authenticates the request and stores the user in its extensions. The shards enforce command
+/// permissions.
 pub(crate) async fn for_users(
     State(web): State<Web>,
     mut request: Request,
@@ -165,7 +165,7 @@ pub(crate) async fn for_users(
     Ok(DATABASE.scope(db, SENDER.scope((who, peer), next.run(request))).await)
 }
 
-/// The database that `db` in a query names; 0 if it names none.
+/// Parses the `db` query parameter; 0 if it is absent.
 fn database(query: &str, databases: u8) -> Result<u32, Problem> {
     let Some(text) = query.split('&').find_map(|pair| pair.strip_prefix("db=")) else {
         return Ok(0);
@@ -174,7 +174,7 @@ fn database(query: &str, databases: u8) -> Result<u32, Problem> {
     db.ok_or_else(|| Problem::bad(format!("db: expected a number from 0 to {}", databases - 1)))
 }
 
-/// Lets only those see figures whom INFO would tell them.
+/// Restricts metrics routes to users with permission to run INFO.
 pub(crate) async fn for_observers(
     Extension(who): Extension<Arc<User>>,
     request: Request,
@@ -183,7 +183,7 @@ pub(crate) async fn for_observers(
     if may_observe(&who) {
         return Ok(next.run(request).await);
     }
-    let text = format!("'{}' may not see figures: this needs the right to INFO", who.name);
+    let text = format!("'{}' may not read metrics: this requires permission to run INFO", who.name);
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
@@ -191,23 +191,23 @@ pub(crate) fn may_observe(user: &Arc<User>) -> bool {
     user.may_run("info")
 }
 
-/// Who sends a request.
+/// Authenticates a request by session cookie, by key, or as the anonymous user.
 fn identify(web: &Web, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
     let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
     if is_foreign(headers, &web.config.cors_origins) {
-        return forbidden("Another website has sent this request: allow it with --cors-origins");
+        return forbidden("Cross-site request rejected: allow its origin with --cors-origins");
     }
     let users = web.backend.users().get();
-    // Where every website may ask, none may do it with the rights of whoever sits at the browser.
+    // If CORS allows any origin, cross-site requests must not be able to use the session cookie.
     let is_own = !allows_all(&web.config.cors_origins) || !is_foreign(headers, &[]);
     let session = session_token(headers).filter(|_| is_own);
     let session = session.and_then(|token| web.sessions.recognise(token, &users, Instant::now()));
-    // A proxy may ask browsers for a password of its own, which they send here as well.
+    // The session takes precedence: a browser may also send credentials meant for a proxy.
     let known = match (session, key(headers)) {
         (Some(who), _) => Ok(who),
         (None, Some(key)) => recognise(web, &key, peer),
         (None, None) => {
-            let text = "A key is needed: send it as `Authorization: Bearer KEY`";
+            let text = "Authentication required: send `Authorization: Bearer KEY`";
             Err(Problem::new(StatusCode::UNAUTHORIZED, text))
         }
     };
@@ -215,30 +215,30 @@ fn identify(web: &Web, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, P
     let host = header_text(headers, header::HOST).unwrap_or_default();
     if !is_local_name(host, &web.config.cors_origins) {
         return forbidden(
-            "Without a password this name is refused, as any website could use it: ask for \
+            "This host name is rejected without a password, to prevent DNS rebinding: use \
              localhost or the IP address, or set --requirepass",
         );
     }
     Ok(anybody.clone())
 }
 
-/// Whose key this is. API keys cannot be guessed, but passwords could be: after some wrong ones from an
-/// address no other is even compared for a while.
+/// Returns the user for an API key or password. Passwords, unlike API keys, can be guessed, so after
+/// too many failures from an address they are rejected unchecked until the next minute.
 pub(crate) fn recognise(web: &Web, sent: &str, peer: IpAddr) -> Result<Arc<User>, Problem> {
     let is_guess = !access::is_key(sent);
     let mut wrong_keys = web.rates.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner);
     let tried = wrong_keys.entry(peer).or_default();
     if is_guess && *tried >= WRONG_KEYS_PER_MINUTE {
-        let text = "Too many wrong keys: try again in a minute";
+        let text = "Too many failed authentication attempts: try again in a minute";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(60));
     }
     web.backend.users().get().recognise(sent).cloned().ok_or_else(|| {
         *tried += u32::from(is_guess);
-        Problem::new(StatusCode::UNAUTHORIZED, "This key is not valid")
+        Problem::new(StatusCode::UNAUTHORIZED, "Invalid API key or password")
     })
 }
 
-/// A header, if it is there and a text.
+/// Returns a header's value if it is present and is visible ASCII.
 pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
@@ -256,7 +256,7 @@ fn key(headers: &HeaderMap) -> Option<String> {
     String::from_utf8(pair).ok()
 }
 
-/// A cookie for a browser with this token; with an empty one, it forgets the cookie.
+/// Builds the `Set-Cookie` value for a session token. An empty token deletes the cookie.
 pub(crate) fn cookie(extensions: &Extensions, token: &str) -> String {
     let is_encrypted = extensions.get::<Peer>().is_some_and(|peer| peer.is_encrypted);
     let (name, secure) = if is_encrypted { (COOKIE_TLS, "; Secure") } else { (COOKIE, "") };
@@ -264,7 +264,7 @@ pub(crate) fn cookie(extensions: &Extensions, token: &str) -> String {
     format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
 }
 
-/// The token in the cookie of a browser.
+/// Extracts the session token from the request's cookies.
 pub(crate) fn session_token(headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|it| it.to_str().ok());
     let mut cookies = cookies.flat_map(|text| text.split(';'));
@@ -278,7 +278,7 @@ pub(crate) fn allows_all(origins: &[String]) -> bool {
     origins.iter().any(|origin| origin == ANY_ORIGIN)
 }
 
-/// Whether a website other than this node's own pages, and none that is allowed, has caused a request.
+/// Whether the request is cross-site and its origin is not allowed.
 pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
     let origin = header_text(headers, header::ORIGIN);
     if allows_all(allowed) || origin.is_some_and(|origin| allowed.iter().any(|it| it == origin)) {
@@ -286,7 +286,7 @@ pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
     }
     match (header_text(headers, "sec-fetch-site"), origin) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),
-        // Old browsers say only where a writing request comes from.
+        // Old browsers lack `Sec-Fetch-Site`, and send `Origin` only with writes.
         (None, Some(origin)) => {
             let host = header_text(headers, header::HOST).unwrap_or_default();
             origin.split_once("://").is_none_or(|(_, from)| from != host)
@@ -295,19 +295,20 @@ pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
     }
 }
 
-/// Refuses a GET that changes something if any website may have caused it. Browsers keep to themselves
-/// which one it was where there is no encryption, except on loopback.
+/// Rejects a state-changing GET from a browser if its origin cannot be determined. Browsers omit
+/// `Sec-Fetch-Site` on unencrypted connections, except to loopback.
 pub(crate) fn refuse_hidden_site(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let agent = header_text(headers, header::USER_AGENT);
     let is_browser = agent.is_some_and(|agent| agent.starts_with("Mozilla/"));
     if *method != Method::GET || !is_browser || headers.contains_key("sec-fetch-site") {
         return Ok(());
     }
-    let text = "A browser on an unencrypted connection must use POST to change something";
+    let text =
+        "On an unencrypted connection, a browser must use POST for requests that change data";
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
-/// Whether no foreign DNS server can make this name mean this machine.
+/// Whether this host name is safe from DNS rebinding.
 fn is_local_name(host: &str, allowed: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -316,8 +317,8 @@ fn is_local_name(host: &str, allowed: &[String]) -> bool {
     let is_allowed = |origin: &String| {
         origin.split_once("://").is_some_and(|(_, from)| from.split(':').next() == Some(name))
     };
-    // Clients that are no browsers may leave the name out. Names without a dot are those of containers
-    // and of the local network.
+    // Non-browser clients may omit the host. Names without a dot belong to containers or the local
+    // network.
     allows_all(allowed)
         || !name.contains('.')
         || name.parse::<IpAddr>().is_ok()
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_pages_and_allowed_ones_may_send_requests() {
+    fn only_same_origin_and_allowed_origins_are_accepted() {
         let allowed = ["https://app.example".to_owned()];
         for (pairs, foreign) in [
             (vec![], false),
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_dns_could_turn_are_not_local() {
+    fn names_open_to_dns_rebinding_are_not_local() {
         let allowed = ["https://cache.example:8443".to_owned()];
         for (host, local) in [
             ("localhost:8080", true),
@@ -373,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_in_three_ways() {
+    fn credentials_are_read_from_bearer_basic_and_api_key_headers() {
         let basic = format!("Basic {}", BASE64_STANDARD.encode("k"));
         for pairs in [
             [("authorization", "Bearer k")],
@@ -389,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_requests_never_carry_anything_into_the_log() {
+    fn request_ids_cannot_inject_into_the_server_log() {
         assert_eq!(RequestId::of(&headers(&[(REQUEST_ID, "a-1")])).0, "a-1");
         for bad in ["", "a b", "a\"b", &"a".repeat(65)] {
             let id = RequestId::of(&headers(&[(REQUEST_ID, bad)])).0;

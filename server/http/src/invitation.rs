@@ -1,7 +1,7 @@
-//! Invites nodes that were started without knowing of any other to this node's cluster.
+//! Invites standalone nodes to join this node's cluster.
 //!
-//! Such a node is found by its port for HTTP. It starts again as a member: its keys would lie elsewhere then,
-//! so it comes only as long as it has none.
+//! The invitation goes to the node's HTTP port, and makes it restart as a member. It accepts only while
+//! it is empty, because its keys would belong to other nodes afterwards.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,26 +14,27 @@ use velodrome_config::{Address, Config, show_peers};
 
 use crate::Web;
 
-/// Pause between two looks at the neighbours.
+/// Interval between probes of the local peers.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long an invited node may take to answer.
+/// Timeout for an invitation.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Longest answer that is read.
+/// Maximum response size to read.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Invites the nodes on this machine that `--peers` names by their URLs, as long as this node runs: one that
-/// starts again has forgotten its cluster.
+/// Invites the nodes on this host that `--peers` lists by URL. Runs for as long as this node does,
+/// because a peer that restarts comes back standalone.
 pub(crate) async fn invite_neighbours(web: Web) {
     let config = &web.config;
     let is_neighbour =
         |peer: &&Address| peer.http_port.is_some_and(|port| port != config.http_port);
     let neighbours: Vec<&Address> = config.peers.iter().filter(is_neighbour).collect();
     let mut told = HashSet::new();
-    // Whoever listens there while a neighbour is down would get the password.
+    // Never invite automatically with a password: any process that binds a stopped peer's port would
+    // receive it.
     while !neighbours.is_empty() && config.requirepass.is_none() {
         let (mut strangers, mut all_run) = (Vec::new(), true);
         for peer in &neighbours {
-            // Whoever has a port for other nodes finds them by itself.
+            // A node that listens on its peer port joins by itself.
             if TcpStream::connect(config.peer_address(peer)).await.is_ok() {
                 continue;
             }
@@ -42,13 +43,14 @@ pub(crate) async fn invite_neighbours(web: Web) {
                 Err(_) => all_run = false,
             }
         }
-        // A cluster begins once all of its nodes are there. Until then, each serves what it has.
+        // A cluster forms only once all its nodes are running. Until then, let each keep serving
+        // standalone.
         if all_run || web.backend.is_member() {
             for node in strangers {
                 if let Err(reason) = invite(config, node).await
                     && told.insert(node.to_string())
                 {
-                    tracing::warn!("{node} does not join the cluster: {reason}");
+                    tracing::warn!("{node} cannot join the cluster: {reason}");
                 }
             }
         }
@@ -56,17 +58,17 @@ pub(crate) async fn invite_neighbours(web: Web) {
     }
 }
 
-/// Has a node on this machine, given by its URL, start again as a member of this node's cluster.
+/// Makes a node on this host, identified by its URL, restart as a member of this node's cluster.
 ///
 /// # Errors
-/// Says why it does not.
+/// Returns the reason if the node does not join.
 pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String> {
     let mut nodes = config.peers.clone();
-    // Its own URL tells the node which port for others to take.
+    // The node derives its peer port from its own URL in the list.
     if !nodes.contains(node) {
         nodes.push(node.clone());
     }
-    // Many nodes are started with a list that has them all.
+    // The peer list often includes this node already.
     let own = config.own_peer();
     if !nodes.iter().any(|node| config.peer_address(node) == config.peer_address(&own)) {
         nodes.push(own);
@@ -87,12 +89,12 @@ pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String
         std::io::Result::Ok(String::from_utf8_lossy(&answer).into_owned())
     };
     let answer = timeout(ANSWER_WITHIN, exchange).await;
-    let answer = answer.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+    let answer = answer.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())?;
     let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-    let body: Value = serde_json::from_str(body).map_err(|_| "its answer is not understood")?;
+    let body: Value = serde_json::from_str(body).map_err(|_| "its response is not valid JSON")?;
     match (body["reply"]["type"].as_str(), body["reply"]["value"].as_str()) {
         (Some("status"), _) => Ok(()),
         (_, Some(refusal)) => Err(refusal.trim_start_matches("ERR ").to_owned()),
-        _ => Err(body["detail"].as_str().unwrap_or("it refuses").to_owned()),
+        _ => Err(body["it rejected the request"].as_str().unwrap_or("it refuses").to_owned()),
     }
 }

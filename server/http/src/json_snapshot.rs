@@ -1,7 +1,8 @@
-//! Snapshots that older caches have written as JSON.
+//! Parses the JSON snapshots of legacy caches.
 //!
-//! Their shapes differ: a map from keys to values, a map from keys to items with a value and perhaps an
-//! expiry, or a list of items that name their keys. Any of them may stand in a field such as `items`.
+//! Three layouts are supported: a map from keys to values, a map from keys to items with a value and an
+//! optional expiry, and a list of items that include their keys. Any of them may be wrapped in a field
+//! such as `items`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,12 +13,12 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::body::AnyJson;
 
-/// Longest file that is read.
+/// Maximum file size in bytes.
 pub(crate) const LEN_MAX: u64 = 1 << 30;
 
-/// Fields that have all items.
+/// Names of fields that may wrap the items.
 const WRAPPERS: [&str; 4] = ["items", "entries", "data", "cache"];
-/// What may stand beside them.
+/// Names of metadata fields that may accompany the wrapper.
 const ABOUT: [&str; 14] = [
     "version",
     "timestamp",
@@ -45,21 +46,21 @@ const EXPIRIES: [&str; 8] = [
     "deadline",
 ];
 
-/// An item of such a snapshot.
+/// An item from a JSON snapshot.
 #[derive(Debug)]
 pub(crate) struct JsonItem {
     pub(crate) key: String,
     pub(crate) value: AnyJson,
-    /// In milliseconds since 1970.
+    /// The expiry time, as Unix time in milliseconds.
     pub(crate) deadline_ms: Option<u64>,
 }
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Reads all items.
+/// Parses all items.
 ///
 /// # Errors
-/// If this is no JSON, or of another shape.
+/// Fails if the input is not JSON or has an unsupported layout.
 pub(crate) fn read(bytes: &[u8], now_ms: u64) -> io::Result<Vec<JsonItem>> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let all: &RawValue = serde_json::from_slice(bytes)?;
@@ -73,7 +74,7 @@ pub(crate) fn read(bytes: &[u8], now_ms: u64) -> io::Result<Vec<JsonItem>> {
         return items.collect::<Option<_>>().ok_or(io::ErrorKind::InvalidData.into());
     }
     let map = parse::<Fields<'_>>(all).ok_or(io::ErrorKind::InvalidData)?;
-    // Values may be objects with a field `value`, too, but hardly all of them.
+    // A plain value may also have a `value` field, so treat entries as items only if all have one.
     let items = map.iter().map(|(key, item)| item_of(key.clone(), &parse(item)?, now_ms));
     if let Some(items) = items.collect::<Option<Vec<_>>>() {
         return Ok(items);
@@ -89,7 +90,7 @@ fn parse<'a, T: serde::Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
     serde_json::from_str(json.get()).ok()
 }
 
-/// What stands in the field that has all items, if there is one.
+/// Returns the contents of the wrapper field, if there is one.
 fn unwrap(all: &RawValue) -> Option<&RawValue> {
     let fields = parse::<Fields<'_>>(all)?;
     let inner = field(&fields, &WRAPPERS)?;
@@ -122,15 +123,15 @@ fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
     Some(JsonItem { key, value, deadline_ms })
 }
 
-/// When an item expires, if it does: seconds, milliseconds, microseconds or nanoseconds since 1970, seconds
-/// from now, or a date. Nothing if this is no time.
+/// Parses an expiry: Unix time in seconds, milliseconds, microseconds or nanoseconds, a TTL in seconds,
+/// or an RFC 3339 date. Returns `Some(None)` for no expiry and `None` for an invalid one.
 fn deadline_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
     if let Some(text) = parse::<String>(expiry) {
         if text.trim().is_empty() {
             return Some(None);
         }
         if let Ok(date) = OffsetDateTime::parse(text.trim(), &Rfc3339) {
-            // Go writes the year 1 for no time.
+            // Go's zero time is in year 1, and means no expiry.
             return Some(
                 (date.year() > 1).then(|| (date.unix_timestamp_nanos() / 1_000_000).max(1) as u64),
             );
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn all_shapes_are_read() {
+    fn all_layouts_are_parsed() {
         for (json, items) in [
             (r#"{"a": 1, "b": {"value": 2}}"#, vec!["a=1 0", r#"b={"value": 2} 0"#]),
             (r#"{"a": {"value": 1, "expiresAt": 1700000060}}"#, vec!["a=1 1700000060000"]),
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused() {
+    fn other_input_is_rejected() {
         for json in ["", "5", "[1]", r#"[{"value": 1}]"#, "{", "REDIS0011"] {
             assert!(read(json.as_bytes(), NOW_MS).is_err(), "{json}");
         }

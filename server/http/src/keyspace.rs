@@ -1,4 +1,5 @@
-//! Many keys at once: lists, the tree of prefixes, and deleting by pattern.
+//! Multi-key routes: listing, the prefix tree, batch reads and writes, hot and big keys, and deletion
+//! by pattern.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +21,17 @@ use crate::lifetime::{Span, seconds, wanted_ms};
 use crate::problem::Problem;
 use crate::{Web, cluster};
 
-/// Most keys in one answer, and in one request.
+/// Maximum number of keys in a request or a response.
 const KEYS_MAX: usize = 1000;
-/// Items that one step of a scan looks at.
+/// The COUNT argument of SCAN.
 const STEP: usize = 1000;
-/// Most steps for one answer, so that a rare pattern does not keep a request waiting.
+/// Maximum SCAN calls per request, which bounds the latency for a pattern that rarely matches.
 const STEPS_MAX: usize = 100;
-/// In which the engine counts the uses of keys.
+/// The window over which the engine counts key accesses.
 const HOT_KEYS_WINDOW_MS: u64 = 60_000;
-/// Keys that one request deletes at most.
+/// Maximum number of keys that one request deletes.
 const DELETED_MAX: usize = 10_000;
-/// No key is this long, so none contains a separator of this length.
+/// Longer than any key, so a separator of this length never matches.
 const LONGER_THAN_KEYS: usize = 1 << 16;
 
 pub(crate) fn routes() -> OpenApiRouter<Web> {
@@ -47,11 +48,12 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
         .routes(routes!(flush))
 }
 
-/// How a request and its answer spell the names of keys, which may be any bytes.
+/// The encoding of key names, which may be arbitrary bytes, in the request and the response.
 #[derive(Clone, Copy, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Spelling {
-    /// Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8.
+    /// Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+    /// that are not UTF-8.
     #[serde(default)]
     base64: bool,
 }
@@ -81,12 +83,12 @@ impl Spelling {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Wanted {
-    /// As in Redis: `user:*`.
+    /// A Redis glob pattern, such as `user:*`.
     #[param(example = "user:*")]
     pattern: Option<String>,
-    /// Where the answer before ended. Empty: from the beginning.
+    /// The cursor from the previous response. Empty starts a new scan.
     cursor: Option<String>,
-    /// Keys to answer; 1000 if it is missing.
+    /// Maximum number of keys to return; defaults to 1000.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -95,12 +97,13 @@ struct Wanted {
 #[serde(rename_all = "camelCase")]
 struct Listing {
     pattern: String,
-    /// All keys if no pattern is given, else those in `keys`. There may be more if `cursor` is set.
+    /// Without a pattern, the total number of keys; otherwise the length of `keys`. More may match if
+    /// `cursor` is set.
     total_count: u64,
-    /// By the node that has them.
+    /// The number of returned keys by primary node.
     per_node: BTreeMap<String, usize>,
     keys: Vec<String>,
-    /// Continue from here; `null` at the end.
+    /// The cursor for the next request; `null` when the scan is complete.
     cursor: Option<String>,
 }
 
@@ -129,14 +132,14 @@ async fn keys(
     let keys: Vec<String> = keys.iter().map(|key| names.write(key)).collect();
     let mut total_count = keys.len() as u64;
     if glob == b"*" && (cursor.is_some() || continues) {
-        // Not every user may ask for it.
+        // The user may lack permission to run DBSIZE.
         let all = web.gateway.ask(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
         total_count = all.unwrap_or(0).max(total_count);
     }
     Ok(Json(Listing { pattern, total_count, per_node, keys, cursor }))
 }
 
-/// Looks for keys until there are `limit`, or for long enough. Returns where to continue.
+/// Scans until it has `limit` keys or reaches the step limit. Returns the cursor to continue from.
 async fn scan(
     web: &Web,
     pattern: &[u8],
@@ -146,7 +149,7 @@ async fn scan(
 ) -> Result<Option<String>, Problem> {
     let mut cursor = cursor.filter(|it| !it.is_empty()).unwrap_or_else(|| "0".to_owned());
     if cursor.parse::<u64>().is_err() {
-        return Err(Problem::bad("cursor must be the one of the answer before"));
+        return Err(Problem::bad("cursor must come from the previous response"));
     }
     let mut step = if pattern == b"*" { limit.min(STEP) } else { STEP };
     for _ in 0..STEPS_MAX {
@@ -157,7 +160,8 @@ async fn scan(
         let value = reply.value();
         let Value::Array(parts) = &value else { return Err(Problem::unanswered()) };
         let [next, Value::Array(keys)] = &parts[..] else { return Err(Problem::unanswered()) };
-        // No cursor points between the keys of a step, so a shorter one has to find fewer.
+        // A cursor cannot point inside a page, so retry with a smaller COUNT if the page exceeds the
+        // limit.
         if keys.len() > limit - found.len() && step > 1 {
             step /= 2;
             continue;
@@ -178,9 +182,9 @@ async fn scan(
 #[into_params(parameter_in = Query)]
 struct TreeWanted {
     prefix: Option<String>,
-    /// What ends the name of a folder; `:` if it is missing.
+    /// The delimiter between the levels of a key name; defaults to `:`.
     separator: Option<String>,
-    /// No folders: the largest keys below the prefix, however deep they lie.
+    /// List the largest keys under the prefix at any depth, without grouping them.
     #[serde(default)]
     flat: bool,
 }
@@ -190,23 +194,24 @@ struct TreeWanted {
 struct Tree {
     prefix: String,
     separator: String,
-    folders: Vec<Folder>,
-    /// Keys right below the prefix.
+    folders: Vec<PrefixGroup>,
+    /// Keys with no further separator after the prefix.
     keys: Vec<Leaf>,
-    /// Folders and keys that are left out, as there are too many.
+    /// The number of groups and keys omitted because the list was truncated.
     omitted: u64,
 }
 
-/// All keys that begin alike.
+/// The keys that share a prefix.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Folder {
+#[schema(as = Folder)]
+struct PrefixGroup {
     name: String,
     keys: u64,
     bytes: u64,
-    /// Keys that will expire.
+    /// The number of keys with a TTL.
     expiring: u64,
-    /// When the first of them does, in milliseconds from now.
+    /// The shortest remaining TTL among them, in milliseconds.
     next_expiry_ms: Option<u64>,
 }
 
@@ -218,7 +223,7 @@ struct Leaf {
     ttl_ms: Option<u64>,
 }
 
-/// Sums up the keys below a prefix, folder by folder.
+/// Returns key count and memory for each prefix one level below `prefix`.
 #[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeWanted, Spelling),
     responses((status = 200, body = Tree)))]
 async fn tree(
@@ -239,9 +244,9 @@ async fn tree(
     let [folders, keys, folders_left_out, keys_left_out] = value.items() else {
         return Err(Problem::unanswered());
     };
-    let folders = folders.items().iter().map(|folder| Folder::of(folder, names)).collect();
+    let folders = folders.items().iter().map(|folder| PrefixGroup::of(folder, names)).collect();
     let keys = keys.items().iter().map(|key| {
-        let Folder { name, bytes, next_expiry_ms: ttl_ms, .. } = Folder::of(key, names);
+        let PrefixGroup { name, bytes, next_expiry_ms: ttl_ms, .. } = PrefixGroup::of(key, names);
         Leaf { name, bytes, ttl_ms }
     });
     let omitted = [folders_left_out, keys_left_out].map(|sum| integer(sum.items().first()));
@@ -249,8 +254,8 @@ async fn tree(
     Ok(Json(Tree { prefix, separator, folders, keys, omitted }))
 }
 
-impl Folder {
-    /// An entry of KEYTREE, which tells the same of a single key.
+impl PrefixGroup {
+    /// Parses an entry of KEYTREE, which uses the same format for single keys.
     fn of(entry: &Value<'_>, names: Spelling) -> Self {
         let fields = entry.items();
         Self {
@@ -265,13 +270,14 @@ impl Folder {
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct About {
+#[schema(as = About)]
+struct KeyMetadata {
     key: String,
     r#type: String,
-    /// Memory that the item takes.
+    /// Memory used by the item.
     bytes: i64,
     value_bytes: u64,
-    /// Seconds left to live, rounded up; -1 if the item does not expire.
+    /// Remaining TTL in seconds, rounded up; -1 if the key does not expire.
     ttl: i64,
     ttl_ms: i64,
     idle_ms: Option<u64>,
@@ -280,11 +286,11 @@ struct About {
     version: String,
 }
 
-/// Describes an item without its value.
+/// Returns a key's metadata without its value.
 #[utoipa::path(get, path = "/cache/{key}/about", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
-    responses((status = 200, body = About), (status = 404, body = Problem)))]
-async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<About>, Problem> {
+    responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
+async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<KeyMetadata>, Problem> {
     describe(&web, key, Spelling::default()).await
 }
 
@@ -295,21 +301,21 @@ struct AnyKey {
     key: String,
 }
 
-/// Describes an item whose name may not fit into a path: an empty one, `..`, or any bytes.
+/// Returns the metadata of a key whose name cannot be a path segment: empty, `..`, or arbitrary bytes.
 #[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, Spelling),
-    responses((status = 200, body = About), (status = 404, body = Problem)))]
+    responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about_any(
     State(web): State<Web>,
     Parameters(AnyKey { key }): Parameters<AnyKey>,
     Parameters(names): Parameters<Spelling>,
-) -> Result<Json<About>, Problem> {
+) -> Result<Json<KeyMetadata>, Problem> {
     describe(&web, key, names).await
 }
 
-async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<About>, Problem> {
+async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<KeyMetadata>, Problem> {
     let name = &names.read("key", &key)?;
     let mut batch = Batch::default();
-    // Looking at an item must not make it look used.
+    // Inspecting a key must not count as an access for eviction.
     batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     batch.add(&[b"TYPE", name]);
     batch.add(&[b"MEMORY", b"USAGE", name]);
@@ -319,7 +325,7 @@ async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<About>
     batch.add(&[b"OBJECT", b"ENCODING", name]);
     batch.add(&[b"OBJECT", b"VERSION", name]);
     let replies = web.gateway.run(batch).await?;
-    // The others refuse hashes, or know nothing of some policies.
+    // Check only the first two: the others fail for collections or under some eviction policies.
     for reply in replies.iter().take(2) {
         reply.checked().map_err(|problem| problem.about(&key))?;
     }
@@ -329,14 +335,14 @@ async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<About>
     else {
         return Err(Problem::no_key(&key));
     };
-    Ok(Json(About {
+    Ok(Json(KeyMetadata {
         r#type: text(Some(kind)),
         bytes: *bytes,
-        // STRLEN refuses a hash.
+        // STRLEN fails for collections.
         value_bytes: length.as_count().unwrap_or(*bytes as u64),
         ttl: seconds(*ttl_ms),
         ttl_ms: *ttl_ms,
-        // Policies that count uses know no idle time.
+        // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
         encoding: text(Some(encoding)),
         slot: velodrome_ring::slot(name),
@@ -377,7 +383,7 @@ async fn mget(
     Ok(Json(Values { values }))
 }
 
-/// Checks how many keys an answer shall have.
+/// Validates the number of keys requested for a response.
 fn at_most_all(count: usize) -> Result<usize, Problem> {
     match count {
         1..=KEYS_MAX => Ok(count),
@@ -398,9 +404,9 @@ struct Entries {
     /// Values by key.
     #[schema(example = json!({"user:1": {"name": "Ann"}, "visits": 41}))]
     entries: BTreeMap<String, AnyJson>,
-    /// Seconds to live, for all of them.
+    /// TTL in seconds, applied to all entries.
     ttl: Option<Span>,
-    /// The same in milliseconds; it wins.
+    /// TTL in milliseconds. Takes precedence over `ttl`.
     ttl_ms: Option<Span>,
 }
 
@@ -409,7 +415,7 @@ struct Message {
     message: String,
 }
 
-/// Stores several values, one after the other.
+/// Stores several values sequentially, not atomically.
 #[utoipa::path(post, path = "/mset", tag = "Keys", request_body = Entries,
     responses((status = 200, body = Message), (status = 400, body = Problem)))]
 async fn mset(
@@ -431,12 +437,12 @@ async fn mset(
 #[serde(rename_all = "camelCase")]
 #[schema(example = json!({"pattern": "user:*", "dryRun": true}))]
 struct Deletion {
-    /// As in Redis: `user:*`.
+    /// A Redis glob pattern, such as `user:*`.
     pattern: String,
-    /// Only counts.
+    /// Count the matching keys without deleting them.
     #[serde(default)]
     dry_run: bool,
-    /// Where the answer before ended.
+    /// The cursor from the previous response.
     cursor: Option<String>,
 }
 
@@ -444,13 +450,13 @@ struct Deletion {
 struct Deleted {
     matched: usize,
     deleted: u64,
-    /// Memory that the matching items take, or took.
+    /// Memory used by the matching keys.
     bytes: u64,
-    /// There are more keys to look at: ask again with this.
+    /// If set, the scan is incomplete: repeat the request with this cursor.
     cursor: Option<String>,
 }
 
-/// Deletes the keys that match a pattern, some thousand with each request.
+/// Deletes the keys that match a pattern, up to 10,000 per request.
 #[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(Spelling), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
@@ -485,9 +491,9 @@ async fn delete(
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct HotKeys {
-    /// The time in which uses were counted.
+    /// The window over which accesses were counted.
     window_ms: u64,
-    /// Uses of all keys together, about.
+    /// Estimated total accesses to all keys.
     accesses: u64,
     keys: Vec<HotKey>,
 }
@@ -501,19 +507,19 @@ struct BigKeys {
 struct BigKey {
     key: String,
     db: u64,
-    /// Memory that the item takes.
+    /// Memory used by the item.
     bytes: u64,
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Count {
-    /// 10 if it is missing.
+    /// The number of keys to return; defaults to 10.
     #[param(minimum = 1, maximum = 1000)]
     count: Option<usize>,
 }
 
-/// Lists the keys that were used most in the last minute.
+/// Lists the most frequently accessed keys of the last minute.
 #[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, Spelling),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
@@ -527,7 +533,7 @@ async fn hot_keys(
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
 }
 
-/// The keys with more than 1 % of all uses, the first `count` or 10.
+/// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
 pub(crate) async fn hottest(web: &Web, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
     Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, Spelling::default()))
 }
@@ -543,7 +549,7 @@ fn hot_keys_of(reply: &Reply, names: Spelling) -> Vec<HotKey> {
     keys.collect()
 }
 
-/// Lists the keys that take most memory.
+/// Lists the keys that use the most memory.
 #[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, Spelling),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
@@ -566,7 +572,7 @@ async fn ranking(web: &Web, command: &[u8], count: Option<usize>) -> Result<Repl
     web.gateway.ask(&[command, b"COUNT", count.as_bytes()]).await
 }
 
-/// Deletes everything, on all nodes.
+/// Deletes all keys in all databases on all nodes.
 #[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
 async fn flush(State(web): State<Web>) -> Result<Json<Flushed>, Problem> {
     web.gateway.ask(&[b"FLUSHALL"]).await?;

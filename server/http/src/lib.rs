@@ -1,27 +1,27 @@
 //! HTTP: the REST API, metrics and the dashboard.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `backend` | what it needs from the node |
-//! | `port` | accepts connections |
-//! | `guard` | who may ask, and how often |
+//! | `backend` | the interface to the node |
+//! | `listener` | accepts connections |
+//! | `guard` | authentication, CSRF protection and rate limits |
 //! | `gateway` | runs commands on the shards |
-//! | `observer` | measures the node once a second |
-//! | `problem`, `mistake`, `body`, `lifetime` | errors; what requests and answers carry |
-//! | `cache`, `keyspace` | single keys; many |
-//! | `cluster`, `node` | this node and the others; what operators see and change |
-//! | `clients` | who is connected, and what they do |
-//! | `invitation` | brings nodes that know of no other into the cluster |
-//! | `console`, `upstash` | any command, for people and for programs |
-//! | `snapshots`, `json_snapshot` | saving and loading; files of older caches |
-//! | `pages` | the dashboard, and what stands at `/` |
-//! | `docs` | the documentation of the API, for people and for tools |
+//! | `observer` | samples metrics once a second; history, alerts and `/metrics` |
+//! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
+//! | `cache`, `keyspace` | single-key and multi-key routes |
+//! | `cluster`, `node` | status and administration |
+//! | `clients` | lists, throttles and disconnects clients |
+//! | `invitation` | invites standalone nodes into the cluster |
+//! | `console`, `upstash` | arbitrary commands, for the dashboard and for Upstash clients |
+//! | `snapshots`, `json_snapshot` | saves and loads snapshots, including legacy JSON files |
+//! | `pages` | the dashboard and `/` |
+//! | `docs` | the OpenAPI document and `/docs` |
 //!
-//! All of it runs on a thread of its own, at low priority. A flood of requests can slow down neither the
-//! shards nor the control thread, whose heartbeats keep the cluster together.
+//! Everything runs on one dedicated low-priority thread, so a flood of requests cannot starve the
+//! shards or the control thread, whose heartbeats maintain cluster membership.
 //!
-//! The release aborts on panic, and with it the cache would be gone. So no handler may panic, whatever it
-//! is sent.
+//! Release builds abort on panic, which would lose the cached data, so no input may make a handler
+//! panic.
 
 mod backend;
 mod body;
@@ -75,10 +75,10 @@ use crate::observer::Observer;
 
 pub use crate::backend::{Backend, CLIENT_ADDRESS};
 
-/// Longest body of a request that needs no key, bytes.
+/// Maximum body size of an unauthenticated request, in bytes.
 const STRANGERS_BODY_MAX: usize = 4096;
 
-/// What all handlers share.
+/// State shared by all handlers.
 #[derive(Clone)]
 pub(crate) struct Web(Arc<Shared>);
 
@@ -86,13 +86,13 @@ pub(crate) struct Shared {
     gateway: Gateway,
     backend: Arc<dyn Backend>,
     clock: Clock,
-    /// As the node was started. `Backend::config` has what clients have changed since.
+    /// The startup configuration. `Backend::config` includes later changes.
     config: Config,
     sessions: Sessions,
     rates: Rates,
     answered: Answered,
     observer: Observer,
-    /// True once the node stops.
+    /// Becomes true when the node shuts down.
     stop: watch::Receiver<bool>,
 }
 
@@ -104,17 +104,17 @@ impl Deref for Web {
     }
 }
 
-/// The running thread.
+/// A handle to the HTTP thread.
 pub struct Http {
     stop: watch::Sender<bool>,
     thread: JoinHandle<()>,
 }
 
-/// Starts the thread, which serves these listening sockets, some of them with TLS. It first calls
-/// `settle`.
+/// Starts the HTTP thread on these listening sockets, each paired with whether it uses TLS. The thread
+/// calls `init_thread` first.
 ///
 /// # Errors
-/// Returns one line for the operator.
+/// Returns a one-line message for the operator.
 pub fn start(
     config: &Config,
     backend: Arc<dyn Backend>,
@@ -146,12 +146,12 @@ pub fn start(
 }
 
 impl Http {
-    /// Ends open requests, for a few seconds at most.
+    /// Stops the thread, after draining in-flight requests for a few seconds at most.
     pub fn stop(self) {
-        // Nobody listens if the thread has failed, which it reports itself.
+        // Sending fails only if the thread has already exited, and has reported why.
         let _ = self.stop.send(true);
         if self.thread.join().is_err() {
-            tracing::error!("the HTTP thread has failed");
+            tracing::error!("the HTTP thread panicked");
         }
     }
 }
@@ -167,7 +167,7 @@ fn run(runtime: &Runtime, web: &Web, sockets: Vec<(OwnedFd, bool)>) {
         let listeners: io::Result<Vec<_>> = sockets.into_iter().map(listener).collect();
         let listeners = match listeners {
             Ok(listeners) => listeners,
-            Err(error) => return tracing::error!(%error, "the HTTP port cannot be served"),
+            Err(error) => return tracing::error!(%error, "cannot serve the HTTP port"),
         };
         let observing = tokio::spawn(observer::observe(web.clone()));
         let inviting = tokio::spawn(invitation::invite_neighbours(web.clone()));
@@ -177,13 +177,13 @@ fn run(runtime: &Runtime, web: &Web, sockets: Vec<(OwnedFd, bool)>) {
     });
 }
 
-/// Waits until the node stops.
+/// Waits until the node shuts down.
 async fn stopped(mut stop: watch::Receiver<bool>) {
     // The sender lives as long as the node.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// All routes, and their description.
+/// Builds the router with all routes and their documentation.
 fn router(web: &Web) -> Router {
     let (api, description) = api(web);
     api.merge(pages::routes())
@@ -195,7 +195,7 @@ fn router(web: &Web) -> Router {
         .with_state(web.clone())
 }
 
-/// Lets browsers show answers to these websites.
+/// Builds the CORS layer for these origins.
 fn cors(origins: &[String]) -> Option<CorsLayer> {
     if origins.is_empty() {
         return None;
@@ -221,9 +221,9 @@ fn cors(origins: &[String]) -> Option<CorsLayer> {
 }
 
 fn api(web: &Web) -> (Router<Web>, OpenApi) {
-    // Metrics and history are long and repetitive. The layer leaves event streams alone.
+    // Metrics and history compress well. The layer skips event streams.
     let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
-    // What these answer does not all come from commands, which the shards would check.
+    // These routes bypass the shards' ACL checks, so they need a check of their own.
     let figures = OpenApiRouter::new()
         .merge(cluster::figures())
         .merge(node::figures())
@@ -240,7 +240,7 @@ fn api(web: &Web) -> (Router<Web>, OpenApi) {
         .merge(console::routes())
         .merge(upstash::routes())
         .route_layer(from_fn_with_state(web.clone(), guard::for_users));
-    // Strangers have little to say.
+    // Unauthenticated routes get a small body limit.
     let everybody = node::everybody().layer(DefaultBodyLimit::max(STRANGERS_BODY_MAX));
     let limit = DefaultBodyLimit::max(web.config.http_body_max as usize);
     users.merge(everybody).layer(limit).split_for_parts()

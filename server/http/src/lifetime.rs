@@ -1,5 +1,4 @@
-//! How long items live: `ttl` counts seconds, as in the caches that people come from, and `ttlMs`
-//! counts milliseconds.
+//! TTL parameters: `ttl` is in seconds, as in other caches, and `ttlMs` is in milliseconds.
 
 use serde::Deserialize;
 use serde_json::Value as JsonValue;
@@ -10,10 +9,10 @@ use velodrome_config::size::parse_ms;
 
 use crate::problem::Problem;
 
-/// Above ten years, `ttl` is more likely a number of milliseconds.
+/// A `ttl` above ten years was probably meant as milliseconds.
 const TTL_S_MAX: f64 = 3653.0 * 86_400.0;
 
-/// A time as people write it: `90`, `1.5`, or a string such as `"90"` or `"2h"`.
+/// A duration: `90`, `1.5`, or a string such as `"90"` or `"2h"`.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Span(JsonValue);
@@ -30,7 +29,7 @@ impl PartialSchema for Span {
 impl ToSchema for Span {}
 
 impl Span {
-    /// In milliseconds; `None` if it is empty. A bare number is in units of `unit_ms` milliseconds.
+    /// Converts to milliseconds; `None` if empty. A number without a unit is multiplied by `unit_ms`.
     fn ms(&self, name: &str, unit_ms: u32) -> Result<Option<i64>, Problem> {
         let text = match &self.0 {
             JsonValue::String(text) => text.trim().to_owned(),
@@ -49,8 +48,8 @@ impl Span {
                 Err(Problem::bad(text))
             }
             Some(number) if unit_ms > 1 && number > TTL_S_MAX => Err(Problem::bad(format!(
-                "{name} counts seconds, and {text} of them are more than ten years. If these are \
-                 milliseconds, send them as ttlMs; -1 means never"
+                "{name} is in seconds, and {text} seconds is more than ten years. For \
+                 milliseconds, use ttlMs; for no expiry, use -1"
             ))),
             Some(number) => Ok(Some(((number * f64::from(unit_ms)).round() as i64).max(1))),
             None => parse_ms(&text, unit_ms.into())
@@ -60,8 +59,8 @@ impl Span {
     }
 }
 
-/// Milliseconds to live: 0 for the node's default, -1 for never. `ttlMs` is more precise and wins.
-/// `None` if neither is given.
+/// Returns the requested TTL in milliseconds: 0 for the node's default, -1 for no expiry, `None` if
+/// neither parameter is given. `ttlMs` takes precedence.
 pub(crate) fn wanted_ms(ttl: Option<Span>, ttl_ms: Option<Span>) -> Result<Option<i64>, Problem> {
     let precise = ttl_ms.map(|span| span.ms("ttlMs", 1)).transpose()?.flatten();
     match precise {
@@ -70,7 +69,8 @@ pub(crate) fn wanted_ms(ttl: Option<Span>, ttl_ms: Option<Span>) -> Result<Optio
     }
 }
 
-/// What answers say in `ttl`: whole seconds, so that what still lives has at least one; -1 for never.
+/// Converts to the `ttl` of responses: seconds, rounded up so that a live key reports at least 1; -1
+/// for no expiry.
 pub(crate) fn seconds(ttl_ms: i64) -> i64 {
     if ttl_ms < 0 { ttl_ms } else { (ttl_ms as u64).div_ceil(1000) as i64 }
 }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ttl_counts_seconds_as_people_write_them() {
+    fn ttl_accepts_seconds_and_duration_strings() {
         for (ttl, ttl_ms) in [
             (json!(3600), Some(3_600_000)),
             (json!(1.5), Some(1500)),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_the_likely_cause() {
+    fn errors_name_the_likely_cause() {
         for (ttl, part) in [
             (json!(1_700_000_000_000_u64), "ttlMs"),
             (json!(400_000_000), "ten years"),
@@ -115,7 +115,7 @@ mod tests {
             (json!("nan"), "not a time"),
             (json!([1]), "not a time"),
         ] {
-            let problem = wanted_ms(Some(Span(ttl.clone())), None).expect_err("a refusal");
+            let problem = wanted_ms(Some(Span(ttl.clone())), None).expect_err("an error");
             assert!(problem.detail.contains(part), "{ttl}: {}", problem.detail);
         }
     }

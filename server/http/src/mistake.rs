@@ -1,7 +1,7 @@
-//! What is wrong with a body or a query, in the words of JSON.
+//! Rewrites serde errors about a body or a query in JSON terms.
 //!
-//! serde's messages name the types of Rust, and its errors have nothing but their text. So this file reads
-//! that text; its tests notice when the wording changes.
+//! serde's messages name Rust types, and its errors expose only their text. This module therefore
+//! matches on that text; the tests fail if the wording changes.
 
 use std::fmt::Display;
 
@@ -25,8 +25,8 @@ pub(crate) fn in_body(error: Error<serde_json::Error>) -> Problem {
 
 pub(crate) fn in_syntax(error: serde_json::Error) -> Problem {
     Problem::bad(match error.classify() {
-        Category::Eof => "The JSON ends too early: close all quotes and brackets".to_owned(),
-        _ => format!("The JSON is wrong: {error}")
+        Category::Eof => "The JSON is truncated: close all quotes and brackets".to_owned(),
+        _ => format!("Invalid JSON: {error}")
             .replace("expected ident", "expected true, false, null or a string in quotes"),
     })
 }
@@ -39,7 +39,7 @@ pub(crate) fn in_query(error: Error<impl Display>) -> Problem {
     Problem::bad(format!("{subject} {}", complaint(&error.inner().to_string())))
 }
 
-/// Turns serde's message into the rest of a sentence.
+/// Converts serde's message to the predicate of a sentence about the field.
 fn complaint(message: &str) -> String {
     let message = message.replace('`', "'");
     if let Some(name) = message.strip_prefix("missing field ") {
@@ -53,7 +53,7 @@ fn complaint(message: &str) -> String {
     }
     match &*message {
         "invalid digit found in string" | "cannot parse integer from empty string" => {
-            "must be a whole number, written in digits only"
+            "must be an integer, written in digits only"
         }
         "provided string was not 'true' or 'false'" => "must be true or false",
         "number too large to fit in target type" | "number out of range" => {
@@ -61,7 +61,7 @@ fn complaint(message: &str) -> String {
         }
         "recursion limit exceeded" => "is nested too deeply: send it as a string",
         _ if message.ends_with("hex escape") => {
-            r"has half a character: complete its pair of \u escapes"
+            r"has a lone surrogate: complete its pair of \u escapes"
         }
         _ => "is not valid: /docs has an example",
     }
@@ -70,17 +70,17 @@ fn complaint(message: &str) -> String {
 
 fn json_type(expected: &str) -> &str {
     match expected {
-        "u8" => "a whole number from 0 to 255",
-        "u16" => "a whole number from 0 to 65535",
-        "u32" => "a whole number from 0 to 4294967295",
-        "u64" | "usize" => "a whole number from 0 to 2^64 - 1",
-        "i64" => "a whole number from -2^63 to 2^63 - 1",
+        "u8" => "an integer from 0 to 255",
+        "u16" => "an integer from 0 to 65535",
+        "u32" => "an integer from 0 to 4294967295",
+        "u64" | "usize" => "an integer from 0 to 2^64 - 1",
+        "i64" => "an integer from -2^63 to 2^63 - 1",
         "f32" | "f64" => "a number",
         "a boolean" => "true or false",
         "a string" => "a string",
         "a sequence" => "an array",
         _ if expected == "a map" || expected.starts_with("struct ") => "an object",
-        // A list of the values that are allowed.
+        // serde's list of allowed enum values.
         _ if expected.ends_with('\'') => expected,
         _ => "of another type: /docs has an example",
     }
@@ -93,7 +93,7 @@ mod tests {
     use crate::body::{AnyJson, parse};
 
     #[derive(Deserialize)]
-    #[expect(dead_code, reason = "only the refusals matter")]
+    #[expect(dead_code, reason = "only the errors are inspected")]
     struct Order {
         count: u16,
         parts: Option<Vec<Order>>,
@@ -109,23 +109,23 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_by_place_and_in_the_words_of_json() {
+    fn errors_give_the_field_path_and_json_types() {
         let deep = format!(r#"{{"value": {}{}}}"#, "[".repeat(200), "]".repeat(200));
         for (json, part) in [
             ("{}", "The body needs 'count'"),
             (r#"{"count": 1, "count": 1}"#, "The body has 'count' twice"),
-            (r#"{"count": -1}"#, "'count' in the body must be a whole number from 0 to 65535"),
-            (r#"{"count": ", expected f64 at line 1"}"#, "must be a whole number"),
+            (r#"{"count": -1}"#, "'count' in the body must be an integer from 0 to 65535"),
+            (r#"{"count": ", expected f64 at line 1"}"#, "must be an integer"),
             (r#"{"parts": {}}"#, "'parts' in the body must be an array"),
             (r#"{"parts": [1]}"#, "'parts[0]' in the body must be an object"),
             (r#"{"parts": [{}]}"#, "'parts[0]' in the body needs 'count'"),
             (r#"{"side": "Up"}"#, "must be 'Left' or 'Right'"),
             (r#"{"pair": 1}"#, "must be of another type"),
             (r#"{"value": 1e999}"#, "too large"),
-            (r#"{"value": "\ud83d"}"#, "half a character"),
+            (r#"{"value": "\ud83d"}"#, "lone surrogate"),
             (&deep, "nested too deeply"),
             (r#"{"value": text}"#, "a string in quotes at line 1 column 12"),
-            (r#"{"count": 1"#, "ends too early"),
+            (r#"{"count": 1"#, "is truncated"),
             (r#"{"count": 1} 2"#, "trailing characters"),
         ] {
             let problem = parse::<Order>(json.as_bytes()).err().expect(json);

@@ -1,4 +1,4 @@
-//! This node: its health, its memory, its slow commands and its settings.
+//! Node routes: health, sessions, statistics, memory, the slow log and settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::cluster_stats::Figures;
 use velodrome_monitoring::prometheus::Identity;
-use velodrome_monitoring::sizes::Sizes;
+use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 use velodrome_ring::replication::Member;
@@ -59,28 +59,30 @@ struct Health {
     node_id: String,
     /// Seconds.
     uptime: u64,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     timestamp: u64,
     total_nodes: usize,
-    /// Those that answer.
+    /// The number of nodes that are up.
     healthy_nodes: usize,
 }
 
-/// Tells whether every core of the node answers, whatever other nodes do: without some of them it is
-/// `degraded` instead of `healthy`. Needs no key.
+/// Liveness probe: checks that every shard of this node responds. If other nodes are down, the status
+/// is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn health(State(web): State<Web>) -> Result<Json<Health>, Problem> {
     if !web.gateway.every_shard_answers().await {
-        return Err(unavailable("A core does not answer: see the log, and restart the node"));
+        return Err(unavailable(
+            "A shard is unresponsive: check the server log and restart the node",
+        ));
     }
     let health = Health::now(&web, "healthy");
     let is_degraded = health.healthy_nodes < health.total_nodes;
     Ok(Json(Health { status: if is_degraded { "degraded" } else { "healthy" }, ..health }))
 }
 
-/// Tells whether the node has joined its cluster and got its copies, and all keys can be served. Needs no
-/// key.
+/// Readiness probe: checks that the node has joined its cluster and synchronised its replicas, and that
+/// all keys can be served. Requires no authentication.
 #[utoipa::path(get, path = "/ready", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn ready(State(web): State<Web>) -> Result<Json<Health>, Problem> {
@@ -88,9 +90,7 @@ async fn ready(State(web): State<Web>) -> Result<Json<Health>, Problem> {
         return Err(unavailable("The node is loading its data"));
     }
     if !web.backend.is_ready(&web.config) {
-        return Err(unavailable(
-            "The node is joining its cluster, or copying keys from other nodes",
-        ));
+        return Err(unavailable("The node is joining its cluster or synchronising its replicas"));
     }
     let cluster = web.backend.cluster(&web.config);
     let is_served = |primary: Option<Member>| {
@@ -98,7 +98,7 @@ async fn ready(State(web): State<Web>) -> Result<Json<Health>, Problem> {
         node.is_some_and(|node| !node.is_down)
     };
     if !cluster.groups.iter().all(|group| is_served(group.configuration.primary)) {
-        return Err(unavailable("Some keys cannot be served: nodes that have them do not answer"));
+        return Err(unavailable("Some keys cannot be served: their primary is down"));
     }
     Ok(Json(Health::now(&web, "ready")))
 }
@@ -129,7 +129,7 @@ struct Login {
     key: String,
 }
 
-/// Exchanges a key for a cookie, for browsers.
+/// Exchanges credentials for a browser session cookie.
 #[utoipa::path(post, path = "/session", tag = "Node", request_body = Login,
     responses((status = 204), (status = 401, body = Problem)))]
 async fn begin_session(
@@ -146,7 +146,7 @@ async fn begin_session(
     cookie_response(&cookie)
 }
 
-/// Ends the session of a browser.
+/// Ends a browser session.
 #[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
 async fn end_session(State(web): State<Web>, request: Request) -> Result<Response, Problem> {
     guard::session_token(request.headers()).iter().for_each(|token| web.sessions.end(token));
@@ -164,25 +164,25 @@ struct Node {
     name: String,
     version: &'static str,
     uptime_ms: u64,
-    /// The kernel interface: `io_uring` or `epoll`.
+    /// The I/O driver: `io_uring` or `epoll`.
     driver: String,
-    /// Why it is not the better one.
+    /// Why the node fell back to epoll.
     driver_note: Option<String>,
     cores: usize,
     clustered: bool,
     resp_port: u16,
     eviction_policy: &'static str,
-    /// What you may do, about.
+    /// The role that best matches the caller's permissions.
     role: Role,
-    /// Whether clients without a key are refused.
+    /// Whether authentication is required.
     needs_key: bool,
-    /// How many items this node has in each database, by its number.
+    /// This node's item count in each database, indexed by database number.
     database_items: Vec<u64>,
     /// The nodes of the cluster that are down.
     nodes_down: Vec<String>,
 }
 
-/// Describes the node, and what you may do.
+/// Describes the node and the caller's role.
 #[utoipa::path(get, path = "/node", tag = "Node",
     responses((status = 200, body = Node), (status = 401, body = Problem)))]
 async fn node(State(web): State<Web>, Extension(who): Extension<Arc<User>>) -> Json<Node> {
@@ -216,10 +216,10 @@ struct Info {
     /// Seconds.
     uptime: u64,
     cores: usize,
-    /// Most items; `null` if only memory is limited.
+    /// The item limit; `null` if only memory is limited.
     max_size: Option<u64>,
     max_memory_bytes: u64,
-    /// Seconds, rounded up; 0 means forever.
+    /// Seconds, rounded up; 0 means no expiry.
     default_ttl: u64,
     default_ttl_ms: u64,
     eviction_policy: &'static str,
@@ -254,7 +254,7 @@ async fn info(State(web): State<Web>) -> Json<Info> {
 #[serde(rename_all = "camelCase")]
 struct Stats {
     node_id: String,
-    /// Items.
+    /// The number of items.
     size: u64,
     max_size: Option<u64>,
     /// Percent.
@@ -265,11 +265,11 @@ struct Stats {
     figures: Figures,
     /// Seconds.
     uptime: u64,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     timestamp: u64,
 }
 
-/// Sums up what the node has done since it started.
+/// Returns the node's statistics since startup.
 #[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
 async fn stats(State(web): State<Web>) -> Result<Json<Stats>, Problem> {
     let all = cluster::stats_of_all(&web).await?.nodes;
@@ -290,7 +290,7 @@ async fn stats(State(web): State<Web>) -> Result<Json<Stats>, Problem> {
 
 #[derive(Serialize, ToSchema)]
 struct SlowLog {
-    /// The latest first.
+    /// Newest first.
     entries: Vec<SlowCommand>,
 }
 
@@ -300,12 +300,12 @@ struct SlowCommand {
     id: u64,
     at_ms: u64,
     took_us: u64,
-    /// Long ones are cut.
+    /// Long arguments are truncated.
     args: Vec<String>,
     client: String,
 }
 
-/// Lists commands that took long.
+/// Returns the slow log.
 #[utoipa::path(get, path = "/slow-log", tag = "Node", responses((status = 200, body = SlowLog)))]
 async fn slow_log(State(web): State<Web>) -> Result<Json<SlowLog>, Problem> {
     let reply = web.gateway.ask(&[b"SLOWLOG", b"GET", b"-1"]).await?;
@@ -333,7 +333,7 @@ struct Latencies {
     commands: Vec<CommandLatency>,
 }
 
-/// Tells how long each command takes, with and without the time that requests wait.
+/// Returns latency percentiles for each command, with and without queueing time.
 #[utoipa::path(get, path = "/latency", tag = "Node", responses((status = 200, body = Latencies)))]
 async fn latency(State(web): State<Web>) -> Json<Latencies> {
     Json(Latencies {
@@ -346,12 +346,12 @@ struct MemoryMap {
     cores: Vec<CoreMemory>,
 }
 
-/// The memory in which a core keeps its items.
+/// The memory layout of one shard.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct CoreMemory {
     segments: Vec<Segment>,
-    /// Values too long for a segment.
+    /// Memory used by values that are too large for a segment.
     large_bytes: u64,
     index_bytes: u64,
 }
@@ -359,16 +359,16 @@ struct CoreMemory {
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Segment {
-    /// What it is used for.
+    /// The segment's purpose.
     kind: String,
     bytes: u64,
     live_bytes: u64,
     dead_bytes: u64,
-    /// Since it was opened.
+    /// Time since the segment was opened.
     age_ms: u64,
 }
 
-/// Shows how items lie in memory: each segment of each core.
+/// Returns the memory layout: every segment of every shard.
 #[utoipa::path(get, path = "/memory/map", tag = "Node", responses((status = 200, body = MemoryMap)))]
 async fn memory_map(State(web): State<Web>) -> Result<Json<MemoryMap>, Problem> {
     let reply = web.gateway.ask(&[b"MEMORY", b"MAP"]).await?;
@@ -377,15 +377,15 @@ async fn memory_map(State(web): State<Web>) -> Result<Json<MemoryMap>, Problem> 
     Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
 }
 
-/// Estimates the hit ratio with more or less memory, and which keys are worth theirs.
-#[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = Sizes)))]
-async fn memory_sizes(State(web): State<Web>) -> Result<Json<Sizes>, Problem> {
+/// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix.
+#[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
+async fn memory_sizes(State(web): State<Web>) -> Result<Json<SizingReport>, Problem> {
     sizes(&web).await.map(Json)
 }
 
-pub(crate) async fn sizes(web: &Web) -> Result<Sizes, Problem> {
+pub(crate) async fn sizes(web: &Web) -> Result<SizingReport, Problem> {
     let reply = web.gateway.ask(&[b"MEMORY", b"FORECAST"]).await?;
-    Sizes::of_reply(&reply.value()).ok_or_else(Problem::unanswered)
+    SizingReport::of_reply(&reply.value()).ok_or_else(Problem::unanswered)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -395,13 +395,13 @@ struct Settings {
 
 #[derive(Serialize, ToSchema)]
 struct Setting {
-    /// The flag without its dashes.
+    /// The flag's name without the leading dashes.
     name: &'static str,
     value: String,
     default: String,
     help: &'static str,
     group: &'static str,
-    /// Whether it can change while the node runs.
+    /// Whether the setting can be changed at runtime.
     changeable: bool,
 }
 
@@ -419,7 +419,8 @@ async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem
     let settings = settings::all().map(|(group, setting)| {
         let redis_name = redis_names::live_name(setting.name);
         let hidden = setting.kind.is_secret();
-        // Redis has its own form for some values. What nobody changed is shown as it was set.
+        // CONFIG GET formats some values as Redis does, so use it only for settings changed since
+        // startup.
         let changed = redis_name.and_then(|name| {
             live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
         });
@@ -436,9 +437,9 @@ async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem
     Ok(Json(Settings { settings: settings.collect() }))
 }
 
-/// Changes settings until the next start: all of them or none.
+/// Changes settings atomically. The changes last until the node restarts.
 #[utoipa::path(patch, path = "/settings", tag = "Node",
-    request_body(content = BTreeMap<String, String>, description = "Values by the names of settings",
+    request_body(content = BTreeMap<String, String>, description = "New values, keyed by setting name",
         example = json!({"alert-p99-ms": "10"})),
     responses((status = 200, body = Settings), (status = 400, body = Problem)))]
 async fn change_settings(
@@ -448,7 +449,7 @@ async fn change_settings(
     let mut words: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
     for (name, value) in changes {
         let Some(name) = redis_names::live_name(&name) else {
-            let text = format!("{name} cannot change while the node runs");
+            let text = format!("{name} cannot be changed at runtime");
             return Err(Problem::bad(text));
         };
         words.push(name.into());

@@ -1,4 +1,5 @@
-//! Measures the node and its cluster once a second, keeps a day of it, and tells open pages.
+//! Samples node and cluster metrics once a second, keeps 24 hours of history, and streams events to
+//! subscribers.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,9 +36,9 @@ use crate::problem::Problem;
 use crate::{Web, cluster, guard, keyspace, node, stopped};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Most pages that follow at the same time.
+/// Maximum number of concurrent `/live` subscribers.
 const FOLLOWERS_MAX: usize = 64;
-/// Events that a slow page may be behind.
+/// How many events a subscriber may lag before it misses some.
 const EVENTS_KEPT: usize = 16;
 
 pub(crate) fn figures() -> OpenApiRouter<Web> {
@@ -50,10 +51,10 @@ pub(crate) fn figures() -> OpenApiRouter<Web> {
         .routes(routes!(metrics_as_json))
 }
 
-/// What is known of the last day.
+/// Metric history, alert state and the event channel.
 pub(crate) struct Observer {
     history: Mutex<History>,
-    /// Empty if the node is alone.
+    /// Empty on a standalone node.
     cluster_history: Mutex<History>,
     totals: Mutex<Totals>,
     alerts: Mutex<Alerts>,
@@ -77,7 +78,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks at the node once a second, as long as it runs.
+/// Samples the node once a second until it shuts down.
 pub(crate) async fn observe(web: Web) {
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -100,7 +101,7 @@ pub(crate) async fn observe(web: Web) {
     }
 }
 
-/// Adds what the other nodes have reported to this node's reading.
+/// Merges the other nodes' reports with this node's reading into the cluster totals.
 fn add_up(web: &Web, own: &Reading) {
     let others = web.backend.take_reports().into_iter();
     let others =
@@ -120,7 +121,7 @@ fn add_up(web: &Web, own: &Reading) {
     }
 }
 
-/// Checks the thresholds of alerts.
+/// Evaluates the alerts, then logs and broadcasts any transitions.
 fn look(web: &Web, sample: &Sample) {
     let mut alerts = locked(&web.observer.alerts);
     let changes = alerts.look(
@@ -133,7 +134,7 @@ fn look(web: &Web, sample: &Sample) {
         match change {
             Transition::Began(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
             Transition::Ended(past) => {
-                tracing::info!(alert = past.alert.name, "over: {}", past.alert.text);
+                tracing::info!(alert = past.alert.name, "resolved: {}", past.alert.text);
             }
         }
     }
@@ -155,7 +156,7 @@ fn state_of_cluster(web: &Web) -> ClusterFacts {
 }
 
 impl Observer {
-    /// The latest second of a node of the cluster; `None` if it does not report.
+    /// A node's latest sample; `None` if it has no recent report.
     pub(crate) fn latest_of(&self, node: NodeId) -> Option<Sample> {
         locked(&self.totals).of_node(node)
     }
@@ -164,15 +165,15 @@ impl Observer {
         if self.events.receiver_count() > 0
             && let Ok(event) = Event::default().event(name).json_data(data)
         {
-            // The last page may just have left.
+            // Fails if the last subscriber has just disconnected.
             let _ = self.events.send(event);
         }
     }
 }
 
-/// Follows the node: an event `sample` each second, and `alerts` when they change.
+/// Streams server-sent events: `sample` once a second, and `alerts` when they change.
 ///
-/// In a cluster, an event `cluster` follows each `sample`, with the totals of all nodes.
+/// In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes.
 #[utoipa::path(get, path = "/live", tag = "Metrics",
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
@@ -182,15 +183,15 @@ async fn live(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     let observer = &web.observer;
     if observer.events.receiver_count() >= FOLLOWERS_MAX {
-        let text = format!("{FOLLOWERS_MAX} pages follow this node already: close one");
+        let text = format!("This node already has {FOLLOWERS_MAX} live subscribers: close one");
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(10));
     }
-    // A page that was too slow goes on with the latest event.
+    // A lagging subscriber skips the events that it missed.
     let events = BroadcastStream::new(observer.events.subscribe()).filter_map(Result::ok);
     let active: Vec<Alert> = locked(&observer.alerts).active().cloned().collect();
     let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
     let stop = Box::pin(stopped(web.stop.clone()));
-    // Its user may lose the right meanwhile.
+    // End the stream if the user's permission is revoked.
     let may_stay =
         move |_: &_| web.backend.users().get().renewed(&who).is_some_and(guard::may_observe);
     let events = first.chain(events).take_while(may_stay).map(Ok);
@@ -200,7 +201,7 @@ async fn live(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Scope {
-    /// `true` asks for the totals of all nodes, which have no figures of single cores.
+    /// `true` returns the totals of all nodes, without per-shard metrics.
     cluster: Option<bool>,
 }
 
@@ -214,25 +215,29 @@ impl Scope {
 }
 
 #[derive(Serialize, ToSchema)]
-struct Past {
-    /// One a second, the oldest first.
+#[schema(as = Past)]
+struct RecentSamples {
+    /// One per second, oldest first.
     samples: Vec<Sample>,
 }
 
-/// Tells what the node or its cluster did in each second of the last 15 minutes.
+/// Returns per-second metrics of the node or the cluster for the last 15 minutes.
 #[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
-    responses((status = 200, body = Past), (status = 400, body = Problem)))]
-async fn history(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Past> {
-    Json(Past { samples: scope.history(&web).samples() })
+    responses((status = 200, body = RecentSamples), (status = 400, body = Problem)))]
+async fn history(
+    State(web): State<Web>,
+    Parameters(scope): Parameters<Scope>,
+) -> Json<RecentSamples> {
+    Json(RecentSamples { samples: scope.history(&web).samples() })
 }
 
 #[derive(Serialize, ToSchema)]
 struct Day {
-    /// The oldest first. The last one is not over yet.
+    /// Oldest first. The last minute is still in progress.
     minutes: Vec<Minute>,
 }
 
-/// Tells what the node or its cluster did in each minute of the last day.
+/// Returns per-minute metrics of the node or the cluster for the last 24 hours.
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
 async fn day(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Day> {
@@ -242,11 +247,11 @@ async fn day(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Js
 #[derive(Serialize, ToSchema)]
 struct AllAlerts {
     active: Vec<Alert>,
-    /// Those that are over, the latest first.
+    /// Resolved alerts, newest first.
     recent: Vec<PastAlert>,
 }
 
-/// Tells what needs attention.
+/// Lists firing and recently resolved alerts.
 #[utoipa::path(get, path = "/alerts", tag = "Metrics", responses((status = 200, body = AllAlerts)))]
 async fn alerts(State(web): State<Web>) -> Json<AllAlerts> {
     let alerts = locked(&web.observer.alerts);
@@ -254,7 +259,7 @@ async fn alerts(State(web): State<Web>) -> Json<AllAlerts> {
     Json(AllAlerts { active: active.collect(), recent: recent.collect() })
 }
 
-/// Tells all figures in the format of Prometheus.
+/// Returns all metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "Metrics",
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn metrics(State(web): State<Web>) -> Response {
@@ -262,7 +267,7 @@ async fn metrics(State(web): State<Web>) -> Response {
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
 
-/// Tells the same figures as JSON.
+/// Returns the Prometheus metrics as JSON.
 #[utoipa::path(get, path = "/metrics/json", tag = "Metrics",
     responses((status = 200, body = serde_json::Value)))]
 async fn metrics_as_json(State(web): State<Web>) -> Json<serde_json::Value> {
@@ -270,7 +275,7 @@ async fn metrics_as_json(State(web): State<Web>) -> Json<serde_json::Value> {
 }
 
 async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
-    // The other figures are worth having without them.
+    // These two need the shards. If they time out, still export the other metrics.
     let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(web, None)).await;
     let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
     let sizes = tokio::time::timeout(INTERVAL, node::sizes(web)).await;

@@ -1,4 +1,4 @@
-//! What people see in a browser: the dashboard at `/ui/`, and what stands at `/`.
+//! Serves the dashboard at `/ui/`, the root page and the fallback errors.
 
 use axum::Router;
 use axum::extract::Request;
@@ -14,7 +14,7 @@ use crate::problem::Problem;
 
 embed_assets!("dashboard/dist", compress = true, cache_busted_paths = ["assets"]);
 
-/// Scripts and styles come from the node itself, and nothing may frame the page.
+/// The Content-Security-Policy: same-origin scripts and styles only, and no framing.
 const DASHBOARD_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Router<Web> {
         .nest("/ui/", dashboard)
 }
 
-/// Sends browsers to the dashboard, and tells others that the node is well.
+/// Redirects browsers to the dashboard, and returns a status line to other clients.
 async fn root(headers: HeaderMap) -> Response {
     if header_text(&headers, header::ACCEPT).is_some_and(|accepted| accepted.contains("text/html"))
     {
@@ -38,7 +38,7 @@ async fn root(headers: HeaderMap) -> Response {
         .into_response()
 }
 
-/// The dashboard finds its pages by itself, so that links to them work.
+/// The fallback for client-side routes, so that deep links into the dashboard work.
 async fn index() -> Html<&'static [u8]> {
     Html(include_bytes!("../../../dashboard/dist/index.html"))
 }
@@ -55,14 +55,11 @@ async fn protect(request: Request, next: Next) -> Response {
 
 pub(crate) async fn nothing_here(request: Request) -> Problem {
     let path = request.uri().path();
-    Problem::new(
-        StatusCode::NOT_FOUND,
-        format!("There is nothing at {path}: /docs lists all routes"),
-    )
+    Problem::new(StatusCode::NOT_FOUND, format!("No route matches {path}: /docs lists all routes"))
 }
 
 pub(crate) async fn other_method(request: Request) -> Problem {
     let (method, path) = (request.method(), request.uri().path());
-    let text = format!("{path} does not take {method}: /docs lists all routes");
+    let text = format!("{path} does not support {method}: /docs lists all routes");
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)
 }

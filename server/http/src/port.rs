@@ -1,4 +1,4 @@
-//! The HTTP port: accepts connections and drops those that only cost.
+//! The HTTP listener: accepts connections, terminates TLS, and enforces connection limits and timeouts.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,17 +23,17 @@ use velodrome_tls::Certificates;
 
 use crate::stopped;
 
-/// Most connections at the same time. Further ones wait to be accepted.
+/// Maximum concurrent connections. Further ones wait in the accept backlog.
 const CONNECTIONS_MAX: usize = 1024;
-/// How long a client may take for the head of a request, and may stay without a request.
+/// Timeout for reading request headers, which is also the idle timeout.
 const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// How long a client may leave an answer unread.
+/// How long a client may leave a response unread.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 const HEADERS_MAX: usize = 100;
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// After a failed accept, usually for want of file descriptors.
+/// Backoff after a failed accept, usually caused by running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long open requests may take when the node stops.
+/// How long in-flight requests may take to finish at shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// A request's client.
@@ -43,13 +43,13 @@ pub(crate) struct Peer {
     pub(crate) is_encrypted: bool,
 }
 
-/// A listening socket. With certificates, it speaks TLS.
+/// A listening socket, which uses TLS if it has certificates.
 pub(crate) struct Listener {
     pub(crate) socket: TcpListener,
     pub(crate) certificates: Option<Arc<Certificates>>,
 }
 
-/// Serves these addresses until `stop` turns true, then ends the open requests.
+/// Serves these listeners until `stop` becomes true, then drains in-flight requests.
 pub(crate) async fn serve(listeners: Vec<Listener>, router: Router, stop: watch::Receiver<bool>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut accepting = JoinSet::new();
@@ -60,7 +60,7 @@ pub(crate) async fn serve(listeners: Vec<Listener>, router: Router, stop: watch:
     accepting.shutdown().await;
     let drained = places.acquire_many(CONNECTIONS_MAX as u32);
     if timeout(DRAIN_WITHIN, drained).await.is_err() {
-        tracing::info!("HTTP requests were still open when the node stopped");
+        tracing::info!("HTTP requests were still in flight at shutdown");
     }
 }
 
@@ -80,24 +80,26 @@ async fn accept(
                 tokio::spawn(async move {
                     match encrypt(stream, certificates.as_deref()).await {
                         Ok(stream) => converse(stream, address, router, stop).await,
-                        Err(error) => tracing::debug!(%error, %address, "no HTTPS connection"),
+                        Err(error) => {
+                            tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port")
+                        }
                     }
                     drop(place);
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "an HTTP connection could not be accepted; trying again");
+                tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-/// A connection that may be encrypted.
+/// A plain TCP or TLS stream.
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 async fn encrypt(stream: TcpStream, certificates: Option<&Certificates>) -> io::Result<Stream> {
-    // The connection works without these, too.
+    // These socket options are best effort.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(READ_WITHIN));
     let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
@@ -106,7 +108,7 @@ async fn encrypt(stream: TcpStream, certificates: Option<&Certificates>) -> io::
     accepted.map(Either::Right)
 }
 
-/// Answers the requests of one connection.
+/// Serves the requests on one connection.
 async fn converse(
     stream: Stream,
     address: SocketAddr,

@@ -1,13 +1,14 @@
-//! Errors as clients see them: `application/problem+json` (RFC 9457).
+//! Error responses in the `application/problem+json` format (RFC 9457).
 //!
-//! `error` repeats the detail, because clients of older caches look for it there.
+//! `error` duplicates `detail` for legacy clients.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Why a request was refused, and what to do about it. Small, as every result has room for it.
+/// Why a request failed, and how to fix it.
+// Uses `Box<str>` to stay small, because it is the error type of every handler's `Result`.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Problem {
@@ -17,14 +18,14 @@ pub(crate) struct Problem {
     pub(crate) status: u16,
     pub(crate) detail: Box<str>,
     error: Box<str>,
-    /// Also in the header `X-Request-Id`, and in the node's log if that tells of the request.
+    /// Also sent in the `X-Request-Id` header, and included in server log entries for the request.
     pub(crate) request_id: Box<str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Box<str>>,
-    /// The version that the key has now, if another one was expected.
+    /// The key's current version, if a precondition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<Box<str>>,
-    /// 0 if another attempt makes no sense.
+    /// The `Retry-After` value; 0 omits the header.
     #[serde(skip)]
     retry_after_s: u16,
 }
@@ -53,7 +54,7 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "Key not found").about(key)
     }
 
-    /// This version cannot do it yet.
+    /// A 501 Not Implemented problem.
     pub(crate) fn not_yet(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, detail)
     }
@@ -66,7 +67,7 @@ impl Problem {
         Self { version: version.map(Into::into), ..self }
     }
 
-    /// The version that the key has now, if another one was expected.
+    /// The key's current version, if a precondition failed.
     pub(crate) fn version(&self) -> Option<String> {
         self.version.as_deref().map(str::to_owned)
     }
@@ -75,7 +76,7 @@ impl Problem {
         Self { retry_after_s: seconds, ..self }
     }
 
-    /// An error that a command has answered, its code first.
+    /// Maps a RESP error to an HTTP status by its error code.
     pub(crate) fn refused(error: &[u8]) -> Self {
         let error = String::from_utf8_lossy(error);
         let (code, text) = error.split_once(' ').unwrap_or(("ERR", &error));
@@ -101,20 +102,20 @@ impl Problem {
     }
 
     pub(crate) fn unanswered() -> Self {
-        Self::new(StatusCode::BAD_GATEWAY, "The command was not answered: see the node's log")
+        Self::new(StatusCode::BAD_GATEWAY, "The command got no valid reply: see the server log")
     }
 
     pub(crate) fn late() -> Self {
-        let text = "The command took too long; it may still run";
+        let text = "The command timed out; it may still be executed";
         Self::new(StatusCode::GATEWAY_TIMEOUT, text)
     }
 
     pub(crate) fn too_long() -> Self {
-        let text = "The reply is too long for HTTP: read it over the Redis protocol";
+        let text = "The reply is too large for HTTP: read it over the Redis protocol";
         Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
     }
 
-    /// The response, once the request's id is known.
+    /// Renders the response. Call this after setting the request ID.
     pub(crate) fn respond(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
         let body = serde_json::to_vec(&self).unwrap_or_default();
@@ -133,7 +134,8 @@ impl Problem {
 }
 
 impl IntoResponse for Problem {
-    /// An empty response that carries the problem to `guard::finish`, which adds the request's id.
+    /// Returns an empty response that carries the problem to the outermost middleware in `guard`, which
+    /// adds the request ID and renders it.
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
         let mut response = status.into_response();

@@ -1,7 +1,7 @@
-//! Snapshots over HTTP: `/save`, `/load`, `/snapshot` and `/snapshots`.
+//! Snapshot routes: `/save`, `/load`, `/snapshot` and `/snapshots`.
 //!
-//! A node with a data directory has them there. On any other, `/save` reads all items like a client and
-//! writes them, in the same format, to a folder of its own.
+//! A node with persistence stores snapshots in its data directory. On any other node, `/save` reads all
+//! items as a client would, and writes them in the same format to a fallback directory.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -30,7 +30,7 @@ use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::saved;
 use velodrome_storage::saved::Items;
 
-use crate::body::{Done, Parameters, Stored, is_wanted};
+use crate::body::{LegacySuccess, Parameters, Stored, is_wanted};
 use crate::gateway::{Batch, DATABASE, Reply, text};
 use crate::guard::refuse_hidden_site;
 use crate::json_snapshot::JsonItem;
@@ -38,11 +38,11 @@ use crate::problem::Problem;
 use crate::{Web, json_snapshot};
 
 const FILE_NAME_LEN_MAX: usize = 200;
-/// What a snapshot without a name is called where the node does not write any by itself.
+/// The default snapshot name on a node without persistence.
 const UNNAMED: &str = "cache.snapshot";
-/// Keys that are read together.
+/// Keys per batch.
 const KEYS_AT_ONCE: usize = 64;
-/// Length from which a frame is written.
+/// A frame is written once it exceeds this size.
 const FRAME_BYTES_WANTED: usize = 1 << 20;
 
 pub(crate) fn routes() -> OpenApiRouter<Web> {
@@ -56,13 +56,14 @@ pub(crate) fn figures() -> OpenApiRouter<Web> {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Snapshot {
-    /// The name of a snapshot. Without one, the latest is meant.
+    /// The snapshot's name. Defaults to the latest snapshot.
     #[param(example = "monday")]
     file: Option<String>,
 }
 
 impl Snapshot {
-    /// Checks the name, which must not lead out of the folder of snapshots. Hidden files are unfinished.
+    /// Validates the name to prevent path traversal. Names with a leading dot are reserved for
+    /// incomplete files.
     fn check(&self) -> Result<(), Problem> {
         let Some(file) = &self.file else { return Ok(()) };
         let is_sound = (1..=FILE_NAME_LEN_MAX).contains(&file.len())
@@ -76,7 +77,7 @@ impl Snapshot {
     }
 }
 
-/// Where the node writes snapshots by itself; `None` if nothing survives a restart.
+/// The data directory; `None` if persistence is disabled.
 fn data_directory(web: &Web) -> Option<PathBuf> {
     web.config.data_dir.clone().filter(|_| web.backend.has_snapshots())
 }
@@ -91,8 +92,8 @@ async fn directory(web: &Web) -> Result<PathBuf, Problem> {
     }
 }
 
-/// A folder that every user may write to: in the home directory or, without one, among temporary files.
-/// Nodes on one machine differ in their port.
+/// Creates the fallback directory, in the user's state directory or else in the temporary directory.
+/// The port distinguishes nodes on the same host.
 fn own_folder(port: &str) -> io::Result<PathBuf> {
     let create = |folder: &Path| DirBuilder::new().recursive(true).mode(0o700).create(folder);
     let variable =
@@ -106,10 +107,10 @@ fn own_folder(port: &str) -> io::Result<PathBuf> {
     let own = rustix::process::geteuid().as_raw();
     let shared = std::env::temp_dir().join(format!("velodrome-{own}"));
     create(&shared)?;
-    // Somebody else may have made it first.
+    // Another user may have created it first.
     let found = fs::symlink_metadata(&shared)?;
     if !found.is_dir() || found.uid() != own || found.permissions().mode() & 0o077 != 0 {
-        let text = format!("{} belongs to somebody else: use --data-dir", shared.display());
+        let text = format!("{} is not private to this user: use --data-dir", shared.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     let folder = shared.join(port);
@@ -117,7 +118,7 @@ fn own_folder(port: &str) -> io::Result<PathBuf> {
     Ok(folder)
 }
 
-/// Does something that may have to wait for the disk.
+/// Runs blocking file I/O off the HTTP thread, and maps its errors to problems.
 async fn on_disk<T: Send + 'static>(
     task: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Problem> {
@@ -128,10 +129,13 @@ async fn on_disk<T: Send + 'static>(
         }
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
-            "This is no snapshot, or it is damaged. What could be read before the damage has been \
-             loaded. JSON must be a map from keys to values, or a list of items with `key` and `value`",
+            "The file is not a snapshot, or is corrupt. Any items before the corruption were \
+             loaded. JSON must be a map from keys to values, or a list of items with `key` \
+             and `value`",
         ),
-        _ => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("The snapshot: {error}")),
+        _ => {
+            Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Snapshot I/O error: {error}"))
+        }
     })
 }
 
@@ -139,7 +143,7 @@ fn check_right(who: &User) -> Result<(), Problem> {
     if who.may_run("save") {
         return Ok(());
     }
-    let text = format!("'{}' may not save or load: this needs the right to SAVE", who.name);
+    let text = format!("'{}' may not save or load: this requires permission to run SAVE", who.name);
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
@@ -147,12 +151,12 @@ fn check_right(who: &User) -> Result<(), Problem> {
 struct SavedTo {
     status: &'static str,
     message: &'static str,
-    /// Where the snapshot is; `null` for the latest one, which the next replaces.
+    /// The snapshot's path; `null` for the unnamed latest snapshot, which the next one replaces.
     file: Option<String>,
 }
 
-/// Writes a snapshot, and answers when it is on the disk. One with a name stays until you delete it.
-#[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
+/// Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it.
+#[utoipa::path(method(get, post), path = "/save", tag = "Legacy routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
 async fn save(
     State(web): State<Web>,
@@ -184,7 +188,7 @@ async fn save(
     Ok(Json(SavedTo { status: "success", message: "OK", file }).into_response())
 }
 
-/// Reads all items like a client, and writes them as a snapshot. Returns its path.
+/// Reads all items as a client would and writes them to a snapshot. Returns its path.
 async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|_| Problem::unanswered())?;
@@ -208,7 +212,7 @@ async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, P
                 cursor = next;
                 while let Some(keys) = waiting.pop() {
                     match read_items(web, db, &keys, &mut writer.records).await {
-                        // Together they may be too long for one answer.
+                        // The replies exceeded the batch size limit: retry in halves.
                         Err(problem) if problem.status == 507 && keys.len() > 1 => {
                             waiting.extend(keys.chunks(keys.len().div_ceil(2)).map(<[_]>::to_vec));
                         }
@@ -240,7 +244,7 @@ async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, P
     written
 }
 
-/// Frames of a snapshot that is being written.
+/// Encodes a snapshot's frames.
 struct Frames {
     run: u64,
     next: u64,
@@ -248,7 +252,8 @@ struct Frames {
 }
 
 impl Frames {
-    /// The next frame, with all records so far; nothing without any, as an empty frame is the end.
+    /// Seals the buffered records into a frame. Returns nothing if there are none, because an empty
+    /// frame marks the end.
     fn take(&mut self) -> Vec<u8> {
         if self.records.is_empty() { Vec::new() } else { self.end() }
     }
@@ -264,7 +269,7 @@ impl Frames {
 
 type Keys = Vec<Vec<u8>>;
 
-/// The next keys of a database in small groups, and where to continue.
+/// Scans one page of a database. Returns the next cursor and the keys in batches.
 async fn keys_from(
     web: &Web,
     db: u8,
@@ -295,13 +300,13 @@ async fn read_items(
 ) -> Result<(), Problem> {
     let mut batch = Batch::default();
     batch.first(&[b"SELECT", db.to_string().as_bytes()]);
-    // What is saved has not been used.
+    // Saving a key must not count as an access for eviction.
     batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
     let (now_ms, replies) = (wall_ms(), web.gateway.run(batch).await?);
     let mut deadlines = field_deadlines(web, db, keys, &replies).await?;
     for (key, reply) in keys.iter().zip(replies) {
-        // Otherwise it has expired or was deleted.
+        // Skip keys that expired or were deleted after the scan.
         let Value::Array(fields) = reply.checked()? else { continue };
         let [_, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
             return Err(Problem::unanswered());
@@ -331,7 +336,7 @@ async fn read_items(
     Ok(())
 }
 
-/// When the fields of those hashes expire of which GETITEM says that some do; 0 for never.
+/// Queries the field expiry times of the hashes that GETITEM flags as having any; 0 means no expiry.
 async fn field_deadlines(
     web: &Web,
     db: u8,
@@ -356,7 +361,7 @@ async fn field_deadlines(
         return Ok(HashMap::new());
     }
     let deadline_of = |reply: &Value<'_>| match reply {
-        // A field that has gone in the meantime expires at once.
+        // The field no longer exists, so give it an expiry time in the past.
         Value::Integer(-2) => 1,
         Value::Integer(deadline_ms) => u64::try_from(*deadline_ms).unwrap_or(0),
         _ => 0,
@@ -378,13 +383,14 @@ fn rows_of<'a>(parts: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'
     })
 }
 
-/// A snapshot that is to be loaded.
+/// A snapshot opened for loading.
 enum Opened {
     Own(Items),
     Json(Vec<JsonItem>),
 }
 
-/// Opens the snapshot of this name, or the latest. Older caches had theirs right in their data directory.
+/// Opens the named snapshot, or the latest. Also looks directly in the data directory, where legacy
+/// caches stored theirs.
 fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened> {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     match (Items::open(directory, name), name) {
@@ -396,7 +402,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
             let mut json = Vec::new();
             file.take(json_snapshot::LEN_MAX + 1).read_to_end(&mut json)?;
             if json.len() as u64 > json_snapshot::LEN_MAX {
-                return Err(io::Error::other("JSON of more than 1 GiB cannot be loaded"));
+                return Err(io::Error::other("JSON snapshots larger than 1 GiB cannot be loaded"));
             }
             json_snapshot::read(&json, now_ms).map(Opened::Json)
         }
@@ -404,10 +410,10 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
     }
 }
 
-/// Stores all items of a snapshot, also of one that an older cache has written as JSON. They replace what
-/// their keys have now; other keys stay.
-#[utoipa::path(method(get, post), path = "/load", tag = "Older routes", params(Snapshot),
-    responses((status = 200, body = Done), (status = 400, body = Problem),
+/// Loads a snapshot, in native or legacy JSON format. Its items overwrite existing keys; other keys are
+/// kept.
+#[utoipa::path(method(get, post), path = "/load", tag = "Legacy routes", params(Snapshot),
+    responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
 async fn load(
     State(web): State<Web>,
@@ -437,7 +443,7 @@ async fn load(
         Opened::Own(items) => load_own(&web, items).await?,
         Opened::Json(items) => load_json(&web, &items).await?,
     };
-    Ok(Done::answer(&headers, format!("{count} keys loaded").into(), "OK"))
+    Ok(LegacySuccess::answer(&headers, format!("{count} keys loaded").into(), "OK"))
 }
 
 async fn load_own(web: &Web, mut items: Items) -> Result<usize, Problem> {
@@ -447,7 +453,7 @@ async fn load_own(web: &Web, mut items: Items) -> Result<usize, Problem> {
         let mut batch = Batch::default();
         let mut db = DATABASE.try_with(|db| *db as u8).unwrap_or(0);
         for effect in log::effects(&records, |_| {}) {
-            let unknown = "The snapshot is of another version of Velodrome";
+            let unknown = "The snapshot was written by an incompatible version of Velodrome";
             let effect = effect.ok_or_else(|| Problem::bad(unknown))?;
             if effect.db != db {
                 db = effect.db;
@@ -480,13 +486,14 @@ async fn load_json(web: &Web, items: &[JsonItem]) -> Result<usize, Problem> {
     Ok(count)
 }
 
-/// Runs commands of which none may fail.
+/// Runs a batch and fails on the first error reply.
 async fn run(web: &Web, batch: Batch) -> Result<(), Problem> {
     let replies = web.gateway.run(batch).await?;
     replies.iter().try_for_each(|reply| reply.checked().map(drop))
 }
 
-/// Adds the commands that store an item of a snapshot. Returns false if it no longer counts.
+/// Adds the commands that restore a snapshot item. Returns false if the item is skipped, for example
+/// because it has expired.
 fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
     let Change::Written { key, value, deadline_ms, client_flags, tag } = change else {
         return false;
@@ -515,33 +522,33 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
     true
 }
 
-/// Begins a snapshot.
-#[utoipa::path(post, path = "/snapshot", tag = "Older routes",
-    responses((status = 200, body = Done), (status = 400, body = Problem),
+/// Starts a snapshot in the background.
+#[utoipa::path(post, path = "/snapshot", tag = "Legacy routes",
+    responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "There is no data directory")))]
 async fn snapshot(State(web): State<Web>, headers: HeaderMap) -> Result<Response, Problem> {
     if data_directory(&web).is_none() {
         return Err(Problem::not_yet(
-            "This node keeps no data on disk: use /save, or start it with --data-dir, in a cluster \
-             also with --appendonly",
+            "Persistence is disabled on this node: use /save, or start it with --data-dir (in \
+             a cluster, also with --appendonly)",
         ));
     }
     web.gateway.ask(&[b"BGSAVE"]).await?;
-    Ok(Done::answer(&headers, "Snapshot started".into(), "Snapshot started"))
+    Ok(LegacySuccess::answer(&headers, "Snapshot started".into(), "Snapshot started"))
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Saved {
-    /// Its name; `null` for the latest one, which the next replaces.
+    /// The snapshot's name; `null` for the unnamed latest snapshot, which the next one replaces.
     file: Option<String>,
     bytes: u64,
-    /// Milliseconds since 1970.
+    /// Unix time in milliseconds.
     saved_at: u64,
 }
 
-/// Lists the latest snapshot and those with names.
-#[utoipa::path(get, path = "/snapshots", tag = "Older routes",
+/// Lists the latest snapshot and all named snapshots.
+#[utoipa::path(get, path = "/snapshots", tag = "Legacy routes",
     responses((status = 200, body = [Saved])))]
 async fn snapshots(State(web): State<Web>) -> Result<Json<Vec<Saved>>, Problem> {
     let directory = directory(&web).await?;

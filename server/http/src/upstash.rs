@@ -1,4 +1,5 @@
-//! The three routes of Upstash's client, which runs where no TCP connection can be opened.
+//! The three routes of the Upstash REST protocol, for serverless runtimes that cannot open TCP
+//! connections.
 
 use axum::Json;
 use axum::extract::State;
@@ -14,7 +15,7 @@ use crate::gateway::{Batch, Reply};
 use crate::problem::Problem;
 use crate::{Web, console};
 
-/// Most commands in one request.
+/// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
 
 pub(crate) fn routes() -> OpenApiRouter<Web> {
@@ -42,7 +43,7 @@ async fn command(
     }
 }
 
-/// Runs several commands, one after the other.
+/// Runs several commands as a pipeline.
 #[utoipa::path(post, path = "/redis/pipeline", tag = "Commands",
     request_body(content = Vec<Vec<JsonValue>>, description = "The commands with their arguments.",
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
@@ -73,7 +74,7 @@ async fn transaction(
     let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
     let executed = replies.last().map_or(Value::Null, Reply::value);
     if let Value::Error(_) = executed {
-        // The first refusal says more than EXECABORT.
+        // The first error is more informative than EXECABORT.
         let refused = replies.iter().map(Reply::value).find(|it| matches!(it, Value::Error(_)));
         let Some(Value::Error(error)) = refused else { return Err(Problem::unanswered()) };
         return Err(Problem::bad(String::from_utf8_lossy(error)));
@@ -101,7 +102,7 @@ fn wants_base64(headers: &HeaderMap) -> bool {
 fn outcome(reply: &Value<'_>, base64: bool) -> JsonValue {
     match reply {
         Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
-        // The client takes this for what it is, but decodes every text of a list.
+        // The Upstash client does not decode a top-level OK, but does decode every string in a list.
         Value::Simple(b"OK") | Value::Bulk(b"OK") => json!({ "result": "OK" }),
         other => json!({ "result": plain(other, base64) }),
     }
@@ -117,7 +118,7 @@ fn plain(value: &Value<'_>, base64: bool) -> JsonValue {
         Value::Array(values) | Value::Set(values) => {
             values.iter().map(|value| plain(value, base64)).collect()
         }
-        // An error among the results of a script or transaction.
+        // An error nested in the result of a script or transaction.
         Value::Error(error) => text(error),
         other => other.as_bytes().map_or(JsonValue::Null, text),
     }
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_are_plain_or_base64_but_a_lone_ok_is_ok() {
+    fn results_are_plain_or_base64_except_a_top_level_ok() {
         let value = Value::Array(vec![Value::Simple(b"OK"), Value::Bulk(b"a"), Value::Null]);
         assert_eq!(outcome(&value, false), json!({ "result": ["OK", "a", null] }));
         assert_eq!(outcome(&value, true), json!({ "result": ["T0s=", "YQ==", null] }));

@@ -1,8 +1,8 @@
-//! Alerts: what an operator should look at now.
+//! Built-in threshold alerts.
 //!
-//! A condition has to hold for a while before its alert begins, and to be clearly gone for a while
-//! before it ends. So a figure that swings around its threshold neither floods the log nor blinks on
-//! the dashboard.
+//! Alerts have hysteresis: a threshold must be breached for some time before the alert fires, and the
+//! metric must stay back within it by a margin before the alert resolves. A metric that hovers around
+//! its threshold therefore does not flap in the server log or on the dashboard.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,83 +12,94 @@ use velodrome_config::Thresholds;
 
 use crate::sample::Sample;
 
-/// How long a figure must be beyond its threshold before its alert begins.
+/// How long a metric must breach its threshold before the alert fires.
 const HOLDS_MS: u64 = 10_000;
-/// How long it must be clearly back before the alert ends.
+/// How long a metric must stay recovered before the alert resolves.
 const CALM_MS: u64 = 30_000;
-/// How much better than its threshold a figure must be to count as clearly back.
+/// The relative distance from its threshold at which a metric counts as recovered.
 const MARGIN: f64 = 0.05;
-/// Reads in about the last half minute that make a hit ratio worth an alert.
+/// Minimum reads in roughly the last 30 seconds for the hit-ratio alert to fire.
 const READS_MIN: f64 = 100.0;
-/// What of the earlier reads still counts a second later.
+/// Per-second decay factor of the read counts.
 const READS_KEPT: f64 = 29.0 / 30.0;
-/// Alerts that are remembered after their end.
+/// Resolved alerts to keep.
 const RECENT_MAX: usize = 100;
 
+/// How urgent an alert is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
+    /// Performance or capacity is degraded.
     Warning,
+    /// Availability is at risk.
     Critical,
 }
 
+/// A firing alert.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Alert {
-    /// What kind of alert it is; at most one of each kind is active.
+    /// The kind of alert. At most one alert of each kind is active.
     pub name: String,
+    /// How urgent the alert is.
     pub severity: Severity,
+    /// A human-readable description.
     pub text: String,
-    /// Since when the condition has held, in milliseconds since 1970.
+    /// When the condition began, as Unix time in milliseconds.
     pub since_ms: u64,
-    /// The latest figure, in the unit of its threshold.
+    /// The latest value that breached the threshold, in the same unit.
     pub value: f64,
+    /// The configured threshold.
     pub threshold: f64,
 }
 
-/// An alert that is over.
+/// A resolved alert.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PastAlert {
+    /// The alert's last state.
     #[serde(flatten)]
     pub alert: Alert,
+    /// When the alert resolved, as Unix time in milliseconds.
     pub ended_ms: u64,
 }
 
-/// What has changed; the caller logs it.
+/// A change in an alert's state, for the caller to log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Transition {
+    /// The alert fired.
     Began(Alert),
+    /// The alert resolved.
     Ended(PastAlert),
 }
 
-/// What the alerts need to know about the cluster. A node alone has nothing to tell.
+/// The cluster state that alerts and metrics depend on.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterFacts {
     /// The number of nodes, this one included.
     pub nodes: usize,
     /// The names of the nodes that are down.
     pub down: Vec<String>,
-    /// Groups of slots that are not yet where they shall be.
+    /// The number of groups that have not reached their target placement.
     pub misplaced: usize,
 }
 
-/// The alerts of a node.
+/// The alert state of a node.
 #[derive(Debug, Default)]
 pub struct Alerts {
     conditions: BTreeMap<&'static str, Condition>,
     recent: VecDeque<PastAlert>,
-    /// Recent reads that found their key, and all recent reads. Earlier ones count less and less.
+    /// Exponentially decaying counts of hits and of all reads.
     found: f64,
     read: f64,
-    /// Since when each node has been down.
+    /// When each node was first seen down.
     down_since_ms: BTreeMap<String, u64>,
-    /// Since when groups have been on their way.
+    /// When the current rebalance began.
     moving_since_ms: Option<u64>,
 }
 
 impl Alerts {
-    /// Looks at the latest second. Returns the alerts that begin or end with it.
+    /// Evaluates all alerts against the latest sample. Returns those that fired or resolved.
     pub fn look(
         &mut self,
         at_ms: u64,
@@ -117,12 +128,12 @@ impl Alerts {
         changes
     }
 
-    /// The alerts that have begun and not ended.
+    /// The alerts that are firing.
     pub fn active(&self) -> impl Iterator<Item = &Alert> {
         self.conditions.values().filter_map(|condition| condition.alert.as_ref())
     }
 
-    /// The latest alerts that have ended, newest first.
+    /// Recently resolved alerts, newest first.
     pub fn recent(&self) -> impl Iterator<Item = &PastAlert> {
         self.recent.iter()
     }
@@ -139,7 +150,7 @@ impl Alerts {
             value: ratio,
             threshold: least,
             is_beyond: ratio < least,
-            // A threshold near 1 leaves little room above it.
+            // Scale the margin by the distance to 1, so that recovery stays reachable.
             is_back: ratio >= least + MARGIN * (1.0 - least),
             holds_ms: HOLDS_MS,
             lasted_ms: 0,
@@ -172,7 +183,7 @@ impl Alerts {
             name: "rebalance",
             severity: Severity::Warning,
             text: format!(
-                "Rebalance has taken {} s: {} groups of slots are still to move",
+                "Rebalance has taken {} s: {} slot groups remain to be migrated",
                 took_ms / 1000,
                 cluster.misplaced
             ),
@@ -212,24 +223,24 @@ fn memory(sample: &Sample, thresholds: &Thresholds) -> Figure {
     }
 }
 
-/// A figure beside its threshold.
+/// A metric's current value, compared with its threshold.
 struct Figure {
     name: &'static str,
     severity: Severity,
     text: String,
     value: f64,
-    /// 0 if the alert is off.
+    /// 0 if the alert is disabled.
     threshold: f64,
     is_beyond: bool,
     is_back: bool,
-    /// How long it must be beyond its threshold.
+    /// How long the threshold must be breached before the alert fires.
     holds_ms: u64,
-    /// How long the condition has lasted before this look, if the figure itself says so.
+    /// How long the condition has already lasted, if the metric is itself a duration.
     lasted_ms: u64,
 }
 
 impl Figure {
-    /// How long something has lasted. It needs no more time to prove itself.
+    /// A duration metric. Its alert fires as soon as the threshold is reached.
     fn lasting(ms: u64, most_ms: u64) -> Self {
         Self {
             name: "",
@@ -245,10 +256,10 @@ impl Figure {
     }
 }
 
-/// Where a figure stands over time.
+/// The hysteresis state of one alert.
 #[derive(Debug, Default)]
 struct Condition {
-    /// Since when it has been beyond its threshold or, if there is an alert, clearly back.
+    /// When the breach began or, while the alert is firing, when the recovery began.
     since_ms: Option<u64>,
     alert: Option<Alert>,
 }
@@ -295,7 +306,7 @@ mod tests {
         Sample { total: Some(latency), ..quiet() }
     }
 
-    /// Looks at one sample a second from `seconds.start` on; returns when alerts began and ended.
+    /// Evaluates `sample` once for each of `seconds`. Returns the transitions with their times.
     fn watch(
         alerts: &mut Alerts,
         seconds: std::ops::Range<u64>,
@@ -319,15 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_must_hold_to_begin_and_be_clearly_gone_to_end() {
+    fn alerts_fire_and_resolve_with_hysteresis() {
         let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
         let mut see = |seconds, us| watch(&mut alerts, seconds, &slow(us), &alone);
         assert_eq!(see(0..9, 9_000), []);
         assert_eq!(see(9..10, 100), []);
         assert_eq!(see(10..30, 7_250), one(20, "High p99 latency: 7.2 ms"));
-        assert_eq!(see(30..200, 4_900), [], "not clearly back");
+        assert_eq!(see(30..200, 4_900), [], "within the margin");
         assert_eq!(see(200..229, 4_000), []);
-        assert_eq!(see(229..231, 6_000), [], "it came back");
+        assert_eq!(see(229..231, 6_000), [], "breached again");
         assert_eq!(see(231..300, 100), one(261, "end of p99-latency"));
         assert_eq!(alerts.active().count(), 0);
         let past = alerts.recent().next().unwrap();
@@ -337,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn few_reads_say_nothing_about_the_hit_ratio() {
+    fn the_hit_ratio_alert_needs_enough_reads() {
         let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
         let reads = |hits, misses| Sample { hits, misses, ..quiet() };
         assert_eq!(watch(&mut alerts, 0..100, &reads(1, 2), &alone), []);
@@ -348,14 +359,14 @@ mod tests {
     }
 
     #[test]
-    fn full_memory_is_told() {
+    fn high_memory_usage_fires_an_alert() {
         let full = Sample { memory_bytes: 951, ..quiet() };
         let heard = watch(&mut Alerts::default(), 0..60, &full, &ClusterFacts::default());
         assert_eq!(heard, one(10, "High memory usage: 95.1%"));
     }
 
     #[test]
-    fn nodes_may_restart_and_groups_may_move_but_not_for_ever() {
+    fn node_down_and_rebalance_alerts_fire_after_their_grace_periods() {
         let mut alerts = Alerts::default();
         let cluster = |down: &[&str], misplaced| ClusterFacts {
             nodes: 3,
@@ -367,7 +378,7 @@ mod tests {
         assert_eq!(see(29..30, cluster(&["c"], 3)), []);
         assert_eq!(see(30..60, cluster(&["b", "c"], 3)), one(59, "Node down for 30 s: c"));
         assert_eq!(see(60..120, cluster(&[], 3)), one(90, "end of node-down"));
-        let text = "Rebalance has taken 300 s: 3 groups of slots are still to move";
+        let text = "Rebalance has taken 300 s: 3 slot groups remain to be migrated";
         assert_eq!(see(120..400, cluster(&[], 3)), one(329, text));
         assert_eq!(see(400..500, cluster(&[], 0)), one(430, "end of rebalance"));
         assert_eq!(
@@ -377,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alert_that_is_turned_off_ends_at_once() {
+    fn a_disabled_alert_resolves_immediately() {
         let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
         watch(&mut alerts, 0..20, &slow(9_000), &alone);
         assert_eq!(alerts.active().count(), 1);

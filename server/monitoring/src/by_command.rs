@@ -1,4 +1,4 @@
-//! How often each command ran and how long it took, on all shards together.
+//! Per-command call counts and latencies, aggregated over all shards.
 
 use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
@@ -9,28 +9,32 @@ use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, Spec};
 
 use crate::sample::Latency;
 
-/// One command's figures since the start or the last CONFIG RESETSTAT.
+/// One command's statistics since startup or the last CONFIG RESETSTAT.
 #[derive(Clone, Debug)]
 pub struct OfCommand {
+    /// The command's entry in the command table.
     pub spec: &'static Spec,
+    /// Calls that were executed.
     pub calls: u64,
+    /// Executed calls that returned an error.
     pub failed: u64,
-    /// Requests that did not run.
+    /// Calls rejected before execution.
     pub rejected: u64,
-    /// All calls together, estimated from those that were timed.
+    /// Total execution time, extrapolated from the sampled calls.
     pub took_us: u64,
-    /// How long running it took.
+    /// Histogram of execution time.
     pub executed: Buckets,
-    /// The same with the time that it waited.
+    /// Histogram of queueing plus execution time.
     pub total: Buckets,
 }
 
-/// The commands that were called. This reads what the shards publish and asks none of them.
+/// Returns the statistics of every command that was executed. Reads only published gauges, so it never
+/// waits for a shard.
 pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
     called_or_rejected(shards).filter(|command| command.calls > 0)
 }
 
-/// The same with commands that clients have only tried to call.
+/// Like [`by_command`], but includes commands whose calls were all rejected.
 pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
     let sum_of = |figures: fn(&Gauges) -> &CallGauges| {
         let mut sums = vec![0; SPEC_COUNT];
@@ -56,18 +60,22 @@ pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item 
     all.filter(|command| command.calls + command.rejected > 0)
 }
 
-/// One command as the dashboard shows it.
+/// One command's call counts and latency percentiles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CommandLatency {
+    /// The command's name, such as `get` or `client|list`.
     pub name: String,
+    /// Calls that were executed.
     pub calls: u64,
+    /// Executed calls that returned an error.
     pub failed: u64,
-    /// The time on the server, waiting included. `None` if the command never ran on one shard alone.
+    /// Server-side latency, including queueing. `null` if the command never ran as a single-shard
+    /// command.
     pub total: Option<Latency>,
-    /// Only running it.
+    /// Execution time, excluding queueing.
     pub executed: Option<Latency>,
-    /// What running all calls took together.
+    /// Total execution time of all calls, in milliseconds.
     pub total_ms: f64,
 }
 
@@ -93,7 +101,7 @@ mod tests {
     use velodrome_metrics::command_times::CommandTimes;
 
     #[test]
-    fn what_shards_publish_is_added_up() {
+    fn published_statistics_are_aggregated() {
         let (get, set) = (find(b"get").unwrap(), find(b"set").unwrap());
         let shards: [CachePadded<Gauges>; 2] = Default::default();
         for gauges in &shards {

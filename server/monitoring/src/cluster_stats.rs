@@ -3,46 +3,60 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The statistics of every node in the cluster.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStats {
-    /// By name.
+    /// Sorted by name.
     pub nodes: Vec<NodeStats>,
 }
 
+/// One node's entry in the cluster statistics.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct NodeStats {
+    /// The node's name.
     pub name: String,
+    /// The node's ID.
     pub id: String,
-    /// Whether the node could be asked. If not, the figures are missing.
+    /// Whether the node was reachable. If not, its counters are omitted.
     pub answers: bool,
+    /// The node's counters.
     #[serde(flatten)]
     pub figures: Option<Figures>,
 }
 
-/// The figures of one shard, or of all shards of a node.
+/// The counters of one shard, or their sum over a node's shards.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = Figures)]
 pub struct Figures {
+    /// Time since the node started, in milliseconds.
     pub uptime_ms: u64,
-    /// Without copies of what other nodes have.
+    /// Items stored as primary, excluding replicas.
     pub items: u64,
-    /// Copies included.
+    /// Memory used, including replicas.
     pub memory_bytes: u64,
-    /// The node's limit.
+    /// The node's memory limit.
     pub memory_max_bytes: u64,
+    /// Keyspace hits.
     pub hits: u64,
+    /// Keyspace misses.
     pub misses: u64,
-    /// Commands such as SET and DEL, each counted once however many keys it names.
+    /// Calls of commands such as SET, counted once regardless of the number of keys.
     pub sets: u64,
+    /// Calls of commands such as DEL, counted once regardless of the number of keys.
     pub deletes: u64,
+    /// Items evicted.
     pub evictions: u64,
+    /// Items expired.
     pub expired: u64,
+    /// Current commands per second.
     pub ops_per_second: u64,
+    /// Open client connections.
     pub connections: u64,
 }
 
 impl Figures {
-    /// Adds another shard of the same node.
+    /// Merges in the counters of another shard of the same node.
     pub fn add(&mut self, other: &Self) {
         self.uptime_ms = self.uptime_ms.max(other.uptime_ms);
         self.memory_max_bytes = self.memory_max_bytes.max(other.memory_max_bytes);

@@ -1,4 +1,4 @@
-//! The past of a node or a cluster: a quarter of an hour by the second, and a day by the minute.
+//! Metric history: 15 minutes at one-second resolution, and 24 hours at one-minute resolution.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -11,14 +11,15 @@ use crate::sample::Sample;
 
 const SAMPLES_MAX: usize = 15 * 60;
 const MINUTES_MAX: usize = 24 * 60;
-/// Enough for all seconds of 128 busy cores. With more cores the seconds reach less far back.
+/// Fits the full per-second history of 128 busy shards. With more shards, retention is shorter.
 const SERIES_BYTES_MAX: usize = 3 << 20;
 
+/// The metric history of a node or a cluster.
 #[derive(Debug, Default)]
 pub struct History {
     seconds: Series<Sample, SAMPLES_MAX>,
     minutes: Series<Minute, MINUTES_MAX>,
-    /// The minute that is not over yet.
+    /// The minute in progress.
     current: Option<Minute>,
 }
 
@@ -38,13 +39,13 @@ impl History {
         self.seconds.iter().collect()
     }
 
-    /// The minutes, oldest first. The last one is not over yet.
+    /// The per-minute aggregates, oldest first. The last one is still in progress.
     pub fn minutes(&self) -> Vec<Minute> {
         self.minutes.iter().chain(self.current.clone()).collect()
     }
 }
 
-/// The latest values. They are kept encoded, in about half of their size.
+/// A bounded time series. Values are stored encoded, which roughly halves their size.
 #[derive(Debug, Default)]
 struct Series<T, const LEN_MAX: usize> {
     encoded: VecDeque<Box<[u8]>>,
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_samples_go() {
+    fn the_oldest_samples_are_dropped() {
         let mut history = History::default();
         (1..=SAMPLES_MAX as u64 + 5).for_each(|at_s| history.push(&busy(at_s, 128)));
         let samples = history.samples();
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_second_of_one_core_shows_in_its_minute() {
+    fn a_one_second_spike_on_one_shard_shows_in_its_minute() {
         let total = Some(Latency { p50_us: 1, p95_us: 2, p99_us: 3, p999_us: 4 });
         let mut bad = Sample { ops: 6_100, hits: 1, misses: 99, total, ..busy(70, 100) };
         bad.cores.queued_us[99] = 5_000.0;

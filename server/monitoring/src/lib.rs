@@ -1,4 +1,4 @@
-//! What operators and their tools are told: samples of all figures, alerts, and the text for Prometheus.
+//! Monitoring: metric samples and their history, alerts, sizing advice and the Prometheus exposition.
 
 pub mod alerts;
 pub mod by_command;

@@ -1,35 +1,35 @@
-//! The samples of a minute in one. It keeps their peaks, which a mean would hide.
+//! Downsampling to one minute. It keeps peaks, which a mean would hide.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::sample::{Cores, Latency, Sample};
 
-/// If a node has more cores, neighbours share a row. So a day takes the same memory on any machine.
+/// With more shards than this, adjacent shards share a row, which bounds the history's memory.
 const ROWS_MAX: usize = 32;
 
-/// What happened in a minute.
+/// One minute of samples, aggregated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Minute {
-    /// The highest value that each figure had in any second. `hits` are those of the second with the most
+    /// The maximum of each metric over the minute. `hits` is taken from the second with the most
     /// `misses`.
     pub peak: Sample,
-    /// How many neighbouring cores share each entry of `peak.cores`: 1 for up to 32 cores.
+    /// Adjacent shards per entry of `peak.cores`: 1 for up to 32 shards.
     pub cores_per_row: usize,
-    /// How many seconds were measured.
+    /// The number of one-second samples.
     pub seconds: u64,
-    /// Commands in these seconds.
+    /// Total commands.
     pub ops: u64,
-    /// Reads in these seconds that found their key.
+    /// Total keyspace hits.
     pub hits: u64,
-    /// Reads that did not.
+    /// Total keyspace misses.
     pub misses: u64,
 }
 
 impl Minute {
-    /// Adds the next second.
-    pub fn add(&mut self, second: &Sample) {
+    /// Merges in the next one-second sample.
+    pub(crate) fn add(&mut self, second: &Sample) {
         self.seconds += 1;
         self.ops += second.ops;
         self.hits += second.hits;
@@ -66,7 +66,7 @@ impl Minute {
         };
     }
 
-    /// Raises the peak of each row to the highest value of its cores.
+    /// Raises each row's peak to the maximum of its shards.
     fn rows<T: Copy + Default + PartialOrd>(&self, peaks: &[T], cores: &[T]) -> Vec<T> {
         let higher = |one: T, &other: &T| if other > one { other } else { one };
         let rows = cores.chunks(self.cores_per_row).enumerate();

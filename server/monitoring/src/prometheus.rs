@@ -1,9 +1,10 @@
-//! `/metrics`: the node's figures for Prometheus, and the same as JSON.
+//! `/metrics`: the Prometheus exposition, and the same metrics as JSON.
 //!
-//! Nearly all comes from what the shards publish, so a scrape costs them little. Beside Velodrome's
-//! own names stand those of redis_exporter and memcached_exporter, for which dashboards exist. Some of
-//! them break Prometheus's rules for names, and `prometheus-client` has neither summaries nor counters
-//! without `_total`. That is why the text is written here.
+//! Nearly all values come from the gauges that shards publish, so a scrape costs the shards little.
+//! Besides Velodrome's own metric names, those of redis_exporter and memcached_exporter are exported so
+//! that existing dashboards work. Some of these violate Prometheus naming rules, and
+//! `prometheus-client` supports neither summaries nor counters without `_total`, so the format is
+//! written by hand.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -25,9 +26,9 @@ use velodrome_protocol::command::flags;
 use crate::alerts::ClusterFacts;
 use crate::by_command::{OfCommand, called_or_rejected};
 use crate::sample::Reading;
-use crate::sizes::Sizes;
+use crate::sizes::SizingReport;
 
-/// The type of the text.
+/// The content type of the text exposition format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// What identifies a running node.
@@ -37,53 +38,62 @@ pub struct Identity<'a> {
     pub name: &'a str,
     /// 40 hexadecimal digits, random at each start.
     pub run_id: &'a str,
-    /// Wall time of the start in milliseconds since 1970.
+    /// The start time, as Unix time in milliseconds.
     pub started_ms: u64,
     /// The port for Redis clients; 0 if there is none.
     pub resp_port: u16,
-    /// The kernel interface in use: io_uring or epoll.
+    /// The I/O driver in use: io_uring or epoll.
     pub driver: &'a str,
-    /// Why that is not the preferred one; empty if it is.
+    /// Why the preferred driver is not in use; empty if it is.
     pub driver_fallback_reason: &'a str,
 }
 
-/// What the figures are taken from.
+/// The inputs of one scrape.
 pub struct Scrape<'a> {
+    /// The node being scraped.
     pub identity: Identity<'a>,
-    /// By shard.
+    /// The published gauges, indexed by shard.
     pub gauges: &'a [CachePadded<Gauges>],
-    /// When the TLS certificate expires, in seconds since 1970.
+    /// When the TLS certificate expires, as Unix time in seconds.
     pub certificate_expires_s: Option<u64>,
+    /// The current settings.
     pub config: &'a Config,
+    /// The current metrics of all shards.
     pub reading: &'a Reading,
+    /// The cluster as this node sees it.
     pub cluster: &'a ClusterFacts,
+    /// The process's resource usage.
     pub process: &'a Process,
-    /// The keys with the most accesses, as last asked for.
+    /// The most frequently accessed keys.
     pub hot_keys: &'a [HotKey],
-    pub sizes: &'a Sizes,
+    /// The hit-ratio curve.
+    pub sizes: &'a SizingReport,
+    /// The HTTP request counters.
     pub answered: &'a Answered,
+    /// The state of the snapshot and the append-only log.
     pub saved: Saved,
 }
 
-/// What the data directory has.
+/// The state of the files in the data directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Saved {
-    /// When the latest snapshot was written, in seconds since 1970.
+    /// When the latest snapshot was written, as Unix time in seconds.
     pub at_s: Option<u64>,
-    /// The length of the log, if there is one.
+    /// The size of the append-only log, if it is enabled.
     pub log_bytes: Option<u64>,
 }
 
-/// What HTTP clients have been answered.
+/// HTTP request counters.
 #[derive(Debug, Default)]
 pub struct Answered {
     requests: AtomicU64,
-    /// Those at which the node failed.
+    /// Responses with a 5xx status.
     failed: AtomicU64,
     took_us: AtomicU64,
 }
 
 impl Answered {
+    /// Records one response.
     pub fn count(&self, has_failed: bool, took_us: u64) {
         self.requests.fetch_add(1, Relaxed);
         self.failed.fetch_add(has_failed.into(), Relaxed);
@@ -91,25 +101,28 @@ impl Answered {
     }
 }
 
-/// A key that gets more than its share of all accesses.
+/// A key that receives a disproportionate share of accesses.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct HotKey {
+    /// The key's name.
     pub key: String,
+    /// The key's database.
     pub db: u64,
+    /// Estimated accesses in the last minute.
     pub accesses: u64,
     /// Its share of all accesses, 0 to 1.
     pub share: f64,
 }
 
-/// The answer to `GET /metrics`.
+/// Renders the body of `GET /metrics`.
 pub fn text(scrape: &Scrape<'_>) -> String {
     let mut text = String::with_capacity(64 << 10);
     families(scrape).iter().for_each(|family| family.write(&mut text));
     text
 }
 
-/// The answer to `GET /metrics/json`: by name a number or, with labels, a list. Before them stands what an
-/// older cache answered.
+/// Renders the body of `GET /metrics/json`: a number for each metric or, if it has labels, a list. The
+/// legacy fields `cache`, `http`, `system`, `uptime` and `timestamp` are included.
 pub fn json(scrape: &Scrape<'_>) -> Value {
     let shown = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
     let mut all: Map<String, Value> =
@@ -152,12 +165,12 @@ use Kind::{Counter, Gauge, Histogram, Summary};
 
 type Labels = Vec<(&'static str, String)>;
 
-/// All figures of one name.
+/// A metric family: all series that share a name.
 struct Family {
     name: &'static str,
     kind: Kind,
     help: &'static str,
-    /// What follows the name, the labels, and the figure.
+    /// The name suffix, labels and value of each series.
     points: Vec<(&'static str, Labels, f64)>,
 }
 
@@ -175,7 +188,7 @@ impl Family {
         self
     }
 
-    /// Adds a histogram. Every `step`th bound of the buckets is one, in units of `unit_us`.
+    /// Adds a histogram that exposes every `step`th bucket boundary, in units of `unit_us`.
     fn add_histogram(
         &mut self,
         labels: &[(&'static str, String)],
@@ -247,7 +260,7 @@ impl Family {
                 labels.chain([("value".to_owned(), json!(figure))]).collect::<Map<_, _>>(),
             )
         };
-        // Without sums and counts of summaries.
+        // Omit the `_sum` and `_count` series of summaries.
         let points = self.points.into_iter().filter(|(suffix, ..)| suffix.is_empty());
         Value::Array(points.map(point).collect())
     }
@@ -280,7 +293,7 @@ fn up_s(scrape: &Scrape<'_>) -> f64 {
     (scrape.reading.at_ms.saturating_sub(scrape.identity.started_ms) / 1000) as f64
 }
 
-/// Figures of each database that has any, with `label(db)`.
+/// One series for database 0 and each non-empty database, labelled with `label(db)`.
 fn by_db<'a>(
     figures: &'a [u64],
     label: impl Fn(usize) -> String + 'a,
@@ -308,8 +321,12 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         .map(|point| (vec![("memory_bytes", point.size.to_string())], f64::from(point.hit_ratio)));
     let one = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
     vec![
-        Family::new("velodrome_info", Gauge, "Version and setup of the node, in labels; always 1")
-            .with([(info, 1.0)]),
+        Family::new(
+            "velodrome_info",
+            Gauge,
+            "Version and configuration of the node, in labels; always 1",
+        )
+        .with([(info, 1.0)]),
         Family::one("velodrome_uptime_seconds", Gauge, "Time since the node started", up_s(scrape)),
         one(
             "velodrome_memory_limit_bytes",
@@ -323,71 +340,69 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         ),
         Family::new("velodrome_database_items", Gauge, "Items in a database")
             .with(by_db(&sum.keys, |db| db.to_string())),
-        Family::new(
-            "velodrome_database_expiring_items",
-            Gauge,
-            "Items in a database that have a time to live",
-        )
-        .with(by_db(&sum.expires, |db| db.to_string())),
+        Family::new("velodrome_database_expiring_items", Gauge, "Items with a TTL in a database")
+            .with(by_db(&sum.expires, |db| db.to_string())),
         one(
             "velodrome_compressed_raw_bytes",
-            "Length of the compressed values before compression",
+            "Size of compressed values before compression",
             sum.packed_raw_bytes,
         ),
         one(
             "velodrome_compressed_stored_bytes",
-            "Length of the compressed values as stored",
+            "Size of compressed values as stored",
             sum.packed_stored_bytes,
         ),
         one(
             "velodrome_replication_lag_writes",
-            "Writes that too few copies have confirmed yet",
+            "Writes not yet acknowledged by enough replicas",
             sum.unconfirmed_effects,
         ),
         one("velodrome_nodes", "Nodes in the cluster, up or down", cluster.nodes as u64),
-        one("velodrome_nodes_down", "Cluster nodes that do not answer", cluster.down.len() as u64),
+        one("velodrome_nodes_down", "Cluster nodes that are down", cluster.down.len() as u64),
         one(
             "velodrome_groups_misplaced",
-            "Groups of slots that are still to move to another node",
+            "Slot groups waiting to be migrated to another node",
             cluster.misplaced as u64,
         ),
         Family::new(
             "velodrome_certificate_expires_timestamp_seconds",
             Gauge,
-            "When the TLS certificate expires, in seconds since 1970",
+            "When the TLS certificate expires, as Unix time in seconds",
         )
         .with(scrape.certificate_expires_s.map(|expires_s| (Vec::new(), expires_s as f64))),
         Family::new(
             "velodrome_hot_key_share",
             Gauge,
-            "Share of all accesses that a hot key gets, from 0 to 1",
+            "Fraction of all accesses that go to a hot key, from 0 to 1",
         )
         .with(hot_keys),
         Family::new(
             "velodrome_predicted_hit_ratio",
             Gauge,
-            "Share of recent reads that would have hit with this memory limit, from 0 to 1",
+            "Predicted hit ratio of recent reads at this memory limit, from 0 to 1",
         )
         .with(sizes),
     ]
 }
 
-/// A figure that every core has: its name, its kind, what it means, and where it stands.
+/// A per-shard metric: name, type, help text and accessor.
 type CoreFigure = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
 
 const OF_CORES: [CoreFigure; 18] = [
-    ("velodrome_commands_total", Counter, "Commands sent by a core's clients", |it| {
+    ("velodrome_commands_total", Counter, "Commands received from a shard's clients", |it| {
         it.commands as f64
     }),
     (
         "velodrome_crossed_commands_total",
         Counter,
-        "Commands of a core's clients that another core answered",
+        "Commands from a shard's clients that were forwarded to another shard",
         |it| it.crossed as f64,
     ),
-    ("velodrome_hits_total", Counter, "Reads that found their key", |it| it.hits as f64),
-    ("velodrome_misses_total", Counter, "Reads that found no key", |it| it.misses as f64),
-    ("velodrome_evicted_items_total", Counter, "Items evicted to make room", |it| {
+    ("velodrome_hits_total", Counter, "Keyspace hits: reads of existing keys", |it| it.hits as f64),
+    ("velodrome_misses_total", Counter, "Keyspace misses: reads of missing keys", |it| {
+        it.misses as f64
+    }),
+    ("velodrome_evicted_items_total", Counter, "Items evicted to free memory", |it| {
         it.evicted as f64
     }),
     ("velodrome_expired_items_total", Counter, "Items removed because they expired", |it| {
@@ -403,30 +418,33 @@ const OF_CORES: [CoreFigure; 18] = [
     (
         "velodrome_rejected_connections_total",
         Counter,
-        "Connections refused because maxclients was reached",
+        "Connections rejected because maxclients was reached",
         |it| it.rejected as f64,
     ),
-    ("velodrome_cpu_seconds_total", Counter, "Processor time used by a core's thread", |it| {
+    ("velodrome_cpu_seconds_total", Counter, "CPU time used by a shard's thread", |it| {
         seconds(it.cpu_us)
     }),
-    ("velodrome_queued_seconds_total", Counter, "Time that requests waited for a core", |it| {
-        seconds(it.queued_us)
-    }),
-    ("velodrome_connections", Gauge, "Open client connections of a core", |it| it.sessions as f64),
-    ("velodrome_items", Gauge, "Items that a core stores, copies included", |it| it.items as f64),
+    (
+        "velodrome_queued_seconds_total",
+        Counter,
+        "Time that requests spent queued for a shard",
+        |it| seconds(it.queued_us),
+    ),
+    ("velodrome_connections", Gauge, "Open client connections of a shard", |it| it.sessions as f64),
+    ("velodrome_items", Gauge, "Items stored by a shard, including replicas", |it| it.items as f64),
     (
         "velodrome_memory_bytes",
         Gauge,
-        "Memory of a core that counts towards the node's memory limit",
+        "Memory of a shard that counts towards the node's memory limit",
         |it| it.accounted_bytes as f64,
     ),
-    ("velodrome_memory_quota_bytes", Gauge, "A core's share of the node's memory limit", |it| {
+    ("velodrome_memory_quota_bytes", Gauge, "A shard's share of the node's memory limit", |it| {
         it.quota_bytes as f64
     }),
-    ("velodrome_index_bytes", Gauge, "Memory of a core's index of keys", |it| {
+    ("velodrome_index_bytes", Gauge, "Memory used by a shard's key index", |it| {
         it.index_bytes as f64
     }),
-    ("velodrome_client_memory_bytes", Gauge, "Memory of a core's client buffers", |it| {
+    ("velodrome_client_memory_bytes", Gauge, "Memory used by a shard's client buffers", |it| {
         it.client_bytes as f64
     }),
 ];
@@ -439,7 +457,7 @@ fn of_cores(shards: &[Snapshot]) -> impl Iterator<Item = Family> {
     })
 }
 
-/// Each command with its name as a label.
+/// Pairs each command with a label that carries its name.
 fn by_name<'a>(
     label: &'static str,
     commands: &'a [OfCommand],
@@ -447,8 +465,8 @@ fn by_name<'a>(
     commands.iter().map(move |it| (vec![(label, it.spec.full_name.to_owned())], it))
 }
 
-/// Of how many buckets one becomes a bound: two in an octave for all commands together, one for each
-/// command.
+/// Bucket strides: two boundaries per power of two in the overall histograms, one in the per-command
+/// histograms.
 const STEP_ALL: usize = 2;
 const STEP_EACH: usize = 4;
 
@@ -457,22 +475,22 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     let histogram = |name, help| Family::new(name, Histogram, help);
     let mut total = histogram(
         "velodrome_request_duration_seconds",
-        "Time that commands took on the server, waiting included",
+        "Server-side latency of all commands, including queueing",
     );
     total.add_histogram(&[], &sum.total, ran_s + seconds(sum.queued_us), STEP_ALL, 1e6);
     let mut executed = histogram(
         "velodrome_execution_duration_seconds",
-        "Time that commands took to run, without waiting",
+        "Execution time of all commands, excluding queueing",
     );
     executed.add_histogram(&[], &sum.executed, ran_s, STEP_ALL, 1e6);
     let mut each = histogram(
         "velodrome_command_duration_seconds",
-        "Time that a command took on the server, waiting included",
+        "Server-side latency of a command, including queueing",
     );
     let mut quantiles = Family::new(
         "velodrome_command_latency_seconds",
         Summary,
-        "Time that a command took, waiting included, since the node started or CONFIG RESETSTAT",
+        "Latency quantiles of a command, including queueing, since startup or CONFIG RESETSTAT",
     );
     for (labels, command) in by_name("command", commands) {
         let sum_s = seconds(command.total.sum_us());
@@ -491,7 +509,7 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
         counter("velodrome_command_calls_total", "Calls of a command", |it| it.calls as f64),
         counter(
             "velodrome_command_seconds_total",
-            "Total time spent running a command, without waiting",
+            "Total execution time of a command, excluding queueing",
             |it| seconds(it.took_us),
         ),
     ]
@@ -505,18 +523,18 @@ fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
     [
         each(
             "velodrome_command_failures_total",
-            "Calls of a command that ran and answered with an error",
+            "Calls of a command that were executed and returned an error",
             |it| it.failed,
         ),
         each(
             "velodrome_command_rejections_total",
-            "Calls of a command that were refused before they ran",
+            "Calls of a command that were rejected before execution",
             |it| it.rejected,
         ),
         Family::one(
             "velodrome_http_failures_total",
             Counter,
-            "HTTP requests answered with a status of 500 or above",
+            "HTTP responses with a 5xx status",
             scrape.answered.failed.load(Relaxed) as f64,
         ),
     ]
@@ -524,10 +542,10 @@ fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
 
 const QUANTILES: [(&str, f64); 4] =
     [("0.5", 0.5), ("0.95", 0.95), ("0.99", 0.99), ("0.999", 0.999)];
-/// As redis_exporter names them.
+/// The quantile labels that redis_exporter uses.
 const REDIS_QUANTILES: [(&str, f64); 3] = [("50", 0.5), ("99", 0.99), ("99.9", 0.999)];
 
-/// The names of redis_exporter.
+/// Metrics under the names of redis_exporter.
 fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     let Scrape { identity, config, reading, cluster, process, saved, .. } = scrape;
     let used = sum.accounted_bytes + sum.client_bytes;
@@ -551,12 +569,12 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
     let mut quantiles = Family::new(
         "redis_latency_percentiles_usec",
         Summary,
-        "Time that running a command took, in microseconds",
+        "Execution time of a command, in microseconds",
     );
     let mut times = Family::new(
         "redis_commands_latencies_usec",
         Histogram,
-        "Time that running a command took, in microseconds",
+        "Execution time of a command, in microseconds",
     );
     for (labels, command) in by_name("cmd", commands) {
         let (executed, sum_us) = (&command.executed, command.took_us as f64);
@@ -574,24 +592,24 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         Family::new(name, Counter, help).with(points)
     };
     vec![
-        gauge("redis_up", "Whether the node answers; always 1", 1.0),
+        gauge("redis_up", "Whether the node is up; always 1", 1.0),
         Family::new(
             "redis_instance_info",
             Gauge,
-            "Version and setup of the node, in labels; always 1",
+            "Version and configuration of the node, in labels; always 1",
         )
         .with([(info, 1.0)]),
         gauge("redis_uptime_in_seconds", "Time since the node started", up_s(scrape)),
         gauge("redis_connected_clients", "Open client connections", sum.sessions as f64),
         gauge("redis_blocked_clients", "Client connections that are blocked", sum.blocked as f64),
-        gauge("redis_config_maxclients", "Limit of client connections", config.maxclients as f64),
+        gauge(
+            "redis_config_maxclients",
+            "Maximum number of client connections",
+            config.maxclients as f64,
+        ),
         Family::new("redis_db_keys", Gauge, "Items in a database").with(by_db(&sum.keys, db)),
-        Family::new(
-            "redis_db_keys_expiring",
-            Gauge,
-            "Items in a database that have a time to live",
-        )
-        .with(by_db(&sum.expires, db)),
+        Family::new("redis_db_keys_expiring", Gauge, "Items with a TTL in a database")
+            .with(by_db(&sum.expires, db)),
         gauge(
             "redis_memory_max_bytes",
             "Memory limit for the node's data",
@@ -613,7 +631,7 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
             "Resident memory divided by used memory",
             fragmentation,
         ),
-        gauge("redis_connected_slaves", "Other cluster nodes that answer", peers as f64),
+        gauge("redis_connected_slaves", "Other cluster nodes that are up", peers as f64),
         gauge(
             "redis_master_repl_offset",
             "Writes that the node has replicated as a primary",
@@ -621,28 +639,42 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         ),
         if_known(
             "redis_rdb_last_save_timestamp_seconds",
-            "When the latest snapshot was written, in seconds since 1970",
+            "When the latest snapshot was written, as Unix time in seconds",
             saved.at_s,
         ),
         if_known("redis_aof_current_size_bytes", "Size of the append-only log", saved.log_bytes),
-        counter("redis_commands_processed_total", "Commands that the node has run", sum.commands),
-        counter("redis_keyspace_hits_total", "Reads that found their key", sum.hits),
-        counter("redis_keyspace_misses_total", "Reads that found no key", sum.misses),
-        counter("redis_evicted_keys_total", "Items evicted to make room", sum.evicted),
+        counter("redis_commands_processed_total", "Commands processed by the node", sum.commands),
+        counter("redis_keyspace_hits_total", "Keyspace hits: reads of existing keys", sum.hits),
+        counter(
+            "redis_keyspace_misses_total",
+            "Keyspace misses: reads of missing keys",
+            sum.misses,
+        ),
+        counter("redis_evicted_keys_total", "Items evicted to free memory", sum.evicted),
         counter("redis_expired_keys_total", "Items removed because they expired", sum.expired),
         counter("redis_net_input_bytes_total", "Bytes received from clients", sum.input_bytes),
         counter("redis_net_output_bytes_total", "Bytes sent to clients", sum.output_bytes),
         counter(
             "redis_rejected_connections_total",
-            "Connections refused because maxclients was reached",
+            "Connections rejected because maxclients was reached",
             sum.rejected,
         ),
-        Family::one("redis_total_reads_processed", Counter, "Commands that read", calls(false)),
-        Family::one("redis_total_writes_processed", Counter, "Commands that write", calls(true)),
+        Family::one(
+            "redis_total_reads_processed",
+            Counter,
+            "Read commands processed",
+            calls(false),
+        ),
+        Family::one(
+            "redis_total_writes_processed",
+            Counter,
+            "Write commands processed",
+            calls(true),
+        ),
         each("redis_commands_total", "Calls of a command", |it| it.calls as f64),
         each(
             "redis_commands_duration_seconds_total",
-            "Total time spent running a command, without waiting",
+            "Total execution time of a command, excluding queueing",
             |it| seconds(it.took_us),
         ),
         quantiles,
@@ -650,7 +682,7 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
     ]
 }
 
-/// The names of the caches whose dashboards Velodrome takes over.
+/// Metrics under legacy names, for dashboards built for the caches that Velodrome replaces.
 fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     let calls = |names: &[&str]| {
         commands.iter().filter(|it| names.contains(&it.spec.full_name)).map(|it| it.calls).sum()
@@ -661,11 +693,11 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
     let nodes = scrape.cluster.nodes;
     let hit_rate = sum.hits as f64 / (sum.hits + sum.misses).max(1) as f64;
     vec![
-        counter("cache_hits_total", "Reads that found their key", sum.hits),
-        counter("cache_misses_total", "Reads that found no key", sum.misses),
+        counter("cache_hits_total", "Keyspace hits: reads of existing keys", sum.hits),
+        counter("cache_misses_total", "Keyspace misses: reads of missing keys", sum.misses),
         counter("cache_sets_total", "Commands that store values, such as SET", calls(&SETS)),
         counter("cache_deletes_total", "Commands that delete keys, such as DEL", calls(&DELETES)),
-        counter("cache_evictions_total", "Items evicted to make room", sum.evicted),
+        counter("cache_evictions_total", "Items evicted to free memory", sum.evicted),
         counter("cache_expirations_total", "Items removed because they expired", sum.expired),
         gauge("cache_entries_current", "Items stored on the node", items),
         gauge("cache_items_current", "Items stored on the node", items),
@@ -679,18 +711,18 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
         Family::one(
             "cache_hit_rate",
             Gauge,
-            "Share of all reads so far that found their key, from 0 to 1",
+            "Keyspace hit ratio of all reads so far, from 0 to 1",
             hit_rate,
         ),
         gauge(
             "cluster_nodes_healthy",
-            "Cluster nodes that answer",
+            "Cluster nodes that are up",
             nodes.saturating_sub(scrape.cluster.down.len()) as u64,
         ),
         gauge("cluster_nodes_total", "Nodes in the cluster, up or down", nodes as u64),
         counter(
             "http_requests_total",
-            "HTTP requests answered",
+            "HTTP requests served",
             scrape.answered.requests.load(Relaxed),
         ),
         gauge(
@@ -701,7 +733,7 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
     ]
 }
 
-/// The names of memcached_exporter.
+/// Metrics under the names of memcached_exporter.
 fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     let sets = commands.iter().filter(|it| it.spec.name == "set").map(|it| it.calls).sum();
     let outcome = |(command, status, calls): (&str, &str, u64)| {
@@ -711,7 +743,7 @@ fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> 
         [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)].map(outcome);
     let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
     vec![
-        gauge("memcached_up", "Whether the node answers; always 1", 1),
+        gauge("memcached_up", "Whether the node is up; always 1", 1),
         Family::new("memcached_commands_total", Counter, "Gets and sets, by hit or miss")
             .with(outcomes),
         gauge("memcached_current_items", "Items stored on the node", sum.items),
@@ -725,7 +757,7 @@ fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> 
         Family::one(
             "memcached_items_evicted_total",
             Counter,
-            "Items evicted to make room",
+            "Items evicted to free memory",
             sum.evicted as f64,
         ),
     ]
@@ -742,7 +774,7 @@ mod tests {
     use velodrome_metrics::calls::Calls;
     use velodrome_metrics::command_times::CommandTimes;
 
-    /// A node with two cores, of which one has run 30 GETs.
+    /// Scrapes a two-shard node on which one shard has executed 30 GETs.
     fn scraped(redis_names: bool, look: impl FnOnce(&Scrape<'_>)) {
         let gauges: [CachePadded<Gauges>; 2] = Default::default();
         let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
@@ -766,14 +798,14 @@ mod tests {
             cluster: &ClusterFacts { nodes: 3, down: vec!["b".into()], misplaced: 2 },
             process: &Process::read(),
             hot_keys: &[hot],
-            sizes: &Sizes { by_bytes, ..Sizes::default() },
+            sizes: &SizingReport { by_bytes, ..SizingReport::default() },
             answered: &Answered::default(),
             saved: Saved { at_s: Some(1_700_000_000), log_bytes: None },
         });
     }
 
     #[test]
-    fn every_figure_is_named_typed_and_labelled() {
+    fn every_metric_is_named_typed_and_labelled() {
         scraped(true, |scrape| {
             let text = text(scrape);
             // For `promtool check metrics`.
@@ -807,7 +839,10 @@ mod tests {
             ] {
                 assert!(text.lines().any(|known| known == line), "{line} is missing in\n{text}");
             }
-            assert!(!text.contains("redis_aof_current_size_bytes"), "there is no log");
+            assert!(
+                !text.contains("redis_aof_current_size_bytes"),
+                "the append-only log is disabled"
+            );
             let mut names = BTreeSet::new();
             for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
                 assert!(names.insert(line.split(' ').next()), "{line} appears twice");
@@ -816,7 +851,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_and_dashboard_ask_for_figures_that_exist() {
+    fn alert_rules_and_dashboard_use_only_existing_metrics() {
         let asking = [
             include_str!("../../../deploy/prometheus/rules.yml"),
             include_str!("../../../deploy/grafana/velodrome.json"),
@@ -825,7 +860,7 @@ mod tests {
             let text = text(scrape);
             let mut known: BTreeSet<&str> =
                 text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
-            // Only nodes with TLS have it.
+            // Exported only by nodes with TLS.
             known.insert("velodrome_certificate_expires_timestamp_seconds");
             let asked: BTreeSet<&str> = asking
                 .iter()
@@ -840,7 +875,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_can_be_left_out() {
+    fn exporter_compatible_names_can_be_disabled() {
         scraped(false, |scrape| {
             let text = text(scrape);
             assert!(!text.contains("redis_") && !text.contains("memcached_"), "{text}");
@@ -848,7 +883,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_keys_can_be_left_out() {
+    fn key_names_can_be_hidden() {
         scraped(true, |scrape| {
             let config = &Config { metrics_key_names: false, ..Config::default() };
             let scrape = &Scrape { config, ..*scrape };
@@ -858,9 +893,9 @@ mod tests {
         });
     }
 
-    /// Grafana and Prometheus show one at a time.
+    /// Grafana and Prometheus show each help text in isolation.
     #[test]
-    fn help_texts_stand_alone() {
+    fn help_texts_are_self_contained() {
         scraped(true, |scrape| {
             for Family { name, help, .. } in families(scrape) {
                 let refers = ["Those", "The same", " them"].iter().any(|it| help.contains(it));

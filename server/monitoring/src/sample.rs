@@ -1,6 +1,6 @@
-//! One second of a node's life, as the dashboard draws it.
+//! Per-second metric samples.
 //!
-//! A sample is the difference between two readings of what all shards publish.
+//! A sample is the difference between two readings of the gauges that the shards publish.
 
 use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
@@ -11,18 +11,19 @@ use velodrome_metrics::gauges::{Gauges, Snapshot};
 /// How often an idle shard of a cluster node publishes its metrics.
 pub const IDLE_PUBLISH_MS: u64 = 200;
 
-/// What all shards had published at one moment.
+/// The published metrics of all shards at one point in time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reading {
-    /// Wall time in milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub at_ms: u64,
     /// The node's memory limit for data.
     pub memory_max_bytes: u64,
+    /// The metrics of each shard.
     pub shards: Vec<Snapshot>,
 }
 
 impl Reading {
-    /// Reads the gauges. This costs the shards nothing.
+    /// Reads the gauges without blocking or waking any shard.
     pub fn take(gauges: &[CachePadded<Gauges>], memory_max_bytes: u64, at_ms: u64) -> Self {
         Self {
             at_ms,
@@ -31,12 +32,13 @@ impl Reading {
         }
     }
 
-    /// The node as if it had a single shard and no copies of other nodes' items: its part of the cluster.
+    /// Sums all shards into one and excludes replica items, giving this node's contribution to the
+    /// cluster totals.
     pub fn summed(&self) -> Self {
         let mut sum = Snapshot::default();
         self.shards.iter().for_each(|shard| sum.add(shard));
         sum.items = sum.keys.iter().sum();
-        // The figures of a shard that sleeps are still true.
+        // An idle shard's metrics are still current, however long ago it published them.
         let earliest_ms = self.at_ms.saturating_sub(IDLE_PUBLISH_MS);
         let times_ms = self.shards.iter().map(|shard| shard.published_ms.max(earliest_ms));
         sum.published_ms = times_ms.sum::<u64>() / self.shards.len().max(1) as u64;
@@ -44,19 +46,23 @@ impl Reading {
     }
 }
 
-/// Percentiles of a time in microseconds.
+/// Latency percentiles in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Latency {
+    /// The median.
     pub p50_us: u64,
+    /// The 95th percentile.
     pub p95_us: u64,
+    /// The 99th percentile.
     pub p99_us: u64,
+    /// The 99.9th percentile.
     pub p999_us: u64,
 }
 
 impl Latency {
-    /// `None` if there were no calls.
-    pub fn of(calls: &Buckets) -> Option<Self> {
+    /// Computes the percentiles of a histogram; `None` if it is empty.
+    pub(crate) fn of(calls: &Buckets) -> Option<Self> {
         (calls.calls() > 0).then(|| Self {
             p50_us: calls.quantile_us(0.5),
             p95_us: calls.quantile_us(0.95),
@@ -66,34 +72,37 @@ impl Latency {
     }
 }
 
-/// Figures of each core, in the order of the cores.
+/// Per-shard metrics, indexed by shard.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cores {
-    /// The share of time (0 to 1) in which the core was busy.
+    /// CPU utilisation, from 0 to 1.
     pub cpu: Vec<f32>,
-    /// Commands per second of the core's clients.
+    /// Commands per second from the shard's clients.
     pub ops: Vec<u64>,
+    /// Open client connections.
     pub connections: Vec<u64>,
-    /// How long a request waited on average.
+    /// Mean queueing time of a request, in microseconds.
     pub queued_us: Vec<f32>,
-    /// The share of its clients' commands (0 to 1) that another core or node answered.
+    /// The fraction of its clients' commands (0 to 1) that were forwarded to another shard or node.
     pub crossing: Vec<f32>,
+    /// Items stored.
     pub items: Vec<u64>,
+    /// Memory that counts towards the limit.
     pub memory_bytes: Vec<u64>,
 }
 
-/// What happened in a second, and how things stood at its end.
+/// Rates over one second, and gauges at its end.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Sample {
-    /// Wall time of the end in milliseconds since 1970.
+    /// The end of the interval, as Unix time in milliseconds.
     pub at_ms: u64,
     /// Commands per second.
     pub ops: u64,
-    /// Reads per second that found their key.
+    /// Keyspace hits per second.
     pub hits: u64,
-    /// Reads per second that did not.
+    /// Keyspace misses per second.
     pub misses: u64,
     /// Items evicted per second.
     pub evicted: u64,
@@ -103,30 +112,34 @@ pub struct Sample {
     pub input_bytes: u64,
     /// Bytes sent per second.
     pub output_bytes: u64,
+    /// Open client connections.
     pub connections: u64,
+    /// Items stored.
     pub items: u64,
     /// Memory that counts towards the limit.
     pub memory_bytes: u64,
+    /// The memory limit.
     pub memory_max_bytes: u64,
-    /// Buffers of all connections.
+    /// Memory used by client buffers.
     pub client_bytes: u64,
-    /// How long commands took on the server, the time that they waited included. `None` if none ran.
+    /// Server-side latency, including queueing. `null` if no command ran.
     pub total: Option<Latency>,
-    /// How long only running them took.
+    /// Execution time, excluding queueing.
     pub executed: Option<Latency>,
-    /// Writes that too few copies have confirmed yet.
+    /// Writes not yet acknowledged by enough replicas.
     pub replication_lag: u64,
+    /// Per-shard metrics. Empty in cluster totals.
     pub cores: Cores,
 }
 
 impl Sample {
-    /// What happened between two readings of the same node.
+    /// Computes the sample between two readings of the same node.
     pub fn between(before: &Reading, now: &Reading) -> Self {
         Self::of_nodes(now.at_ms, &[(before, now)])
     }
 
-    /// What happened on several nodes together, between two readings of each.
-    pub fn of_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
+    /// Computes the combined sample of several nodes from two readings of each.
+    pub(crate) fn of_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
         let mut changes = Vec::new();
         for (before, now) in readings {
             let read_ms = now.at_ms.saturating_sub(before.at_ms);
@@ -175,10 +188,10 @@ impl Sample {
     }
 }
 
-/// A figure that only rises, until CONFIG RESETSTAT.
+/// Accessor for a counter, which is monotonic except for CONFIG RESETSTAT.
 type Figure = fn(&Snapshot) -> u64;
 
-/// What one shard did between two readings.
+/// Two readings of one shard, and the seconds between them.
 struct Change<'a> {
     before: &'a Snapshot,
     now: &'a Snapshot,
@@ -209,16 +222,16 @@ impl Change<'_> {
     }
 }
 
-/// The time in which a shard's figures changed. A busy shard publishes ten times a second, so the time
-/// between its publications differs from that between the readings. A shard that slept did nothing
-/// meanwhile.
+/// The interval over which a shard's counters changed. A busy shard publishes ten times a second, so
+/// the time between its publications differs from the time between the readings. The result is clamped,
+/// because an idle shard may not have published for a long time.
 fn passed_s(before: &Snapshot, now: &Snapshot, read_ms: u64) -> f64 {
     let published_ms = now.published_ms.saturating_sub(before.published_ms);
     let (least_ms, most_ms) = (read_ms.saturating_sub(IDLE_PUBLISH_MS), read_ms + IDLE_PUBLISH_MS);
     published_ms.clamp(least_ms, most_ms).max(1) as f64 / 1000.0
 }
 
-/// Keeps JSON short: 900 samples may have figures of a hundred cores.
+/// Rounds to keep the JSON small: a response may have 900 samples of a hundred shards.
 fn rounded(value: f64, steps: f64) -> f32 {
     ((value * steps).round() / steps) as f32
 }
@@ -237,7 +250,7 @@ mod tests {
 
     #[test]
     fn rates_follow_the_time_between_publications() {
-        // The second shard has slept for long; the third went to sleep after a tenth of a second.
+        // The second shard has long been idle; the third became idle after 100 ms.
         let before = reading(10_000, vec![shard(9_950, 500), shard(2_000, 7), shard(10_000, 0)]);
         let now = reading(11_000, vec![shard(10_900, 1_450), shard(2_000, 7), shard(10_100, 800)]);
         let sample = Sample::between(&before, &now);
@@ -255,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_shows_how_busy_it_was_and_how_long_requests_waited() {
+    fn samples_report_cpu_and_queueing_time_per_shard() {
         let mut busy = Snapshot {
             cpu_us: 250_000,
             queued_us: 400,

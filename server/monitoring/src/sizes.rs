@@ -1,4 +1,4 @@
-//! Is the cache too small? The forecasts of a node's shards, joined into one answer.
+//! Sizing advice: merges the shards' hit-ratio curves into one for the node.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,80 +8,93 @@ use utoipa::ToSchema;
 use velodrome_engine::{Curve, Forecast, Prefix};
 use velodrome_protocol::resp::Value;
 
-/// The hit ratios that people aim at.
+/// The target hit ratios for which the required size is reported.
 const GOALS: [f32; 3] = [0.9, 0.95, 0.99];
-/// Fewer reads say nothing.
+/// Minimum number of reads for a meaningful curve.
 const READS_MIN: f32 = 100.0;
-/// The share of a memory limit that items fill.
+/// The fraction of a memory limit that items can occupy.
 const FILLED: f32 = 0.95;
 const SIZES_PER_DOUBLING: usize = 8;
-/// A curve begins this many times below what the cache holds. There the sample has too few keys.
+/// A curve starts at the current size divided by this. Below that, too few keys are sampled.
 const SMALLER_MAX: f32 = 32.0;
 
-/// What a shard answers to MEMORY FORECAST, as JSON.
+/// One shard's reply to MEMORY FORECAST, encoded as JSON.
 #[derive(Serialize, Deserialize)]
 pub struct Part {
-    /// Of the whole node.
+    /// The memory limit of the whole node.
     pub limit_bytes: u64,
+    /// The shard's hit-ratio curves.
     pub forecast: Forecast,
 }
 
-/// The hit ratio that this node would have had at other sizes.
+/// The predicted hit ratio of this node at other cache sizes.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Sizes {
-    /// The reads that the estimate rests on. A read loses half its weight in ten minutes.
+#[schema(as = Sizes)]
+pub struct SizingReport {
+    /// The reads on which the estimate is based, decayed with a half-life of ten minutes.
     pub reads: u64,
-    /// Their share that has hit, 0 to 1.
+    /// The observed hit ratio of those reads, from 0 to 1.
     pub hit_ratio: f32,
+    /// The current memory limit.
     pub limit_bytes: u64,
+    /// The current number of items.
     pub items: u64,
-    /// By memory limit, ascending. Empty until there were enough reads.
+    /// The curve by memory limit, ascending. Empty until there are enough reads.
     pub by_bytes: Vec<SizePoint>,
-    /// The same by the number of items.
+    /// The curve by item count, ascending.
     pub by_items: Vec<SizePoint>,
-    /// What 90, 95 and 99 % take.
+    /// The sizes required for hit ratios of 90, 95 and 99 %.
     pub goals: Vec<SizeGoal>,
-    /// The largest first.
-    pub prefixes: Vec<PrefixWorth>,
-    /// What follows from all this, in words.
+    /// Memory and hits by key prefix, largest first.
+    pub prefixes: Vec<PrefixUsage>,
+    /// A human-readable recommendation.
     pub advice: String,
 }
 
+/// A point on a hit-ratio curve.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SizePoint {
+    /// The cache size, in bytes or items depending on the curve.
     pub size: u64,
+    /// The predicted hit ratio, from 0 to 1.
     pub hit_ratio: f32,
 }
 
+/// The cache size required for a target hit ratio.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SizeGoal {
+    /// The target, from 0 to 1.
     pub hit_ratio: f32,
-    /// The least memory limit that reaches it; `null` if none is known to.
+    /// The smallest memory limit that reaches the target; `null` if none on the curve does.
     pub bytes: Option<u64>,
+    /// The smallest item count that reaches the target; `null` if none on the curve does.
     pub items: Option<u64>,
 }
 
-/// What keys with one beginning take, and what they give.
+/// The memory usage and hits of the keys that share a prefix.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct PrefixWorth {
-    /// Up to the first colon; empty for all other keys.
+#[schema(as = PrefixWorth)]
+pub struct PrefixUsage {
+    /// The key name up to the first colon; empty for all other keys.
     pub prefix: String,
+    /// The estimated number of keys.
     pub items: u64,
+    /// Their estimated memory usage.
     pub bytes: u64,
-    /// Their share of what all keys take, 0 to 1.
+    /// Their fraction of the memory of all keys, from 0 to 1.
     pub memory_share: f32,
-    /// Their share of all hits.
+    /// Their fraction of all hits, from 0 to 1.
     pub hit_share: f32,
-    /// `null` if nobody reads them.
+    /// Their hit ratio; `null` if they have not been read.
     pub hit_ratio: Option<f32>,
 }
 
-impl Sizes {
-    /// Reads the reply to MEMORY FORECAST.
+impl SizingReport {
+    /// Parses the reply to MEMORY FORECAST and merges its shards.
     pub fn of_reply(reply: &Value<'_>) -> Option<Self> {
         let parts = reply.items().iter().map(|it| serde_json::from_slice(it.as_bytes()?).ok());
         let parts: Vec<Part> = parts.collect::<Option<_>>()?;
@@ -113,14 +126,15 @@ impl Sizes {
         }
     }
 
-    /// One point of the curve by memory for each doubling.
-    pub fn doublings(&self) -> impl Iterator<Item = &SizePoint> {
+    /// The points of the memory curve whose size is a power of two.
+    pub(crate) fn doublings(&self) -> impl Iterator<Item = &SizePoint> {
         self.by_bytes.iter().filter(|point| point.size.is_power_of_two())
     }
 }
 
-/// The curve of the node. `part` tells a shard's curve, what it holds and what it wants. At any size, shards share the
-/// room by what they want, and give as much of it to copies as now.
+/// Merges the shards' curves. The callback returns a shard's curve, current size and demand. At every
+/// size, the shards are assumed to divide the capacity in proportion to their demand, and to spend the
+/// same fraction on replicas as now.
 fn join(
     shards: &[Forecast],
     filled: f32,
@@ -138,7 +152,7 @@ fn join(
         (curve, size.max(1) as f32 / wanted * own * filled)
     });
     let end = shares.clone().map(|(curve, share)| curve.end() / share).fold(held, f32::max);
-    // A shard that wants next to nothing any more would stretch the curve without end.
+    // A shard with almost no demand would otherwise stretch the curve without bound.
     let end = end.min(held.max(wanted) * SMALLER_MAX);
     let [first, last] = [(held / SMALLER_MAX).max(16.0), end.clamp(16.0, 1e15) * 3.0]
         .map(|size| size.log2() as usize * SIZES_PER_DOUBLING);
@@ -158,10 +172,10 @@ fn reaching(curve: &[SizePoint], hit_ratio: f32) -> Option<&SizePoint> {
 }
 
 fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
-    /// A difference of hit ratios that is worth a word.
+    /// The smallest hit-ratio gain worth reporting.
     const GAIN_MIN: f32 = 0.01;
     let Some(best) = curve.last() else {
-        return "There were too few reads to say what another size would do.".to_owned();
+        return "There were too few reads to predict the hit ratio at other sizes.".to_owned();
     };
     let enough = reaching(curve, best.hit_ratio - GAIN_MIN / 10.0).unwrap_or(best);
     let mib = |point: &SizePoint| match point.size.div_ceil(1 << 20) {
@@ -170,21 +184,26 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
     };
     if best.hit_ratio < hit_ratio + GAIN_MIN {
         return match enough.size * 2 <= limit_bytes {
-            true => format!("More memory would not help: the recent hits needed {}.", mib(enough)),
+            true => format!(
+                "More memory would not help: the recent working set fits in {}.",
+                mib(enough)
+            ),
             false => "More memory would not help.".to_owned(),
         };
     }
     let goal = GOALS.into_iter().find(|goal| *goal >= hit_ratio + GAIN_MIN);
     let next = goal.and_then(|goal| reaching(curve, goal)).unwrap_or(enough);
     let (then, now) = (next.hit_ratio * 100.0, hit_ratio * 100.0);
-    let gain = format!("{then:.0} % hits instead of {now:.0} %");
+    let gain = format!("a hit ratio of {then:.0} % instead of {now:.0} %");
     match next.size > limit_bytes {
         true => format!("With {} you would have {gain}.", mib(next)),
-        false => format!("Today's memory is enough for {gain}, with LRU and no limit on items."),
+        false => format!(
+            "The current memory limit is enough for {gain}, with LRU eviction and no item limit."
+        ),
     }
 }
 
-fn worth(shards: &[Forecast]) -> Vec<PrefixWorth> {
+fn worth(shards: &[Forecast]) -> Vec<PrefixUsage> {
     let (mut by_name, mut all) = (BTreeMap::<&str, Prefix>::new(), Prefix::default());
     let prefixes = shards.iter().flat_map(|it| &it.prefixes);
     for prefix in prefixes.filter(|it| it.items > 0 || it.reads >= 1.0) {
@@ -193,7 +212,7 @@ fn worth(shards: &[Forecast]) -> Vec<PrefixWorth> {
             (sum.reads, sum.hits) = (sum.reads + prefix.reads, sum.hits + prefix.hits);
         }
     }
-    let worth = by_name.into_iter().map(|(name, sum)| PrefixWorth {
+    let worth = by_name.into_iter().map(|(name, sum)| PrefixUsage {
         prefix: name.to_owned(),
         items: sum.items,
         bytes: sum.bytes,
@@ -210,7 +229,7 @@ fn worth(shards: &[Forecast]) -> Vec<PrefixWorth> {
 mod tests {
     use super::*;
 
-    /// A shard of 16 MiB that hits half of its reads, and would hit 96 % if its own items had 30 MiB.
+    /// A 16 MiB shard with a hit ratio of 50 %, which would be 96 % with 30 MiB for its primary items.
     fn shard(copies: u64) -> Forecast {
         let by_bytes = serde_json::from_str("[[1e6, 500], [31e6, 500], [31.4e6, 960]]").unwrap();
         let (reads, hits, bytes, items) = (1000.0, 500.0, 16 << 20, 3000);
@@ -218,22 +237,29 @@ mod tests {
     }
 
     #[test]
-    fn shards_and_copies_add_to_the_memory_that_is_needed() {
-        let alone = Sizes::of(&[shard(0), shard(0)], 32 << 20);
-        assert_eq!(alone.advice, "With 64 MiB you would have 96 % hits instead of 50 %.");
+    fn shards_and_replicas_add_to_the_required_memory() {
+        let alone = SizingReport::of(&[shard(0), shard(0)], 32 << 20);
+        assert_eq!(alone.advice, "With 64 MiB you would have a hit ratio of 96 % instead of 50 %.");
         let goals: Vec<_> = alone.goals.iter().map(|goal| goal.bytes).collect();
         assert_eq!(goals, [Some(64 << 20), Some(64 << 20), None]);
         assert_eq!(
-            Sizes::of(&[shard(2000), shard(2000)], 32 << 20).goals[0].bytes,
+            SizingReport::of(&[shard(2000), shard(2000)], 32 << 20).goals[0].bytes,
             Some(192 << 20)
         );
     }
 
     #[test]
-    fn nobody_is_told_to_buy_memory_in_vain() {
-        let content = Sizes::of(&[Forecast { hits: 960.0, ..shard(0) }], 1 << 30);
-        assert_eq!(content.advice, "More memory would not help: the recent hits needed 32 MiB.");
-        assert!(Sizes::of(&[shard(0)], 1 << 30).advice.starts_with("Today's memory is enough"));
-        assert!(Sizes::of(&[Forecast::default()], 0).advice.contains("too few reads"));
+    fn more_memory_is_not_recommended_unless_it_helps() {
+        let content = SizingReport::of(&[Forecast { hits: 960.0, ..shard(0) }], 1 << 30);
+        assert_eq!(
+            content.advice,
+            "More memory would not help: the recent working set fits in 32 MiB."
+        );
+        assert!(
+            SizingReport::of(&[shard(0)], 1 << 30)
+                .advice
+                .starts_with("The current memory limit is enough")
+        );
+        assert!(SizingReport::of(&[Forecast::default()], 0).advice.contains("too few reads"));
     }
 }

@@ -1,7 +1,8 @@
-//! The figures of the whole cluster, from what each node reports once a second.
+//! Cluster-wide metrics, aggregated from the reports that each node sends once a second.
 //!
-//! A report is a [`Reading`] in JSON, so releases may add and drop figures. It has counters instead of rates,
-//! so a lost report loses no request, and buckets instead of percentiles, which could not be added up.
+//! A report is a [`Reading`] in JSON, so that releases can add and remove metrics. It carries counters
+//! rather than rates, so a lost report loses no requests, and histograms rather than percentiles, which
+//! cannot be merged.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use velodrome_ring::NodeId;
 
 use crate::sample::{Cores, Reading, Sample};
 
-/// How long a report counts while the next one is late.
+/// How long a report stays valid if the next one is late.
 const REPORT_AGE_MS_MAX: u64 = 3_500;
 
-/// The nodes that have reported lately.
+/// The latest reports of each node that has reported recently.
 #[derive(Debug, Default)]
 pub struct Totals(BTreeMap<NodeId, Reports>);
 
@@ -21,12 +22,12 @@ pub struct Totals(BTreeMap<NodeId, Reports>);
 struct Reports {
     before: Reading,
     latest: Reading,
-    /// By this node's clock. Readings go by their sender's.
+    /// By the local clock. The timestamps in readings use the sender's clock.
     arrived_ms: u64,
 }
 
 impl Totals {
-    /// Takes new reports, and forgets the nodes that have fallen silent.
+    /// Records new reports and drops the nodes whose reports are stale.
     pub fn update(&mut self, now_ms: u64, reports: impl IntoIterator<Item = (NodeId, Reading)>) {
         for (node, latest) in reports {
             let before = self.0.remove(&node).map(|reports| reports.latest);
@@ -37,17 +38,17 @@ impl Totals {
         self.0.retain(|_, reports| now_ms <= reports.arrived_ms + REPORT_AGE_MS_MAX);
     }
 
-    /// Stops counting a node that is down: the others count its keys now.
+    /// Drops a node that is down: the new primaries now count its keys.
     pub fn forget(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 
-    /// The latest second of all nodes together.
+    /// The latest sample of the whole cluster.
     pub fn of_cluster(&self, now_ms: u64) -> Sample {
         sum(now_ms, self.0.values())
     }
 
-    /// A node's part of that; `None` if it does not report.
+    /// One node's contribution to the cluster sample; `None` if it has no recent report.
     pub fn of_node(&self, node: NodeId) -> Option<Sample> {
         self.0.get(&node).map(|reports| sum(reports.arrived_ms, [reports]))
     }
@@ -64,7 +65,8 @@ mod tests {
 
     use super::*;
 
-    /// Of a node with two shards, each of which has run `commands` that took `us`.
+    /// A report from a two-shard node. Each shard has executed `commands` commands with a latency of
+    /// `us`.
     fn report(node: u64, at_ms: u64, commands: u64, us: u64) -> (NodeId, Reading) {
         let mut shard =
             Snapshot { published_ms: at_ms, commands, items: 30, ..Snapshot::default() };
@@ -74,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_add_up_whatever_their_clocks_show() {
+    fn nodes_are_aggregated_despite_clock_skew() {
         let mut totals = Totals::default();
         totals.update(1_000, [report(1, 1_000, 0, 2), report(2, 70_000, 0, 900)]);
         totals.update(2_000, [report(1, 2_000, 490, 2), report(2, 71_000, 10, 900)]);
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_makes_no_dip_and_no_peak_and_a_silent_node_drops_out() {
+    fn a_late_report_causes_no_dip_or_spike_and_a_stale_node_is_dropped() {
         let mut totals = Totals::default();
         let ops = [true, true, false, true, false, false, false, false].into_iter().zip(1..).map(
             |(reports, s)| {
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_other_releases_are_understood() {
+    fn reports_from_other_releases_are_parsed() {
         let json = r#"{"at_ms":1,"memory_max_bytes":2,"shards":[{"hits":3,"new":4}]}"#;
         assert_eq!(serde_json::from_str::<Reading>(json).unwrap().shards[0].hits, 3);
     }

@@ -1,4 +1,4 @@
-//! Looks at a data directory that no node uses.
+//! `data verify`, `dump` and `repair`: offline access to a data directory.
 
 use std::fmt::Write;
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
 use velodrome_storage::disk::Folder;
 use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
 
-use crate::{Stop, print};
+use crate::{Failure, print};
 
 /// What to do with the directory.
 #[derive(Clone, Copy, PartialEq)]
@@ -20,22 +20,25 @@ pub(super) enum Task {
     Repair,
 }
 
-pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Stop> {
-    let unusable = |error: std::io::Error| Stop {
+pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure> {
+    let unusable = |error: std::io::Error| Failure {
         code: UNUSABLE,
         text: format!("{}: {error}", directory.display()),
     };
     let folder = match task {
         Task::Repair => {
-            // `open` would make a directory that is only misspelt.
+            // `open` would create the directory if its name is misspelt.
             std::fs::metadata(directory).map_err(unusable)?;
             Folder::open(directory)?
         }
         Task::Verify | Task::Dump => {
             Folder::open_to_read(directory).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => Stop {
+                ErrorKind::WouldBlock => Failure {
                     code: IN_USE,
-                    text: format!("{}: a node uses it; stop that node first", directory.display()),
+                    text: format!(
+                        "{}: in use by a node; stop that node first",
+                        directory.display()
+                    ),
                 },
                 _ => unusable(error),
             })?
@@ -59,16 +62,18 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Stop> {
     });
     let found = found.map_err(unusable)?;
     if unknown > 0 {
-        let text =
-            format!("{unknown} changes are unknown to this version: use the one that wrote them");
-        return Err(Stop { code: DAMAGED, text });
+        let text = format!(
+            "{unknown} changes have a format unknown to this version: use the version that wrote them"
+        );
+        return Err(Failure { code: DAMAGED, text });
     }
     if let Some(Damage { name, frame, .. }) = found.damage.as_ref().filter(|it| it.is_of_snapshot) {
         let text = format!(
-            "{name} lacks frame {frame}, and only a node can write another snapshot: restore a backup, or start the \
-             node once with --recover truncate to go on with what is readable"
+            "{name} is missing frame {frame}, and only a node can write a new snapshot: \
+             restore a backup, or start the node once with --recover truncate to keep the \
+             readable data"
         );
-        return Err(Stop { code: DAMAGED, text });
+        return Err(Failure { code: DAMAGED, text });
     }
     match (task, &found.damage) {
         (Task::Repair, damage) => {
@@ -78,11 +83,11 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Stop> {
                 None => "nothing was lost\n".into(),
             })
         }
-        (_, Some(damage)) => Err(Stop {
+        (_, Some(damage)) => Err(Failure {
             code: DAMAGED,
             text: format!(
-                "{} lacks frame {}, which was once there: restore a backup, or `velodrome data repair` removes \
-                 everything from there on",
+                "{} is missing frame {}: restore a backup, or run `velodrome data repair` to \
+                 truncate the append-only log at that frame",
                 damage.name, damage.frame
             ),
         }),
@@ -94,17 +99,20 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Stop> {
 fn summary(directory: &Path, found: &Recovered, changes: u64) -> String {
     let Recovered { next, log_bytes, snapshot_bytes, torn_bytes, .. } = found;
     if snapshot_bytes + log_bytes == 0 {
-        return format!("{} has no data: neither a snapshot nor a log\n", directory.display());
+        return format!(
+            "{} has no data: neither a snapshot nor an append-only log\n",
+            directory.display()
+        );
     }
     let torn = match torn_bytes {
         0 => String::new(),
         _ => format!(
-            "; {torn_bytes} bytes at its end were never finished, and a start cuts them off"
+            "; the last {torn_bytes} bytes are an incomplete write and will be truncated at startup"
         ),
     };
     format!(
-        "nothing is missing: {changes} items and changes up to frame {}, {snapshot_bytes} bytes in the snapshot and \
-         {log_bytes} in the log{torn}\n",
+        "nothing is missing: {changes} items and changes up to frame {}, {snapshot_bytes} \
+         bytes in the snapshot and {log_bytes} in the append-only log{torn}\n",
         next - 1
     )
 }

@@ -1,7 +1,7 @@
-//! `data import --follow`: takes part in the replication of a Redis as one of its replicas.
+//! `data import --follow`: attaches to a Redis server as a replica and forwards its replication stream.
 //!
 //! ```text
-//!   PSYNC ? -1 ─► +FULLRESYNC id offset ─► $length, and that much of dump.rdb ─► each change as a request, for ever
+//!   PSYNC ? -1 ─► +FULLRESYNC id offset ─► $length, RDB snapshot ─► stream of write commands
 //! ```
 
 use std::io::{self, IsTerminal, Read, Write};
@@ -13,28 +13,28 @@ use super::import::{Source, Url, misused};
 use super::rdb::Rdb;
 use super::redis;
 use super::target::Target;
-use crate::Stop;
+use crate::Failure;
 use crate::connection::{Stream, Trust};
 use crate::table::number;
 
-/// How often the other cache hears how far this is. It gives up replicas that are silent for a minute.
+/// Interval between REPLCONF ACKs. Redis disconnects a replica after a minute without one.
 const ACK_PAUSE: Duration = Duration::from_secs(1);
-/// Time between two reports on a terminal, and in a log.
+/// Interval between progress reports: on a terminal, and otherwise.
 const REPORT_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
-/// How long the other cache may be silent. It says something every ten seconds, and while it writes its file.
+/// Read timeout. The source pings every ten seconds, and sends keepalives while it writes the RDB file.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 struct Replica {
     stream: Box<dyn Stream>,
     received: Vec<u8>,
     heard: Instant,
-    /// How much of the changes has come.
+    /// The replication offset.
     offset: u64,
     acknowledged: Instant,
 }
 
-/// Copies everything, and then all changes until the other cache ends the connection.
-pub(super) fn follow(url: &Url, trust: &Trust, target: &mut Target) -> Result<String, Stop> {
+/// Imports a full snapshot, then forwards writes until the source closes the connection.
+pub(super) fn follow(url: &Url, trust: &Trust, target: &mut Target) -> Result<String, Failure> {
     let (stream, received) = redis::connect(url, trust)?.into_parts();
     let now = Instant::now();
     let mut replica = Replica { stream, received, heard: now, offset: 0, acknowledged: now };
@@ -42,7 +42,7 @@ pub(super) fn follow(url: &Url, trust: &Trust, target: &mut Target) -> Result<St
     target.settle()?;
     // From now on the tally counts changes.
     let keys = std::mem::take(&mut target.tally).report(now.elapsed())?;
-    eprintln!("{keys}Now following: each change is copied until you stop this.");
+    eprintln!("{keys}Now following: writes are replicated until you stop this command.");
     let is_seen = io::stderr().is_terminal();
     let (mut reported, mut shown) = (Instant::now(), 0);
     while replica.copy_changes(target)? {
@@ -55,34 +55,34 @@ pub(super) fn follow(url: &Url, trust: &Trust, target: &mut Target) -> Result<St
         }
     }
     let changes = target.tally.handled();
-    // Some may have been refused.
+    // Fails if the node rejected any change.
     target.tally.report(now.elapsed())?;
     Ok(format!(
-        "The other cache has ended the connection after {} changes. All of them are here.\n",
+        "The source closed the connection after {} changes. All of them were applied.\n",
         number(changes)
     ))
 }
 
-fn broken(error: io::Error) -> Stop {
-    misused(format!("the connection to the other cache is broken: {error}"))
+fn broken(error: io::Error) -> Failure {
+    misused(format!("the connection to the source failed: {error}"))
 }
 
 impl Replica {
-    /// Copies what the other cache has now.
-    fn begin(&mut self, target: &mut Target) -> Result<(), Stop> {
+    /// Performs the full resynchronisation.
+    fn begin(&mut self, target: &mut Target) -> Result<(), Failure> {
         self.send(&["PSYNC", "?", "-1"])?;
         let line = self.line()?;
         let mut words = line.split_whitespace();
         if words.next() != Some("+FULLRESYNC") {
             return Err(misused(format!(
-                "the other cache lets nobody follow it ({line}): import without --follow"
+                "the source rejected PSYNC ({line}): import without --follow"
             )));
         }
         self.offset = words.nth(1).and_then(|offset| offset.parse().ok()).unwrap_or(0);
         let line = self.line()?;
         let len = line.strip_prefix('$').and_then(|len| len.parse::<u64>().ok());
         let len =
-            len.ok_or_else(|| misused(format!("the other cache sends no snapshot: {line}")))?;
+            len.ok_or_else(|| misused(format!("the source did not send a snapshot: {line}")))?;
         let mut snapshot = self.by_ref().take(len);
         let mut rdb = Rdb::of("the snapshot".into(), Box::new(&mut snapshot), None)?;
         while rdb.copy_page(target)? {}
@@ -91,12 +91,12 @@ impl Replica {
         Ok(())
     }
 
-    /// Passes on what has come. Returns false once the other cache has ended the connection.
-    fn copy_changes(&mut self, target: &mut Target) -> Result<bool, Stop> {
+    /// Forwards the buffered writes. Returns false once the source has closed the connection.
+    fn copy_changes(&mut self, target: &mut Target) -> Result<bool, Failure> {
         let mut passed = 0;
         loop {
             let change = ReplyParser::new().next(&self.received[passed..]);
-            let invalid = |_| misused("the other cache sends changes that make no sense".into());
+            let invalid = |_| misused("the source sent an invalid replication stream".into());
             let Some((len, change)) = change.map_err(invalid)? else { break };
             passed += len;
             self.offset += len as u64;
@@ -104,7 +104,7 @@ impl Replica {
             let words: Vec<&[u8]> = words.iter().filter_map(Value::as_bytes).collect();
             match words.first().map(|word| word.to_ascii_uppercase()).as_deref() {
                 Some(b"PING") | None => {}
-                // It wants to hear at once how far this is.
+                // REPLCONF GETACK requests an immediate acknowledgement.
                 Some(b"REPLCONF") => self.acknowledged -= ACK_PAUSE,
                 Some(_) => target.send(&[&words])?,
             }
@@ -119,8 +119,8 @@ impl Replica {
         self.read_more()
     }
 
-    /// Waits for a while. Returns false at the end of the connection.
-    fn read_more(&mut self) -> Result<bool, Stop> {
+    /// Blocks until data arrives or the read times out. Returns false once the connection is closed.
+    fn read_more(&mut self) -> Result<bool, Failure> {
         let mut piece = [0; 64 << 10];
         match self.stream.read(&mut piece) {
             Ok(0) => return Ok(false),
@@ -137,8 +137,8 @@ impl Replica {
         Ok(true)
     }
 
-    /// The next line that is not empty. Those that are show that the other cache is busy.
-    fn line(&mut self) -> Result<String, Stop> {
+    /// Reads the next non-empty line. Empty lines are keepalives.
+    fn line(&mut self) -> Result<String, Failure> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.received.drain(..=end).collect();
@@ -152,7 +152,7 @@ impl Replica {
         }
     }
 
-    fn send(&mut self, words: &[&str]) -> Result<(), Stop> {
+    fn send(&mut self, words: &[&str]) -> Result<(), Failure> {
         let (mut request, words) = (Vec::new(), words.iter().map(|word| word.as_bytes()));
         encode_command(&mut request, &words.collect::<Vec<_>>());
         let sent = self.stream.write_all(&request).and_then(|()| self.stream.flush());

@@ -1,7 +1,7 @@
-//! Copies the keys of a running Redis or memcached, or of a file, into a node.
+//! `data import`: copies keys from a running Redis or memcached, or from an RDB file, into a node.
 //!
-//! Keys are copied page by page. The position of a page is noted only once the node has confirmed all keys
-//! before it, so an import that was interrupted goes on without a gap. It may copy some keys twice.
+//! Keys are copied page by page. A position is checkpointed only after the node has acknowledged all
+//! keys before it, so a resumed import misses no key, though it may copy some twice.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -20,11 +20,11 @@ use super::redis::{Position, Redis};
 use super::target::Target;
 use crate::connection::Node;
 use crate::table::{duration, number};
-use crate::{NOT_UNDERSTOOD, Stop};
+use crate::{Failure, NOT_UNDERSTOOD};
 
-/// Time between two reports on a terminal, and between two notes of the position.
+/// Interval between progress reports on a terminal. A checkpoint is written with each report.
 const REPORT_PAUSE: Duration = Duration::from_millis(500);
-/// Time between two reports in a log.
+/// Interval between progress reports when standard error is not a terminal.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 const AFTER_HELP: &str = "\
@@ -36,10 +36,10 @@ Examples:
   velodrome data import memcached://10.0.0.6:11211 --keep
   velodrome data import /var/lib/redis/dump.rdb
 
-Keys keep their times to live. The other cache may stay in use meanwhile, but what it writes after
-a key was copied is not copied again, unless you --follow it. Of a Redis cluster, import every primary.";
+TTLs are preserved. The source can stay in use, but writes to a key that has already been copied
+are missed unless you pass --follow. For a Redis Cluster, import from every primary.";
 
-/// Copy the keys of a running Redis or memcached, or of a dump.rdb, into a node
+/// Import keys from a running Redis or memcached, or from an RDB file, into a node
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(super) struct Import {
@@ -47,42 +47,42 @@ pub(super) struct Import {
     /// dump.rdb; rediss:// needs --cacert
     #[arg(value_name = "URL|FILE")]
     from: String,
-    /// Copy only keys that match, such as 'user:*'
+    /// Import only keys that match this glob pattern, such as 'user:*'
     #[arg(long, value_name = "PATTERN")]
     pattern: Option<String>,
-    /// Most keys per second
+    /// Maximum keys per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Leave keys alone that the node has already
+    /// Do not overwrite keys that already exist on the node
     #[arg(long)]
     keep: bool,
-    /// Go on with every change that the other Redis makes, until you stop this. Point your applications at the
-    /// node meanwhile
+    /// Keep replicating writes from the source Redis until interrupted, so that you can switch your
+    /// applications to the node in the meantime
     #[arg(long, conflicts_with_all = ["pattern", "rate", "keep", "resume"])]
     follow: bool,
-    /// Note in this file how far the import is, and go on from there if the file exists. Only for Redis,
-    /// and only while that runs: after a restart it lists its keys in another order
+    /// Checkpoint progress in this file, and resume from it if it exists. Redis only; a restart of the
+    /// source invalidates the checkpoint, because it changes the SCAN order
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     #[command(flatten)]
     node: Node,
 }
 
-/// A cache whose keys are copied.
+/// A server or file from which keys are imported.
 pub(super) trait Source {
-    /// About how many keys there are.
-    fn count(&mut self) -> Result<u64, Stop>;
+    /// Estimates the number of keys.
+    fn count(&mut self) -> Result<u64, Failure>;
 
-    /// Copies the next keys. Returns whether there are more.
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop>;
+    /// Copies the next page of keys. Returns whether more remain.
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure>;
 
-    /// Where the next page begins.
+    /// The position of the next page, if the source supports resuming.
     fn position(&self) -> Option<&Position> {
         None
     }
 }
 
-/// The cache that a URL names.
+/// A parsed source URL.
 #[derive(Debug, PartialEq)]
 pub(super) struct Url {
     pub(super) is_redis: bool,
@@ -93,18 +93,18 @@ pub(super) struct Url {
     pub(super) database: Option<u64>,
 }
 
-/// What the file of `--resume` holds.
+/// The contents of the `--resume` file.
 #[derive(Serialize, Deserialize)]
 struct Note {
-    /// The cache, without its password, and the database.
+    /// The source address, without credentials.
     from: String,
     database: Option<u64>,
     pattern: Option<String>,
     position: Position,
 }
 
-/// Copies all keys, and says how many there were.
-pub(super) fn carry_out(import: &Import) -> Result<String, Stop> {
+/// Runs the import and returns its summary.
+pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
     let url = Url::parse(&import.from);
     if import.follow {
         return match &url {
@@ -113,14 +113,18 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Stop> {
                 follow(url, &import.node.trust, &mut target)
             }
             _ => Err(misused(
-                "--follow needs a running Redis with all its databases: redis://HOST:PORT".into(),
+                "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),
             )),
         };
     }
     let note = match (&url, &import.resume) {
         (Some(url), Some(path)) if url.is_redis => Note::read(path, import, url)?,
         (_, Some(_)) => {
-            return Err(misused("--resume needs a running Redis. With --keep, a second import leaves alone what the first has copied".into()));
+            return Err(misused(
+                "--resume needs a running Redis: use --keep instead to skip the keys that an \
+             earlier import copied"
+                    .into(),
+            ));
         }
         _ => None,
     };
@@ -130,18 +134,18 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Stop> {
         }
         Some(_) if import.pattern.is_some() => {
             return Err(misused(
-                "--pattern needs a Redis: memcached tells all keys at once".into(),
+                "--pattern is not supported for memcached, which can only list all keys".into(),
             ));
         }
         Some(url) => Box::new(Memcached::open(&url.address)?),
         None if Path::new(&import.from).is_file() => {
             Box::new(Rdb::open(Path::new(&import.from), import.pattern.clone())?)
         }
-        // It may contain a password, so it is not repeated.
+        // Do not echo the argument: it may contain a password.
         None => {
             return Err(misused(
-                "this is no URL of a cache and no file: expected redis://HOST:PORT, memcached://HOST:PORT or the path \
-                 of a dump.rdb"
+                "the source is neither a supported URL nor a file: expected \
+                 redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb"
                     .into(),
             ));
         }
@@ -166,14 +170,14 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Stop> {
     }
     progress.clear();
     if let Some(path) = &import.resume {
-        // There is none if the import was quick.
+        // A short import never writes a checkpoint.
         let _ = fs::remove_file(path);
     }
     target.tally.report(progress.began.elapsed())
 }
 
-pub(super) fn misused(text: String) -> Stop {
-    Stop { code: NOT_UNDERSTOOD, text }
+pub(super) fn misused(text: String) -> Failure {
+    Failure { code: NOT_UNDERSTOOD, text }
 }
 
 impl Url {
@@ -207,8 +211,8 @@ impl Note {
         Self { from, database, pattern: import.pattern.clone(), position: position.clone() }
     }
 
-    /// The position of an import that was interrupted.
-    fn read(path: &Path, import: &Import, url: &Url) -> Result<Option<Position>, Stop> {
+    /// Loads the position of an interrupted import, if there is one.
+    fn read(path: &Path, import: &Import, url: &Url) -> Result<Option<Position>, Failure> {
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -223,23 +227,23 @@ impl Note {
         match note.filter(fits) {
             Some(note) => Ok(Some(note.position)),
             None => Err(misused(format!(
-                "{} belongs to another import: delete it, or name another file",
+                "{} belongs to another import: delete it, or specify another file",
                 path.display()
             ))),
         }
     }
 
-    /// Replaces the file as a whole, so that it is never half written.
-    fn write(&self, path: &Path) -> Result<(), Stop> {
+    /// Replaces the file atomically.
+    fn write(&self, path: &Path) -> Result<(), Failure> {
         let fresh = path.with_extension("new");
         let written = fs::write(&fresh, serde_json::to_vec(self)?);
         written
             .and_then(|()| fs::rename(&fresh, path))
-            .map_err(|error| Stop { code: 1, text: format!("{}: {error}", path.display()) })
+            .map_err(|error| Failure { code: 1, text: format!("{}: {error}", path.display()) })
     }
 }
 
-/// Tells on standard error how far the import is.
+/// Reports progress on standard error.
 struct Progress {
     began: Instant,
     reported: Instant,
@@ -253,7 +257,7 @@ impl Progress {
         Self { began: now, reported: now, total, on_terminal: io::stderr().is_terminal() }
     }
 
-    /// Reports if it is time to. Returns whether it was.
+    /// Prints a report if one is due, and returns whether it did.
     fn is_due(&mut self, handled: u64) -> bool {
         let pause = if self.on_terminal { REPORT_PAUSE } else { LOG_PAUSE };
         if self.reported.elapsed() < pause {
@@ -263,7 +267,7 @@ impl Progress {
         let line = describe(handled, self.total, self.began.elapsed());
         let (before, after) = if self.on_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         let mut out = io::stderr().lock();
-        // The import does not depend on who watches.
+        // A closed standard error must not abort the import.
         let _ = write!(out, "{before}{line}{after}").and_then(|()| out.flush());
         true
     }
@@ -280,7 +284,7 @@ fn describe(handled: u64, total: u64, took: Duration) -> String {
     let total = total.max(handled);
     let left_ms = (total - handled) as f64 / rate.max(1.0) * 1000.0;
     format!(
-        "{} of about {} keys ({} %), {} a second, {} left",
+        "{} of about {} keys ({} %), {} keys/s, {} left",
         number(handled),
         number(total),
         handled * 100 / total.max(1),
@@ -294,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_name_a_cache() {
+    fn source_urls_are_parsed() {
         let url = Url::parse("redis://me:p%40ss@cache.example:7000/3").unwrap();
         assert_eq!((url.user.as_str(), url.password.as_str()), ("me", "p@ss"));
         assert_eq!(
@@ -318,9 +322,9 @@ mod tests {
     }
 
     #[test]
-    fn progress_says_what_is_left() {
+    fn progress_shows_rate_and_remaining_time() {
         let line = describe(250_000, 1_000_000, Duration::from_secs(5));
-        assert_eq!(line, "250,000 of about 1,000,000 keys (25 %), 50,000 a second, 15 s left");
+        assert_eq!(line, "250,000 of about 1,000,000 keys (25 %), 50,000 keys/s, 15 s left");
         assert!(describe(0, 0, Duration::ZERO).starts_with("0 of about 0 keys (0 %)"));
     }
 }

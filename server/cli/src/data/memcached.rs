@@ -1,6 +1,6 @@
-//! Keys of a memcached server.
+//! Import source: a memcached server.
 //!
-//! One connection lists the keys while another one reads their values.
+//! One connection lists the keys while another reads their values.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -11,13 +11,13 @@ use velodrome_config::Address;
 
 use super::import::{Source, misused};
 use super::target::Target;
-use crate::Stop;
+use crate::Failure;
 use crate::connection::connected;
 
 const PORT: u16 = 11211;
-/// How many values are asked for at once.
+/// Keys per `get` request.
 const PAGE_KEYS: usize = 100;
-/// Longest value that is accepted, bytes.
+/// Maximum accepted value length, in bytes.
 const VALUE_LEN_MAX: usize = 512 << 20;
 
 pub(super) struct Memcached {
@@ -28,22 +28,22 @@ pub(super) struct Memcached {
     clock: Clock,
 }
 
-/// The server's clock, by which its keys expire. It may differ from the clock of this machine.
+/// The server's clock, to which its expiry times refer. It may be skewed against the local clock.
 struct Clock {
-    /// What it showed, in seconds since 1970.
+    /// The server's Unix time at `at`, in seconds.
     shown_s: u64,
     at: Instant,
 }
 
-/// A key and when it expires, in seconds since 1970.
+/// A key from the metadump, with its expiry time in Unix seconds.
 struct Listed {
     key: Vec<u8>,
     expires_s: Option<u64>,
 }
 
 impl Memcached {
-    /// Connects, and asks for the list of all keys.
-    pub(super) fn open(address: &Address) -> Result<Self, Stop> {
+    /// Connects and starts a metadump of all keys.
+    pub(super) fn open(address: &Address) -> Result<Self, Failure> {
         let address = address.with_port(PORT);
         let open = || -> io::Result<_> {
             let mut values = BufReader::new(connected(&address)?);
@@ -70,11 +70,11 @@ impl Memcached {
         Ok(page)
     }
 
-    fn copy(&mut self, page: &[Listed], target: &mut Target) -> io::Result<Result<(), Stop>> {
+    fn copy(&mut self, page: &[Listed], target: &mut Target) -> io::Result<Result<(), Failure>> {
         let mut request = b"get".to_vec();
         for listed in page {
             if listed.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
-                target.skip("only the binary protocol can name the key".into());
+                target.skip("the key is not valid in the memcached text protocol".into());
                 continue;
             }
             request.push(b' ');
@@ -114,7 +114,7 @@ impl Clock {
 }
 
 impl Listed {
-    /// Reads a line such as `key=a%20b exp=1700000000 la=… cas=… fetch=no cls=1 size=63`.
+    /// Parses a line such as `key=a%20b exp=1700000000 la=… cas=… fetch=no cls=1 size=63`.
     fn parse(line: &[u8]) -> Option<Self> {
         let mut fields = line.split(|&byte| byte == b' ');
         let key = fields.next()?.strip_prefix(b"key=")?;
@@ -127,7 +127,7 @@ impl Listed {
     }
 }
 
-/// Reads the line before a value: `VALUE key flags length`.
+/// Parses a value header: `VALUE key flags length`.
 fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
     let mut words = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
     let key = words.next()?;
@@ -136,14 +136,15 @@ fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
     (len <= VALUE_LEN_MAX).then_some((key, flags, len))
 }
 
-/// Asks how many items there are and what the server's clock shows.
+/// Queries the server's item count and clock.
 fn statistics(server: &mut BufReader<TcpStream>) -> io::Result<(u64, Clock)> {
     server.get_mut().write_all(b"stats\r\n")?;
     let (mut line, mut item_count, mut clock) = (Vec::new(), 0, None);
     loop {
         read_line(server, &mut line)?;
         if line == b"END" {
-            let clock = clock.ok_or_else(|| io::Error::other("its stats tell no time"))?;
+            let clock =
+                clock.ok_or_else(|| io::Error::other("the stats reply has no time field"))?;
             return Ok((item_count, clock));
         }
         if let Some(count) = stat(&line, "curr_items") {
@@ -154,13 +155,13 @@ fn statistics(server: &mut BufReader<TcpStream>) -> io::Result<(u64, Clock)> {
     }
 }
 
-/// Reads a line such as `STAT curr_items 7`.
+/// Parses a line such as `STAT curr_items 7`.
 fn stat(line: &[u8], name: &str) -> Option<u64> {
     let line = std::str::from_utf8(line).ok()?.strip_prefix("STAT ")?;
     line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()
 }
 
-/// Reads a line without its end.
+/// Reads a line and strips its terminator.
 fn read_line(from: &mut BufReader<TcpStream>, line: &mut Vec<u8>) -> io::Result<()> {
     const LINE_LEN_MAX: u64 = 8 << 10;
     line.clear();
@@ -177,23 +178,23 @@ fn read_line(from: &mut BufReader<TcpStream>, line: &mut Vec<u8>) -> io::Result<
 
 fn unexpected(line: &[u8]) -> io::Error {
     let line = String::from_utf8_lossy(&line[..line.len().min(80)]).into_owned();
-    io::Error::other(format!("it answers {line:?}"))
+    io::Error::other(format!("unexpected reply {line:?}"))
 }
 
 impl Source for Memcached {
-    fn count(&mut self) -> Result<u64, Stop> {
+    fn count(&mut self) -> Result<u64, Failure> {
         Ok(self.item_count)
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop> {
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
         let page = self.listed().map_err(|error| unreadable(&self.address, &error))?;
         let copied = self.copy(&page, target);
         copied.map_err(|error| unreadable(&self.address, &error))??;
-        // The last page is not full.
+        // Only the last page is short.
         Ok(page.len() == PAGE_KEYS)
     }
 }
 
-fn unreadable(address: &str, error: &io::Error) -> Stop {
-    misused(format!("the keys of the memcached at {address} cannot be read: {error}"))
+fn unreadable(address: &str, error: &io::Error) -> Failure {
+    misused(format!("cannot read keys from memcached at {address}: {error}"))
 }

@@ -1,4 +1,4 @@
-//! The sub-command `velodrome data`: brings data into a node, and looks at what one has left on disk.
+//! `velodrome data`: imports data into a node, and inspects or repairs a data directory offline.
 
 mod directory;
 mod follow;
@@ -16,15 +16,15 @@ use clap::{Parser, Subcommand};
 use crate::finish;
 
 const AFTER_HELP: &str = "\
-Stop the node before you look at its directory. `dump` prints one JSON object a line: first the items
-of the last snapshot, then the changes since.
+Stop the node before running verify, dump or repair on its directory. `dump` prints one JSON object
+per line: the items of the latest snapshot, then the changes in the append-only log.
 
-Exit code: 0, or 1 when keys were refused, 2 when the arguments are not understood or no server
-answers, 3 when a node uses the directory, 4 when data is lost, 5 when the directory cannot be read.";
+Exit codes: 0 on success, 1 if keys were rejected, 2 if the arguments are invalid or a server is
+unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory is unreadable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Copies keys from another cache, and checks what a stopped node has left on disk",
+    about = "Import keys from Redis or memcached; verify, dump or repair a data directory",
     after_help = AFTER_HELP
 )]
 pub(super) struct Data {
@@ -35,21 +35,20 @@ pub(super) struct Data {
 #[derive(Subcommand)]
 enum Task {
     Import(Box<import::Import>),
-    /// Read a data directory, and tell whether something is missing
+    /// Check the snapshot and the append-only log in a data directory for lost data
     Verify {
         directory: PathBuf,
     },
-    /// Print everything in a data directory
+    /// Print the contents of a data directory as JSON lines
     Dump {
         directory: PathBuf,
     },
-    /// Remove everything from the first lost change on, so that a node can start
+    /// Truncate the append-only log at the first lost change, so that a node can start
     Repair {
         directory: PathBuf,
     },
 }
 
-/// Runs the sub-command.
 pub(super) fn run(data: &Data) -> ExitCode {
     finish(
         "data",

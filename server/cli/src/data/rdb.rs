@@ -1,4 +1,4 @@
-//! Keys of a file that a Redis or Valkey has left: `dump.rdb`.
+//! Import source: an RDB file (`dump.rdb`) written by Redis or Valkey.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,47 +11,47 @@ use velodrome_protocol::glob;
 
 use super::import::{Source, misused};
 use super::target::Target;
-use crate::Stop;
+use crate::Failure;
 
-/// Bytes that are read at once, or more for a longer value.
+/// Minimum read size in bytes. Reads grow for larger values.
 const READ_BYTES: usize = 4 << 20;
-/// Keys between two looks at the time.
+/// Keys between progress and rate-limit checks.
 const PAGE_KEYS: usize = 500;
 
 pub(super) struct Rdb<'a> {
-    /// What messages call it.
+    /// The name used in error messages.
     name: String,
     file: Box<dyn Read + 'a>,
     pattern: Option<String>,
-    /// What has been read, of which the part before `at` is done.
+    /// Buffered input. The bytes before `at` have been consumed.
     buffer: Vec<u8>,
     at: usize,
-    /// Bytes before the buffer.
+    /// The file offset of the start of the buffer.
     passed: u64,
     checksum: Checksum,
-    /// How many keys the first database has, as the file says.
+    /// The size of the first database, according to the file's resize hint.
     keys: u64,
 }
 
 impl<'a> Rdb<'a> {
-    pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Self, Stop> {
+    pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Self, Failure> {
         let name = path.display().to_string();
         let file = File::open(path).map_err(|error| misused(format!("{name}: {error}")))?;
         Self::of(name, Box::new(file), pattern)
     }
 
-    /// Reads the beginning.
+    /// Checks the header and reads the key count.
     pub(super) fn of(
         name: String,
         file: Box<dyn Read + 'a>,
         pattern: Option<String>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, Failure> {
         let (buffer, checksum) = (Vec::new(), Checksum::default());
         let mut rdb = Self { name, file, pattern, buffer, at: 0, passed: 0, checksum, keys: 0 };
         rdb.read_more()?;
         let is_one = STARTS.iter().any(|start| rdb.buffer.starts_with(start));
         if !is_one || rdb.buffer.len() < START_LEN {
-            let text = "is no snapshot of Redis or Valkey, which would begin with REDIS or VALKEY";
+            let text = "is not an RDB file: it does not begin with REDIS or VALKEY";
             return Err(misused(format!("{} {text}", rdb.name)));
         }
         rdb.at = START_LEN;
@@ -67,35 +67,36 @@ impl<'a> Rdb<'a> {
         Ok(rdb)
     }
 
-    /// Reads on. Returns false at the end of the file.
-    fn read_more(&mut self) -> Result<bool, Stop> {
+    /// Refills the buffer. Returns false at the end of the file.
+    fn read_more(&mut self) -> Result<bool, Failure> {
         self.checksum.update(&self.buffer[..self.at]);
         self.buffer.drain(..self.at);
         self.passed += std::mem::take(&mut self.at) as u64;
-        // If a value is longer than what is there, as much again may end it.
+        // Double the buffer if a value does not fit in it.
         let wanted = self.buffer.len().max(READ_BYTES) as u64;
         let read = self.file.by_ref().take(wanted).read_to_end(&mut self.buffer);
         let read = read.map_err(|error| misused(format!("{}: {error}", self.name)))?;
         Ok(read > 0)
     }
 
-    /// Copies what is before the damage, and tells where that is.
-    fn damaged(&self, target: &mut Target) -> Result<bool, Stop> {
+    /// Flushes the keys before the corruption, then fails with its offset.
+    fn damaged(&self, target: &mut Target) -> Result<bool, Failure> {
         target.settle()?;
         let (name, at) = (&self.name, self.passed + self.at as u64);
         let text = format!(
-            "{name} is damaged at byte {at}, or a newer version has written it. The keys before are copied"
+            "{name} is corrupt at byte {at}, or was written by a newer version. The keys \
+             before that offset were imported"
         );
-        Err(Stop { code: 4, text })
+        Err(Failure { code: 4, text })
     }
 }
 
 impl Source for Rdb<'_> {
-    fn count(&mut self) -> Result<u64, Stop> {
+    fn count(&mut self) -> Result<u64, Failure> {
         Ok(self.keys)
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop> {
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let mut keys = 0;
         while keys < PAGE_KEYS {
@@ -121,7 +122,7 @@ impl Source for Rdb<'_> {
                             };
                             target.restore(&name, &payloads, deadline_ms)?;
                         }
-                        None => target.skip("Velodrome has no types of modules".into()),
+                        None => target.skip("Velodrome does not support module types".into()),
                     }
                 }
                 Part::End => {

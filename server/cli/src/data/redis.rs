@@ -1,4 +1,4 @@
-//! Keys of a Redis server, or of any other that speaks its protocol.
+//! Import source: a Redis server, or any server that speaks RESP.
 
 use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,14 +9,14 @@ use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
 use super::target::Target;
-use crate::Stop;
-use crate::connection::{Connection, Failure, Trust, text_of};
+use crate::Failure;
+use crate::connection::{Connection, RequestError, Trust, text_of};
 
 const PORT: u16 = 6379;
-/// How many keys the server is asked for at once.
+/// The COUNT argument of SCAN.
 const PAGE_KEYS: &str = "500";
 
-/// The first database is the current one.
+/// A resumable scan position: the remaining databases, the current one first, and the SCAN cursor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     databases: VecDeque<u64>,
@@ -27,26 +27,26 @@ pub(super) struct Redis {
     connection: Connection,
     pattern: String,
     position: Position,
-    /// The database that both servers use.
+    /// The database selected on both the source and the target.
     selected: Option<u64>,
-    /// Its functions are copied.
+    /// Whether the function libraries have been copied.
     has_functions: bool,
-    /// Whether fields of hashes may expire there.
+    /// Whether the source supports hash field expiry.
     dates_fields: bool,
 }
 
-/// What the server says about a key before it tells the value.
+/// A key's name, type and TTL.
 struct Key {
     name: Vec<u8>,
     kind: String,
     ttl_ms: Option<u64>,
 }
 
-/// How collections of a type are copied.
+/// The commands that copy one collection type.
 struct Collection {
-    /// What reads one, without the key.
+    /// The command that reads the collection, without the key.
     read: &'static [&'static str],
-    /// What writes rows of as many words.
+    /// The command that writes elements, each of which takes `width` arguments.
     write: &'static str,
     width: usize,
 }
@@ -54,7 +54,7 @@ struct Collection {
 impl Collection {
     fn of(kind: &str, dates_fields: bool) -> Option<Self> {
         let (read, write, width): (&[&str], _, _) = match kind {
-            // Only this tells when fields expire.
+            // DUMP preserves field TTLs; HGETALL does not.
             "hash" if dates_fields => (&["DUMP"], "RESTORE", 1),
             "hash" => (&["HGETALL"], "HSET", 2),
             "list" => (&["LRANGE", "0", "-1"], "RPUSH", 1),
@@ -68,13 +68,13 @@ impl Collection {
 }
 
 impl Redis {
-    /// Connects, and goes on at `position` if there is one.
+    /// Connects, and resumes at `position` if it is given.
     pub(super) fn open(
         url: &Url,
         trust: &Trust,
         pattern: Option<String>,
         position: Option<Position>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, Failure> {
         let mut connection = connect(url, trust)?;
         let pattern = pattern.unwrap_or_else(|| "*".into());
         let position = match position {
@@ -92,16 +92,16 @@ impl Redis {
             _ => Some(false),
         });
         let dates_fields = match known {
-            Err(failure @ Failure::Broken { .. }) => return Err(unreadable(failure)),
-            // Older servers and others do not know this question.
+            Err(failure @ RequestError::Broken { .. }) => return Err(unreadable(failure)),
+            // Old and third-party servers may lack COMMAND INFO.
             known => known.unwrap_or(false),
         };
         let (selected, has_functions) = (None, false);
         Ok(Self { connection, pattern, position, selected, has_functions, dates_fields })
     }
 
-    /// The names of the next keys, and the cursor behind them.
-    fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), Failure> {
+    /// Scans one page. Returns the next cursor and the keys.
+    fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), RequestError> {
         let words = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
         self.connection.read(&words, |reply| {
             let Value::Array(parts) = reply else { return None };
@@ -111,19 +111,19 @@ impl Redis {
         })
     }
 
-    fn copy_functions(&mut self, target: &mut Target) -> Result<(), Stop> {
+    fn copy_functions(&mut self, target: &mut Target) -> Result<(), Failure> {
         let dumped =
             self.connection.read(&["FUNCTION", "DUMP"], |reply| functions_of(reply.as_bytes()?));
         match dumped {
             Ok(texts) => texts.iter().try_for_each(|text| target.load_library(text)),
-            // Redis has them since 7.0, and others have none.
-            Err(Failure::Refused(_)) => Ok(()),
+            // Only Redis 7.0 and later support functions.
+            Err(RequestError::Refused(_)) => Ok(()),
             Err(failure) => Err(unreadable(failure)),
         }
     }
 
-    /// Copies these keys. Their values are asked for together, and passed on one by one.
-    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut Target) -> Result<(), Stop> {
+    /// Copies these keys. Reads are pipelined, and each value is forwarded as it arrives.
+    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut Target) -> Result<(), Failure> {
         let (source, dates_fields) = (&mut self.connection, self.dates_fields);
         let mut requests = Vec::new();
         for name in &names {
@@ -139,20 +139,22 @@ impl Redis {
                 Value::Integer(ttl_ms) => Some(u64::try_from(*ttl_ms).ok()),
                 _ => None,
             });
-            // A key that is about to expire gets its last millisecond.
+            // PX rejects 0, so round the TTL up to 1 ms.
             let ttl_ms = ttl_ms.map_err(unreadable)?.map(|ttl_ms| ttl_ms.max(1));
             let key = Key { name, kind, ttl_ms };
             let copied = source.receive(|reply| match reply {
                 Value::Bulk(value) => Some(target.set(&key.name, value, key.ttl_ms, 0)),
-                // It has expired in the meantime.
+                // The key expired after the scan.
                 _ => Some(Ok(())),
             });
             match copied {
                 Ok(copied) => copied?,
-                Err(Failure::Refused(text)) if text.starts_with("WRONGTYPE") => {
+                Err(RequestError::Refused(text)) if text.starts_with("WRONGTYPE") => {
                     match Collection::of(&key.kind, dates_fields) {
                         Some(collection) => collections.push((key, collection)),
-                        None => target.skip(format!("Velodrome has no type {}", key.kind)),
+                        None => {
+                            target.skip(format!("Velodrome does not support type {}", key.kind))
+                        }
                     }
                 }
                 Err(failure) => return Err(unreadable(failure)),
@@ -165,7 +167,7 @@ impl Redis {
         &mut self,
         collections: &[(Key, Collection)],
         target: &mut Target,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         let mut requests = Vec::new();
         for (key, collection) in collections {
             let words = collection.read.iter().map(|word| word.as_bytes());
@@ -190,10 +192,10 @@ impl Redis {
                 };
                 let mut words: Vec<&[u8]> = words.iter().filter_map(Value::as_bytes).collect();
                 if collection.write == "ZADD" {
-                    // Scores are told behind the members, and written before them.
+                    // ZRANGE returns member then score; ZADD takes score then member.
                     words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
                 }
-                // It has expired in the meantime.
+                // The key expired after the scan.
                 if words.is_empty() {
                     return Some(Ok(()));
                 }
@@ -207,13 +209,13 @@ impl Redis {
 }
 
 impl Source for Redis {
-    fn count(&mut self) -> Result<u64, Stop> {
+    fn count(&mut self) -> Result<u64, Failure> {
         let wanted = &self.position.databases;
         let all = databases(&mut self.connection)?;
         Ok(all.iter().filter(|(db, _)| wanted.contains(db)).map(|(_, keys)| keys).sum())
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Stop> {
+    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
         if !std::mem::replace(&mut self.has_functions, true) {
             self.copy_functions(target)?;
         }
@@ -237,8 +239,8 @@ impl Source for Redis {
     }
 }
 
-/// Connects and logs in.
-pub(super) fn connect(url: &Url, trust: &Trust) -> Result<Connection, Stop> {
+/// Connects and authenticates.
+pub(super) fn connect(url: &Url, trust: &Trust) -> Result<Connection, Failure> {
     let address = url.address.with_port(PORT);
     let mut connection =
         Connection::open(&address, url.is_encrypted.then_some(trust)).map_err(unreadable)?;
@@ -250,14 +252,15 @@ pub(super) fn connect(url: &Url, trust: &Trust) -> Result<Connection, Stop> {
     Ok(connection)
 }
 
-/// What DUMP has answered, in parts if it is long. It ends with a version of two bytes and a checksum of eight.
+/// Splits a DUMP payload into RESTORE chunks. The payload ends with a 2-byte version and an 8-byte
+/// checksum.
 fn parts_of(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (kind, object) = payload.get(..payload.len().checked_sub(10)?)?.split_first()?;
     dumps_of_object(*kind, object)
 }
 
-/// The databases that have keys, and how many.
-fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Stop> {
+/// Returns the non-empty databases with their key counts.
+fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
     let info = connection.ask(&["INFO", "keyspace"]).map_err(unreadable)?;
     let database = |line: &str| {
         let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
@@ -266,20 +269,22 @@ fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Stop> {
     Ok(info.lines().filter_map(database).collect())
 }
 
-/// Why the keys cannot be read.
-fn unreadable(failure: Failure) -> Stop {
+/// Converts a failed request to the source into an error for the user.
+fn unreadable(failure: RequestError) -> Failure {
     match failure {
-        Failure::Broken { address, error } => {
-            super::import::misused(format!("no Redis answers at {address}: {error}"))
+        RequestError::Broken { address, error } => {
+            super::import::misused(format!("cannot reach Redis at {address}: {error}"))
         }
-        Failure::Refused(text) if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") => {
-            Stop {
+        RequestError::Refused(text)
+            if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") =>
+        {
+            Failure {
                 code: 1,
-                text: "the other cache wants its password: redis://:PASSWORD@HOST".into(),
+                text: "the source requires a valid password: use redis://:PASSWORD@HOST".into(),
             }
         }
-        Failure::Refused(text) => {
-            Stop { code: 1, text: format!("the other cache refuses: {text}") }
+        RequestError::Refused(text) => {
+            Failure { code: 1, text: format!("the source rejected a command: {text}") }
         }
     }
 }

@@ -1,40 +1,40 @@
-//! The node that gets the keys.
+//! The node into which keys are imported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use velodrome_protocol::resp::{Value, encode_command};
 
-use crate::Stop;
-use crate::connection::{Connection, Failure};
+use crate::Failure;
+use crate::connection::{Connection, RequestError};
 use crate::table::number;
 
-/// Requests are sent once they have this many bytes.
+/// The pipeline is flushed when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Rows of a collection that one request writes.
+/// Maximum collection elements per request.
 const ROWS_PER_REQUEST: usize = 1000;
 
-/// The node, and what it said so far.
+/// A pipelined connection to the target node, with the results so far.
 pub(super) struct Target {
     connection: Connection,
-    /// Keys that exist stay as they are.
+    /// Do not overwrite existing keys.
     keep: bool,
     requests: Vec<u8>,
-    /// How many replies are due for each key.
+    /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
     pub(super) tally: Tally,
 }
 
-/// What has become of the keys.
+/// Import results, counted by outcome.
 #[derive(Default)]
 pub(super) struct Tally {
     copied: u64,
-    /// Libraries of functions.
+    /// Function libraries loaded.
     libraries: u64,
-    /// Existed already.
+    /// Keys that already existed and were not overwritten.
     kept: u64,
-    /// Not copied, by the reason.
+    /// Keys that could not be copied, by reason.
     skipped: BTreeMap<String, u64>,
     refused: u64,
     first_refusal: String,
@@ -46,8 +46,8 @@ impl Target {
         Self { connection, keep, requests, replies_due, tally: Tally::default() }
     }
 
-    /// Chooses the database for all further keys.
-    pub(super) fn select(&mut self, database: u64) -> Result<(), Stop> {
+    /// Selects the database for subsequent keys.
+    pub(super) fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.settle()?;
         self.connection.ask(&["SELECT", &database.to_string()])?;
         Ok(())
@@ -59,7 +59,7 @@ impl Target {
         value: &[u8],
         ttl_ms: Option<u64>,
         client_flags: u32,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         let (ttl, flags) = (ttl_ms.map(|ttl_ms| ttl_ms.to_string()), client_flags.to_string());
         let mut words: Vec<&[u8]> = vec![b"SET", key, value];
         match &ttl {
@@ -75,14 +75,15 @@ impl Target {
         self.send(&[&words])
     }
 
-    /// Stores a collection in place of what the key had. `command` adds rows to it, each of which has `width` words.
+    /// Replaces the key with a collection. `command` adds elements, each of which takes `width`
+    /// arguments.
     pub(super) fn set_collection(
         &mut self,
         key: &[u8],
         (command, width): (&str, usize),
         words: &[&[u8]],
         ttl_ms: Option<u64>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         if self.keep && self.has(key)? {
             self.tally.kept += 1;
             return Ok(());
@@ -102,13 +103,13 @@ impl Target {
         self.send(&requests)
     }
 
-    /// Stores what DUMP has answered, or a file has, in one or several parts.
+    /// Restores a key from a DUMP payload, which may be split into chunks.
     pub(super) fn restore(
         &mut self,
         key: &[u8],
         payloads: &[Vec<u8>],
         deadline_ms: Option<u64>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         if self.keep && self.has(key)? {
             self.tally.kept += 1;
             return Ok(());
@@ -123,8 +124,8 @@ impl Target {
         self.send(&requests.iter().map(<[_; 6]>::as_slice).collect::<Vec<_>>())
     }
 
-    /// Adds a library of functions.
-    pub(super) fn load_library(&mut self, text: &[u8]) -> Result<(), Stop> {
+    /// Loads a function library.
+    pub(super) fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.settle()?;
         let (mut request, words) = (Vec::new(), [&b"FUNCTION"[..], b"LOAD", b"REPLACE", text]);
         if self.keep {
@@ -135,19 +136,19 @@ impl Target {
         self.connection.send(&request)?;
         match self.connection.receive(|_| Some(())) {
             Ok(()) => self.tally.libraries += 1,
-            Err(Failure::Refused(text)) if self.keep && text.ends_with("already exists") => {}
-            Err(Failure::Refused(text)) => self.tally.refuse(text),
+            Err(RequestError::Refused(text)) if self.keep && text.ends_with("already exists") => {}
+            Err(RequestError::Refused(text)) => self.tally.refuse(text),
             Err(failure) => return Err(failure.into()),
         }
         Ok(())
     }
 
-    /// Notes a key that cannot be copied.
+    /// Counts a key that cannot be copied.
     pub(super) fn skip(&mut self, why: String) {
         *self.tally.skipped.entry(why).or_default() += 1;
     }
 
-    fn has(&mut self, key: &[u8]) -> Result<bool, Stop> {
+    fn has(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.settle()?;
         let mut request = Vec::new();
         encode_command(&mut request, &[b"EXISTS", key]);
@@ -155,25 +156,27 @@ impl Target {
         Ok(self.connection.receive(|reply| Some(*reply == Value::Integer(1)))?)
     }
 
-    /// Sends what one key needs, or a change, sooner or later.
-    pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Stop> {
+    /// Queues the requests for one key or one replicated write.
+    pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
         requests.iter().for_each(|words| encode_command(&mut self.requests, words));
         self.replies_due.push(requests.len());
         if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.settle() }
     }
 
-    /// Waits until the node has confirmed everything.
-    pub(super) fn settle(&mut self) -> Result<(), Stop> {
+    /// Flushes the pipeline and waits for all replies.
+    pub(super) fn settle(&mut self) -> Result<(), Failure> {
         self.connection.send(&self.requests)?;
-        // A long value must not keep its memory.
+        // Free the buffer, which a large value may have grown.
         self.requests = Vec::new();
         for replies in std::mem::take(&mut self.replies_due) {
             let (mut is_new, mut refusal) = (true, None);
             for _ in 0..replies {
                 match self.connection.receive(|reply| Some(*reply != Value::Null)) {
                     Ok(done) => is_new &= done,
-                    // The fault is this key's alone.
-                    Err(Failure::Refused(text)) if text.starts_with("ERR ") => refusal = Some(text),
+                    // Such an error affects only this key, so the import continues.
+                    Err(RequestError::Refused(text)) if text.starts_with("ERR ") => {
+                        refusal = Some(text)
+                    }
                     Err(failure) => return Err(failure.into()),
                 }
             }
@@ -199,32 +202,34 @@ impl Tally {
         self.copied + self.kept + self.refused + self.skipped.values().sum::<u64>()
     }
 
-    /// Tells what has become of all keys. That some were refused is an error.
-    pub(super) fn report(&self, took: Duration) -> Result<String, Stop> {
+    /// Returns the summary, as an error if any key was rejected.
+    pub(super) fn report(&self, took: Duration) -> Result<String, Failure> {
         let seconds = took.as_secs_f64();
         let keys = if self.copied == 1 { "key" } else { "keys" };
         let mut text = format!("{} {keys} copied in {seconds:.1} s.\n", number(self.copied));
         if self.libraries > 0 {
             let libraries = if self.libraries == 1 { "library" } else { "libraries" };
-            text += &format!("{} {libraries} of functions copied.\n", self.libraries);
+            text += &format!("{} function {libraries} copied.\n", self.libraries);
         }
         if self.kept > 0 {
-            text +=
-                &format!("{} left alone, because the node has them already.\n", number(self.kept));
+            text += &format!(
+                "{} not overwritten, because they already exist on the node.\n",
+                number(self.kept)
+            );
         }
         for (why, count) in &self.skipped {
             text += &format!("{} skipped: {why}.\n", number(*count));
         }
         match self.refusals() {
             None => Ok(text),
-            Some(refusals) => Err(Stop { code: 1, text: text + &refusals }),
+            Some(refusals) => Err(Failure { code: 1, text: text + &refusals }),
         }
     }
 
-    /// How many keys or changes the node has refused, and why.
+    /// Describes the keys or changes that the node rejected, if any.
     pub(super) fn refusals(&self) -> Option<String> {
         let (refused, why) = (number(self.refused), &self.first_refusal);
-        let text = format!("{refused} refused by the node. The first answer was: {why}");
+        let text = format!("{refused} rejected by the node. The first error was: {why}");
         (self.refused > 0).then_some(text)
     }
 }

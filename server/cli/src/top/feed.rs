@@ -1,33 +1,33 @@
-//! Asks the node, in a thread of its own: the screen answers keys even if the node does not.
+//! Polls the node on a separate thread, so that the UI stays responsive when the node does not.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use velodrome_monitoring::sample::{Reading, Sample};
 
-use crate::Stop;
-use crate::connection::{Connection, Failure, Node};
+use crate::Failure;
+use crate::connection::{Connection, Node, RequestError};
 use crate::top::lists::{List, Lists, Tab};
 
-/// What the screen is told.
+/// A message from the polling thread to the UI.
 pub(super) enum Update {
     Sample(Box<Sample>),
     List(Tab, List),
-    /// The node does not answer, and why. It is asked again.
+    /// Polling failed with this error. It is retried.
     Silent(String),
 }
 
-/// A connection with what the node said last.
+/// A connection, with the previous reading from which rates are computed.
 pub(super) struct Feed {
     connection: Connection,
     before: Reading,
     lists: Lists,
-    /// Version, driver and the like.
+    /// The header line: version, address and I/O driver.
     pub(super) about: String,
 }
 
 impl Feed {
-    pub(super) fn open(node: &Node) -> Result<Self, Stop> {
+    pub(super) fn open(node: &Node) -> Result<Self, Failure> {
         let mut connection = node.open()?;
         let before = read(&mut connection)?;
         let info = connection.ask(&["INFO", "server"])?;
@@ -43,20 +43,20 @@ impl Feed {
         Ok(Self { connection, before, lists: Lists::default(), about })
     }
 
-    /// What has happened since the last call.
-    pub(super) fn sample(&mut self) -> Result<Sample, Stop> {
+    /// Returns the metrics for the interval since the previous call.
+    pub(super) fn sample(&mut self) -> Result<Sample, Failure> {
         let now = read(&mut self.connection)?;
         let sample = Sample::between(&self.before, &now);
         self.before = now;
         Ok(sample)
     }
 
-    fn list(&mut self, tab: Tab) -> Result<List, Failure> {
+    fn list(&mut self, tab: Tab) -> Result<List, RequestError> {
         self.lists.ask(&mut self.connection, tab)
     }
 
-    /// Asks for a sample and the current list once each interval, and at once for a list that `tabs`
-    /// names. Ends with the screen.
+    /// Polls a sample and the current tab's list once per interval, and the list immediately when
+    /// `tabs` delivers a tab switch. Returns when the UI exits.
     pub(super) fn follow(
         self,
         node: &Node,
@@ -93,7 +93,7 @@ impl Feed {
                     let sample = sample.map(|sample| updates.send(Update::Sample(sample.into())));
                     sample.unwrap_or(Ok(())).and_then(|()| updates.send(Update::List(tab, list)))
                 }
-                Err(Stop { text, .. }) => updates.send(Update::Silent(text)),
+                Err(Failure { text, .. }) => updates.send(Update::Silent(text)),
             };
             if sent.is_err() {
                 return;
@@ -102,6 +102,6 @@ impl Feed {
     }
 }
 
-fn read(connection: &mut Connection) -> Result<Reading, Stop> {
+fn read(connection: &mut Connection) -> Result<Reading, Failure> {
     Ok(serde_json::from_str(&connection.ask(&["GAUGES"])?)?)
 }

@@ -1,4 +1,4 @@
-//! The lists below the cores: commands, hot keys, clients and the slow log.
+//! The tabbed lists below the shard table: commands, hot keys, clients and the slow log.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,12 +7,12 @@ use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::sample::Latency;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, Failure, NO_RIGHT, text_of};
+use crate::connection::{Connection, NO_RIGHT, RequestError, text_of};
 use crate::keys::hot_keys;
 use crate::table::{bytes, duration, number, shown};
 use crate::top::micros;
 
-/// Most hot keys and slow commands.
+/// Maximum number of hot keys and slow log entries to request.
 const ROWS_ASKED: u32 = 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub(super) enum Tab {
     SlowLog,
 }
 
-/// A column: its title and its width. The last one gets all that is left.
+/// A column's title and width. The last column takes the remaining width.
 pub(super) type Column = (&'static str, u16);
 
 impl Tab {
@@ -39,18 +39,19 @@ impl Tab {
         }
     }
 
-    /// What a row is about stands in the last column. Of the others, narrow terminals leave out the last.
+    /// The last column identifies the row and is always shown. Narrow terminals drop the others from
+    /// the right.
     pub(super) fn columns(self) -> &'static [Column] {
         match self {
             Self::Commands => &[
                 ("calls/s", 10),
                 ("p99", 9),
-                ("running", 9),
+                ("exec p99", 9),
                 ("failed", 9),
                 ("calls", 14),
                 ("command", 20),
             ],
-            Self::HotKeys => &[("uses/min", 12), ("share", 8), ("db", 3), ("key", 15)],
+            Self::HotKeys => &[("ops/min", 12), ("share", 8), ("db", 3), ("key", 15)],
             Self::Clients => &[
                 ("calls/s", 10),
                 ("bytes/s", 9),
@@ -68,7 +69,7 @@ impl Tab {
     }
 }
 
-/// What is shown, and the number by which it is sorted if it is one.
+/// A cell's text and, if it is numeric, its sort key.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Cell {
     pub(super) text: String,
@@ -92,19 +93,24 @@ impl Cell {
 /// Rows with a cell for each column of their tab.
 pub(super) type List = Vec<Vec<Cell>>;
 
-/// What must be known of the last answers to make the next lists.
+/// State from the previous poll, for computing rates.
 #[derive(Default)]
 pub(super) struct Lists {
-    /// Calls of each command, and when they were told.
+    /// The call count of each command at the previous poll.
     calls: BTreeMap<String, u64>,
     told: Option<Instant>,
 }
 
 impl Lists {
-    /// A user without the right to a list is told so in its place, and sees the others.
-    pub(super) fn ask(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, Failure> {
+    /// Fetches a tab's list. A permission error is shown as its only row, so the other tabs stay
+    /// usable.
+    pub(super) fn ask(
+        &mut self,
+        connection: &mut Connection,
+        tab: Tab,
+    ) -> Result<List, RequestError> {
         match self.read(connection, tab) {
-            Err(Failure::Refused(why)) if why.starts_with(NO_RIGHT) => {
+            Err(RequestError::Refused(why)) if why.starts_with(NO_RIGHT) => {
                 let mut row = vec![Cell::text(""); tab.columns().len()];
                 *row.last_mut().expect("every tab has columns") =
                     Cell::text(&why[NO_RIGHT.len()..]);
@@ -114,7 +120,7 @@ impl Lists {
         }
     }
 
-    fn read(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, Failure> {
+    fn read(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, RequestError> {
         match tab {
             Tab::Commands => {
                 let commands = connection.read(&["LATENCY", "COMMANDS"], |reply| {
@@ -154,7 +160,7 @@ impl Lists {
         let passed_s = self.told.replace(now).map(|told| (now - told).as_secs_f64());
         let row = |command: CommandLatency| {
             let CommandLatency { name, calls, failed, total, executed, .. } = command;
-            // CONFIG RESETSTAT sets the counters back.
+            // CONFIG RESETSTAT resets the counters.
             let before = self.calls.insert(name.clone(), calls).filter(|before| *before <= calls);
             let per_s = match (before, passed_s) {
                 (Some(before), Some(s)) => (calls - before) as f64 / s.max(0.001),
@@ -183,7 +189,7 @@ fn field<'a>(line: &'a str, separator: char, name: &str) -> &'a str {
     pairs.find(|(known, _)| *known == name).map_or("", |(_, value)| value)
 }
 
-/// A line of CLIENT LIST.
+/// Converts a line of CLIENT LIST to a row.
 fn client(line: &str) -> Vec<Cell> {
     let text = |name: &str| field(line, ' ', name);
     let figure = |name: &str| text(name).parse::<u64>().unwrap_or(0);
@@ -204,7 +210,7 @@ fn client(line: &str) -> Vec<Cell> {
     ]
 }
 
-/// An entry of SLOWLOG GET: id, time, duration, arguments, client.
+/// Converts an entry of SLOWLOG GET (id, time, duration, arguments, client) to a row.
 fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
     let Value::Array(fields) = entry else { return None };
     let [_, Value::Integer(at_s), Value::Integer(us), Value::Array(args), client, ..] = &fields[..]
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_become_rows() {
+    fn replies_become_rows() {
         let line = "id=7 addr=10.0.0.1:5 name=web age=90 idle=3 db=2 cmd=client|list tot-mem=2048 \
                     lib-name=redis-py user=shop cmds-per-s=1200 net-in-per-s=24 net-out-per-s=1000";
         let expected = ["2.0 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];
@@ -260,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn every_tab_says_what_its_cells_are() {
+    fn rows_have_one_cell_per_column() {
         let bulk = |text: &'static str| Value::Bulk(text.as_bytes());
         let args = Value::Array(vec![bulk("KEYS"), bulk("*")]);
         let entry = [Value::Integer(1), Value::Integer(100), Value::Integer(12_000), args];

@@ -1,9 +1,6 @@
-//! The sub-command `velodrome top`: what a node does right now.
+//! `velodrome top`: live metrics of a node.
 //!
-//! On a terminal it fills the screen until `q` is pressed. Elsewhere it prints a line a second.
-//!
-//! Exit codes: 0 if ended by the user, 1 if the node refuses, 2 for invalid arguments and if no node
-//! answers.
+//! On a terminal it runs full-screen until `q` is pressed. Otherwise it prints one line per interval.
 
 mod feed;
 mod lists;
@@ -17,57 +14,56 @@ use std::time::Duration;
 
 use clap::Parser;
 use velodrome_monitoring::sample::Sample;
-use velodrome_monitoring::sizes::Sizes;
+use velodrome_monitoring::sizes::SizingReport;
 
 use crate::connection::Node;
 use crate::table::{bytes, number};
 use crate::top::feed::Feed;
-use crate::{Stop, finish};
+use crate::{Failure, finish};
 
-/// Lines between two headings, where there is no terminal.
+/// Lines between repeated headings in line mode.
 const LINES_PER_HEADING: usize = 20;
 
 const AFTER_HELP: &str = "\
-On the screen, ? shows the keys. Where standard output is no terminal, a line is printed each second.
-With --json it is a JSON object with all figures, those of each core too:
+Press ? for the key bindings. If standard output is not a terminal, one line is printed per interval.
+With --json, each line is a JSON object with all metrics, including those of each shard (`cores`):
   velodrome top --once --json | jq .cores.cpu
 
-Exit code: 0, or 1 when the node refuses, or 2 when the arguments are not understood or no node
-answers.";
+Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
+node is unreachable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Shows what a node does right now: its cores, commands, hot keys, clients and slow log",
+    about = "Show live metrics of a node: shards, commands, hot keys, clients and the slow log",
     after_help = AFTER_HELP
 )]
 pub(super) struct Top {
-    /// Print the figures of one second, and end
+    /// Print one sample and exit
     #[arg(long)]
     once: bool,
-    /// Print the hit ratio that more or less memory would give, and which keys are worth theirs
+    /// Print the predicted hit ratio at other memory limits, and memory and hits by key prefix
     #[arg(long)]
     sizes: bool,
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
-    /// Seconds between two looks at the node
+    /// Refresh interval in seconds
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     interval: u16,
     #[command(flatten)]
     node: Node,
 }
 
-/// Runs the sub-command.
 pub(super) fn run(top: &Top) -> ExitCode {
     finish("top", if top.sizes { tell_sizes(top) } else { carry_out(top).map(|()| String::new()) })
 }
 
-fn tell_sizes(top: &Top) -> Result<String, Stop> {
-    let sizes = top.node.open()?.read(&["MEMORY", "FORECAST"], Sizes::of_reply)?;
+fn tell_sizes(top: &Top) -> Result<String, Failure> {
+    let sizes = top.node.open()?.read(&["MEMORY", "FORECAST"], SizingReport::of_reply)?;
     Ok(if top.json { serde_json::to_string(&sizes)? + "\n" } else { sizes::report(&sizes) })
 }
 
-fn carry_out(top: &Top) -> Result<(), Stop> {
+fn carry_out(top: &Top) -> Result<(), Failure> {
     let interval = Duration::from_secs(top.interval.into());
     let feed = Feed::open(&top.node)?;
     if io::stdout().is_terminal() && !top.once && !top.json {
@@ -76,8 +72,8 @@ fn carry_out(top: &Top) -> Result<(), Stop> {
     print_lines(top, feed, interval)
 }
 
-/// Prints a line each interval, until nobody reads them.
-fn print_lines(top: &Top, mut feed: Feed, interval: Duration) -> Result<(), Stop> {
+/// Prints one line per interval until standard output is closed.
+fn print_lines(top: &Top, mut feed: Feed, interval: Duration) -> Result<(), Failure> {
     for count in 0.. {
         std::thread::sleep(interval);
         let sample = feed.sample()?;
@@ -94,7 +90,7 @@ fn print_lines(top: &Top, mut feed: Feed, interval: Duration) -> Result<(), Stop
 }
 
 const HEADING: &str =
-    "      ops/s   hits  p99 with waiting  evicted/s     memory        keys  clients";
+    "      ops/s   hits  p99 incl. queued  evicted/s     memory        keys  clients";
 
 fn line(sample: &Sample) -> String {
     format!(
@@ -109,7 +105,7 @@ fn line(sample: &Sample) -> String {
     )
 }
 
-/// The share of reads that found their key.
+/// Formats the hit ratio.
 fn hits(sample: &Sample) -> String {
     match sample.hits + sample.misses {
         0 => "-".into(),

@@ -1,4 +1,4 @@
-//! The terminal: takes it over, and gives it back whatever happens.
+//! The full-screen event loop. It restores the terminal on exit, panic and signals.
 
 use std::io;
 use std::sync::mpsc;
@@ -9,15 +9,15 @@ use ratatui::crossterm::event::{self, Event, KeyEventKind};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::Stop;
+use crate::Failure;
 use crate::connection::Node;
 use crate::top::feed::Feed;
 use crate::top::view::{View, Wish};
 
-/// How long the screen may be late with what the node has told.
+/// Input polling timeout, which bounds the delay before an update is drawn.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The terminal in its own mode, until this is dropped.
+/// Guard that keeps the terminal in raw mode on the alternate screen until dropped.
 struct Taken(DefaultTerminal);
 
 impl Drop for Taken {
@@ -26,24 +26,24 @@ impl Drop for Taken {
     }
 }
 
-/// Fills the screen until the user ends it.
-pub(super) fn show(node: &Node, feed: Feed, interval: Duration) -> Result<(), Stop> {
+/// Runs the UI until the user quits.
+pub(super) fn show(node: &Node, feed: Feed, interval: Duration) -> Result<(), Failure> {
     let mut view = View::new(feed.about.clone());
     let (tabs, wanted) = mpsc::channel();
     let (sender, updates) = mpsc::channel();
     let node = node.clone();
-    // Not joined: it may wait for the node.
+    // Never joined: the thread may be blocked on the node.
     std::thread::spawn(move || feed.follow(&node, interval, &wanted, &sender));
-    let broken = |error: io::Error| Stop { code: 1, text: format!("the terminal: {error}") };
+    let broken = |error: io::Error| Failure { code: 1, text: format!("terminal error: {error}") };
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(broken)?;
-    // In a thread of its own, because crossterm never returns from a terminal that is gone.
+    // Signals need their own thread, because crossterm never returns once the terminal has hung up.
     std::thread::spawn(move || {
         if signals.forever().next().is_some() {
             let _ = ratatui::try_restore();
             std::process::exit(0);
         }
     });
-    // A panic restores the terminal, too.
+    // This also installs a panic hook that restores the terminal.
     let mut terminal = Taken(ratatui::try_init().map_err(broken)?);
     let mut is_changed = true;
     loop {
@@ -63,7 +63,7 @@ pub(super) fn show(node: &Node, feed: Feed, interval: Duration) -> Result<(), St
         }
         match view.press(key) {
             Wish::Nothing => {}
-            // If the thread has ended, so will the screen.
+            // Fails only if the polling thread has exited.
             Wish::List(tab) => _ = tabs.send(tab),
             Wish::End => return Ok(()),
         }

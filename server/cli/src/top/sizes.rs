@@ -1,10 +1,10 @@
-//! `velodrome top --sizes`: the hit ratio at other sizes, and which keys are worth their memory.
+//! `velodrome top --sizes`: the hit-ratio curve, and memory and hits by key prefix.
 
-use velodrome_monitoring::sizes::Sizes;
+use velodrome_monitoring::sizes::SizingReport;
 
 use crate::table::{bar, bytes, number, shown, table};
 
-pub(super) fn report(sizes: &Sizes) -> String {
+pub(super) fn report(sizes: &SizingReport) -> String {
     let mut parts = vec![format!("{}\n", sizes.advice)];
     if !sizes.by_bytes.is_empty() {
         parts.push(curve(sizes));
@@ -15,8 +15,8 @@ pub(super) fn report(sizes: &Sizes) -> String {
     parts.join("\n")
 }
 
-fn curve(sizes: &Sizes) -> String {
-    let mut points = vec![(sizes.limit_bytes, sizes.hit_ratio, "today".to_owned())];
+fn curve(sizes: &SizingReport) -> String {
+    let mut points = vec![(sizes.limit_bytes, sizes.hit_ratio, "current".to_owned())];
     for point in &sizes.by_bytes {
         let goal = sizes.goals.iter().rfind(|goal| goal.bytes == Some(point.size));
         let note = goal.map(|goal| format!("enough for {:.0} %", goal.hit_ratio * 100.0));
@@ -32,7 +32,7 @@ fn curve(sizes: &Sizes) -> String {
     table(&rows, 2)
 }
 
-fn prefixes(sizes: &Sizes) -> String {
+fn prefixes(sizes: &SizingReport) -> String {
     let titles = ["keys", "memory", "of all memory", "of all hits", "hit ratio", "prefix"];
     let mut rows = vec![titles.map(String::from)];
     rows.extend(sizes.prefixes.iter().map(|it| {

@@ -1,4 +1,4 @@
-//! What is on the screen, and what keys do to it.
+//! UI state, rendering and key bindings.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use ratatui::layout::{Alignment, Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{
-    Block, Cell as Place, Clear, Padding, Paragraph, RenderDirection, Row, Sparkline, Table,
+    Block, Cell as TableCell, Clear, Padding, Paragraph, RenderDirection, Row, Sparkline, Table,
 };
 use velodrome_monitoring::sample::{Latency, Sample};
 
@@ -18,48 +18,48 @@ use crate::top::feed::Update;
 use crate::top::lists::{Cell, Column, List, Tab};
 use crate::top::{hits, micros};
 
-/// Seconds of which the commands are drawn.
+/// Samples kept for the throughput sparkline.
 const HISTORY_MAX: usize = 300;
-/// From this height on, there is room for the drawing.
+/// Minimum terminal height for showing the sparkline.
 const DRAWN_HEIGHT_MIN: u16 = 20;
-/// Width of the drawing of a core's load.
+/// Width of a shard's CPU bar.
 const LOAD_WIDTH: usize = 10;
 
 const CORES: &[Column] = &[
     ("core", 4),
     ("busy", 16),
     ("ops/s", 11),
-    ("waiting", 9),
-    ("elsewhere", 9),
+    ("queued", 9),
+    ("forwarded", 9),
     ("clients", 8),
     ("keys", 12),
     ("memory", 9),
 ];
 
 const HELP: &str = "\
-Tab, 1 to 4   another list
-s, S          sort by the next column, or the one before
-r             reverse the order
-/             show only rows with a text; Esc shows all
+Tab, 1 to 4   switch tabs
+s, S          sort by the next or previous column
+r             reverse the sort order
+/             filter rows; Esc clears the filter
 Up, Down      scroll; PgUp, PgDn, Home
 space         pause
 ?             this help
-q             end
+q             quit
 
-waiting: how long requests waited for the core
-elsewhere: how many of its clients' commands another
-core or node answered";
+queued: mean time that requests waited for the shard
+forwarded: share of its clients' commands that
+           another shard or node executed";
 
-/// What a key asks of others.
+/// What the event loop must do after a key press.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Wish {
     Nothing,
-    /// This list is shown now.
+    /// Fetch the list of the newly selected tab.
     List(Tab),
     End,
 }
 
-/// How a list is sorted: by which column, and whether upwards.
+/// A list's sort column and direction.
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
     column: usize,
@@ -69,7 +69,7 @@ struct Order {
 pub(super) struct View {
     about: String,
     sample: Option<Sample>,
-    /// Commands per second, the latest first.
+    /// Commands per second, newest first.
     history: VecDeque<u64>,
     silent: Option<String>,
     tab: Tab,
@@ -85,7 +85,7 @@ pub(super) struct View {
 impl View {
     pub(super) fn new(about: String) -> Self {
         let mut orders = [Order::default(); Tab::ALL.len()];
-        // The latest slow commands come first.
+        // Newest slow log entries first.
         orders[Tab::SlowLog as usize] = Order { column: 1, rises: true };
         Self {
             about,
@@ -103,10 +103,10 @@ impl View {
         }
     }
 
-    /// Takes what the node has told. Returns whether that is seen.
+    /// Applies an update. Returns whether a redraw is needed.
     pub(super) fn take(&mut self, update: Update) -> bool {
         if self.is_paused {
-            // Another list may still be looked at.
+            // Switching tabs while paused still loads the new list.
             let Update::List(tab, list) = update else { return false };
             let is_new = self.list.is_empty() && tab == self.tab;
             if is_new {
@@ -206,7 +206,7 @@ impl View {
         frame.render_widget(drawing.direction(RenderDirection::RightToLeft), history);
         let rows = self.sample.as_ref().map(core_rows).unwrap_or_default();
         let room = usize::from(middle.height.saturating_sub(2));
-        // If there is no room for all cores, the busiest are shown.
+        // If not all shards fit, show the busiest.
         let order = Order { column: usize::from(rows.len() > room), rises: rows.len() <= room };
         draw_table(frame, middle, CORES, &sorted(rows.iter(), order), None);
         frame.render_widget(self.tabs(), tabs);
@@ -222,7 +222,7 @@ impl View {
         }
     }
 
-    /// The lines at the top: as many as the width needs.
+    /// The header, wrapped to `width`.
     fn head(&self, width: u16) -> Text<'static> {
         let mut text = Text::from(Line::from(vec![self.about.clone().bold()]));
         if self.is_paused {
@@ -244,7 +244,7 @@ impl View {
         let figures = [
             ("ops/s", number(sample.ops)),
             ("hits", hits(sample)),
-            ("p99", format!("{} ({} running)", p99(sample.total), p99(sample.executed))),
+            ("p99", format!("{} ({} execution)", p99(sample.total), p99(sample.executed))),
             ("memory", memory),
             ("evicted/s", number(sample.evicted)),
             ("keys", number(sample.items)),
@@ -272,7 +272,7 @@ impl View {
         }
         match (self.is_typing, self.filter.is_empty()) {
             (true, _) => line.push_span(format!("  /{}▏", self.filter).yellow()),
-            (false, false) => line.push_span(format!("  only {}", self.filter).yellow()),
+            (false, false) => line.push_span(format!("  filter: {}", self.filter).yellow()),
             (false, true) => line.push_span("  ? for help".dim()),
         }
         line
@@ -316,7 +316,7 @@ fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'
         match (one.number, other.number) {
             (Some(one), Some(other)) if order.rises => one.total_cmp(&other),
             (Some(one), Some(other)) => other.total_cmp(&one),
-            // Texts begin with A unless reversed.
+            // Text sorts in ascending order by default, unlike numbers.
             _ if order.rises => other.text.cmp(&one.text),
             _ => one.text.cmp(&other.text),
         }
@@ -324,7 +324,7 @@ fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'
     rows
 }
 
-/// The columns for which there is room: always the last one, which says what a row is about, and as many
+/// Returns the indexes of the columns that fit: always the last, which identifies the row, and as many
 /// of the others as possible.
 fn fitting(columns: &[Column], width: u16) -> Vec<usize> {
     let last = columns.len() - 1;
@@ -356,7 +356,7 @@ fn draw_table(
     let head = Row::new(shown.iter().map(|at| {
         let is_sorted = order.is_some_and(|order| order.column == *at);
         let style = if is_sorted { Style::new().underlined().bold() } else { Style::new().dim() };
-        Place::from(Text::styled(columns[*at].0, style).alignment(align(*at)))
+        TableCell::from(Text::styled(columns[*at].0, style).alignment(align(*at)))
     }));
     let rows = rows.iter().take(usize::from(area.height)).map(|row| {
         let text = |at: &usize| Text::from(row[*at].text.as_str()).alignment(align(*at));
@@ -411,8 +411,9 @@ mod tests {
     }
 
     fn screen(view: &mut View, width: u16, height: u16) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("no terminal");
-        terminal.draw(|frame| view.draw(frame)).expect("it is drawn");
+        let mut terminal =
+            Terminal::new(TestBackend::new(width, height)).expect("a test backend cannot fail");
+        terminal.draw(|frame| view.draw(frame)).expect("drawing succeeds");
         terminal.backend().to_string()
     }
 
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_is_drawn() {
+    fn renders_at_every_terminal_size() {
         let mut view = view();
         view.take(Update::Sample(sample(64).into()));
         for (width, height) in [(1, 1), (9, 40), (40, 12), (80, 24), (300, 100)] {
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_sorted_and_chosen() {
+    fn rows_are_sorted_and_filtered() {
         let mut view = view();
         let order = |view: &mut View| {
             let shown = screen(view, 100, 30);
@@ -479,15 +480,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_paused_stands_still() {
+    fn pausing_freezes_the_display() {
         let mut view = view();
         press(&mut view, " ");
         assert!(!view.take(Update::Sample(sample(3).into())));
         assert!(screen(&mut view, 80, 24).contains("PAUSED"));
         press(&mut view, " ");
-        assert!(view.take(Update::Silent("no node answers".into())));
-        assert!(screen(&mut view, 80, 24).contains("no node answers"));
+        assert!(view.take(Update::Silent("node unreachable".into())));
+        assert!(screen(&mut view, 80, 24).contains("node unreachable"));
         assert!(view.take(Update::Sample(sample(3).into())));
-        assert!(!screen(&mut view, 80, 24).contains("no node answers"));
+        assert!(!screen(&mut view, 80, 24).contains("node unreachable"));
     }
 }

@@ -1,4 +1,4 @@
-//! Lines of curl that can be pasted into a shell.
+//! Generates example curl commands that can be pasted into a shell.
 
 use axum::extract::Request;
 use axum::http::header;
@@ -10,12 +10,12 @@ use crate::docs::schema::Field;
 use crate::guard::header_text;
 use crate::port::Peer;
 
-/// The longest name in DNS, with a port.
+/// The maximum length of a DNS name plus a port.
 const HOST_LEN_MAX: usize = 259;
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b':').remove(b'*').remove(b'-').remove(b'.').remove(b'_');
 
-/// How the reader reaches the node.
+/// The origin and authentication used in the examples.
 pub(super) struct Curl {
     origin: String,
     needs_password: bool,
@@ -55,7 +55,7 @@ impl Curl {
     fn url(&self, route: &Route<'_>) -> String {
         let mut path = route.path.to_owned();
         for Field { name, schema, .. } in route.parameters("path") {
-            // A number in a path names something that only the reader knows.
+            // Numeric path parameters are IDs, so show a placeholder instead of an example.
             let example = Some(schema.example(name)).filter(Value::is_string);
             let example = example.map_or_else(|| name.to_ascii_uppercase(), |it| encoded(&it));
             path = path.replace(&format!("{{{name}}}"), &example);

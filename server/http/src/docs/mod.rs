@@ -1,8 +1,8 @@
-//! The API's documentation: `/openapi.json` for tools, and `/docs` for people.
+//! API documentation: `/openapi.json` and the HTML page at `/docs`.
 //!
-//! Both come from the `utoipa` attributes of the handlers, so a new route appears by itself. Its curl line
-//! has the fields that are required, and those with an `example`. `tests/api_docs.py` runs every
-//! line.
+//! Both are generated from the handlers' `utoipa` attributes, so new routes appear automatically. A
+//! route's curl example includes the required fields and those with an `example`. `tests/api_docs.py`
+//! runs every example.
 
 mod curl;
 mod openapi;

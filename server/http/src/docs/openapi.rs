@@ -1,14 +1,14 @@
-//! The parts of the API's description that no single handler states.
+//! The parts of the OpenAPI document that are common to all handlers.
 
 use axum::http::StatusCode;
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, Info, OpenApi, PathItem, Ref, RefOr, ResponseBuilder};
 
-const ABOUT: &str = "The HTTP API of a node. Any node answers for the whole cluster. Once there is a \
-    password, send it or an API key as `Authorization: Bearer PASSWORD`. Routes that read or change \
-    keys take `?db=3` for a database other than 0, but `/flush` empties all. Errors are \
-    JSON with a `detail` that says what to do.";
+const ABOUT: &str = "The HTTP API of a node. Any node serves requests for the whole cluster. If authentication is \
+ enabled, send the password or an API key as `Authorization: Bearer PASSWORD`. Routes that \
+ read or write keys accept `?db=3` to select a database other than 0, but `/flush` empties \
+ all databases. Errors are JSON objects whose `detail` gives the cause and the fix.";
 
 pub(super) fn complete(description: &mut OpenApi) {
     description.info = Info::new("Velodrome", env!("CARGO_PKG_VERSION"));
@@ -17,7 +17,8 @@ pub(super) fn complete(description: &mut OpenApi) {
     complete_operations(description);
 }
 
-/// Lets generated clients send a password. It is optional, as a node may have none.
+/// Declares bearer authentication for generated clients. It is optional, because a node may have no
+/// password.
 fn add_password(description: &mut OpenApi) {
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("password", bearer);
@@ -25,18 +26,18 @@ fn add_password(description: &mut OpenApi) {
     description.security = Some(vec![password, SecurityRequirement::default()]);
 }
 
-/// Names the operations, and says what they answer if something is wrong.
+/// Assigns operation IDs and adds the error responses.
 fn complete_operations(description: &mut OpenApi) {
     const PROBLEM: &str = "application/problem+json";
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     let any = ResponseBuilder::new()
-        .description("What is wrong, and what to do")
+        .description("An error, with its cause and fix")
         .content(PROBLEM, problem.clone())
         .build();
     let problem = RefOr::T(problem);
     for (path, item) in &mut description.paths.paths {
         for (method, operation) in operations(item) {
-            // The names of handlers are not unique.
+            // Handler names are not unique, so derive the ID from the method and path.
             let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
             let words = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_");
             operation.operation_id = Some(format!("{}_{words}", method.to_ascii_lowercase()));
@@ -45,11 +46,11 @@ fn complete_operations(description: &mut OpenApi) {
                 if response.content.values().any(|content| *content == problem) {
                     response.content = [(PROBLEM.to_owned(), problem.clone())].into();
                 }
-                // The standard demands a description, and generators of clients insist on it.
+                // OpenAPI requires a description, and client generators enforce that.
                 if response.description.is_empty() {
                     let status = StatusCode::from_bytes(status.as_bytes()).ok();
                     let reason = status.and_then(|status| status.canonical_reason());
-                    response.description = reason.unwrap_or("The answer").to_owned();
+                    response.description = reason.unwrap_or("Response").to_owned();
                 }
             }
             operation.responses.responses.insert("default".into(), any.clone().into());

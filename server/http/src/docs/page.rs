@@ -1,4 +1,4 @@
-//! The page at `/docs`. It has no scripts.
+//! Renders the `/docs` page, which uses no JavaScript.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
@@ -12,7 +12,7 @@ const STYLE: &str = include_str!("page.css");
 /// The order of the groups. Any others follow.
 const GROUPS: [&str; 5] = ["Keys", "Commands", "Metrics", "Node", "Cluster"];
 
-/// Allows the page's style and nothing else.
+/// The Content-Security-Policy: it allows only the page's inline style.
 pub(super) fn policy() -> String {
     let style = BASE64_STANDARD.encode(Sha256::digest(STYLE));
     format!("default-src 'none'; style-src 'sha256-{style}'; frame-ancestors 'none'")
@@ -35,9 +35,9 @@ pub(super) fn html(api: &Value, curl: &Curl) -> String {
         "<!doctype html><html lang=en><meta charset=utf-8>\
          <meta name=viewport content=\"width=device-width\"><title>Velodrome: HTTP API</title>\
          <style>{STYLE}</style><main><h1>HTTP API</h1><p>{about}</p>\
-         <p>Click a curl line to select it. Put your own values in place of words such as NAME and ID. \
-         <a href=/openapi.json>openapi.json</a> also describes the answers, and the \
-         <a href=/ui/>dashboard</a> shows the node at work.</p>\
+         <p>Click a curl line to select it. Replace placeholders such as NAME and ID with your own values. \
+         <a href=/openapi.json>openapi.json</a> also describes the responses, and the \
+         <a href=/ui/>dashboard</a> shows live metrics.</p>\
          <nav>{links}</nav>{sections}</main></html>"
     )
 }
@@ -57,7 +57,7 @@ fn section(route: &Route<'_>, curl: &Curl) -> String {
     )
 }
 
-/// The fields of the body, or its type if it has none.
+/// Renders the request body's fields, or its type if it has no fields.
 fn body(route: &Route<'_>) -> String {
     let Some(body) = route.body() else { return String::new() };
     let mut fields = body.fields();
@@ -85,7 +85,7 @@ fn text(json: &Value) -> &str {
     json.as_str().unwrap_or_default()
 }
 
-/// Text in which backticks mark code.
+/// Escapes text for HTML and renders backtick spans as code.
 fn prose(text: &str) -> String {
     let part = |(at, part)| match at % 2 {
         0 => escaped(part),

@@ -1,10 +1,10 @@
-//! One method of one path, as the API's description has it.
+//! One operation (method and path) of the OpenAPI document.
 
 use serde_json::Value;
 
 use crate::docs::schema::{Field, Schema, elements, members};
 
-/// In the order in which people try them: write, read, delete.
+/// Listed in the order in which a new user would try them: write, read, delete.
 const METHODS: [&str; 5] = ["PUT", "POST", "GET", "PATCH", "DELETE"];
 
 pub(super) struct Route<'a> {
@@ -27,7 +27,7 @@ impl<'a> Route<'a> {
         self.operation["tags"][0].as_str().unwrap_or("Others")
     }
 
-    /// `place` is `path`, `query` or `header`.
+    /// `location` is `path`, `query` or `header`.
     pub(super) fn parameters(&self, place: &str) -> Vec<Field<'a>> {
         let field = |parameter: &'a Value| Field {
             name: parameter["name"].as_str().unwrap_or_default(),

@@ -1,15 +1,15 @@
-//! What a JSON Schema tells people: a type in words, fields, and an example.
+//! Derives a readable type, a field list and an example from a JSON Schema.
 
 use serde_json::{Value, json};
 
-/// Schemas may contain themselves. What lies deeper than this counts as any JSON.
+/// Bounds recursive schemas. Anything nested deeper is treated as any JSON.
 const DEPTH_MAX: usize = 8;
-/// The key that all examples are about.
+/// The key used in all examples.
 const KEY: &str = "visits";
 
 #[derive(Clone, Copy)]
 pub(super) struct Schema<'a> {
-    /// The whole description, into which references point.
+    /// The whole OpenAPI document, for resolving `$ref`.
     api: &'a Value,
     json: &'a Value,
     depth: usize,
@@ -23,7 +23,7 @@ pub(super) struct Field<'a> {
 }
 
 impl<'a> Schema<'a> {
-    /// `json` is a schema or has one, as parameters and bodies do.
+    /// `json` is a schema, or an object with a `schema` field such as a parameter or a body.
     pub(super) fn new(api: &'a Value, json: &'a Value) -> Self {
         Self { api, json, depth: 0 }
     }
@@ -56,7 +56,8 @@ impl<'a> Schema<'a> {
         own.chain(flattened).collect()
     }
 
-    /// The example that is given, or one that fits the type. A string is its `name` in capitals.
+    /// Returns the declared example, or generates one for the type. A string becomes `name` in upper
+    /// case.
     pub(super) fn example(self, name: &str) -> Value {
         if let Some(given) = self.given_example().or(self.get("enum").get(0)) {
             return given.clone();
@@ -83,13 +84,13 @@ impl<'a> Schema<'a> {
         kind.as_str().or(kind[0].as_str()).unwrap_or("any JSON")
     }
 
-    /// The forms that a value may have. `null` only says that it is optional.
+    /// The `oneOf` alternatives, except `null`, which only marks the value as optional.
     fn choices(self) -> impl Iterator<Item = Self> {
         let choices = elements(self.get("oneOf")).filter(|choice| choice["type"] != "null");
         choices.map(move |choice| self.inner(choice))
     }
 
-    /// Looks for a keyword here, and then in the schema that this one stands for.
+    /// Looks up a keyword in this schema, then in the schemas that it refers to or wraps.
     fn get(self, keyword: &str) -> &'a Value {
         let mut layers = std::iter::successors(Some(self.json), |json| {
             match (json["$ref"].as_str(), json["oneOf"].as_array().map(Vec::as_slice)) {
@@ -109,7 +110,7 @@ impl<'a> Schema<'a> {
 }
 
 impl Field<'_> {
-    /// Its name and a value, if it is required or has an example.
+    /// The field's name and example value, if it is required or declares an example.
     pub(super) fn example(&self) -> Option<(&str, Value)> {
         let is_shown = self.is_required || self.schema.given_example().is_some();
         is_shown.then(|| (self.name, self.schema.example(self.name)))
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn examples_have_what_is_required_or_given() {
+    fn examples_include_required_fields_and_declared_examples() {
         let api = json!({ "Span": { "oneOf": [{ "type": "number" }, { "type": "string" }] } });
         let body = json!({ "required": ["keys", "mode", "size"], "properties": {
             "cursor": { "type": ["string", "null"] },
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_may_contain_itself() {
+    fn recursive_schemas_terminate() {
         let api = json!({ "Tree": { "type": "array", "items": { "$ref": "#/Tree" } } });
         let tree = Schema::new(&api, &api["Tree"]);
         assert!(tree.example("").is_array() && tree.in_words().ends_with("any JSON"));
