@@ -194,7 +194,7 @@ impl From<RequestError> for Failure {
             RequestError::Broken { address, error } => (
                 NOT_UNDERSTOOD,
                 format!(
-                    "cannot reach a node at {address} ({error}): specify one with --connect HOST:PORT"
+                    "no node answers at {address} ({error}): specify one with --connect HOST:PORT"
                 ),
             ),
             RequestError::Refused(text) if text.starts_with("NOAUTH") => {

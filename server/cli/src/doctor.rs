@@ -391,7 +391,7 @@ fn waiting(patient: &Patient) -> Option<Finding> {
 fn json(findings: &[Finding], unasked: &[&str]) -> String {
     let told = serde_json::json!({ "findings": findings, "unasked": unasked });
     let text = serde_json::to_string_pretty(&told);
-    format!("findings are serialisable", text.expect("texts are JSON"))
+    format!("{}\n", text.expect("findings are serialisable"))
 }
 
 fn report(findings: &[Finding], unasked: &[&str]) -> String {

@@ -200,7 +200,7 @@ fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<AnyJson>,
 #[derive(Deserialize, IntoParams)]
 #[serde(rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
-struct Lifetime {
+struct TtlQuery {
     /// TTL in seconds, used if the body specifies none.
     ttl: Option<Span>,
     /// TTL in milliseconds. Takes precedence over `ttl`.
@@ -223,7 +223,7 @@ pub(crate) struct SetResponse {
 
 /// Stores a value.
 #[utoipa::path(method(post, put), path = "/cache/{key}", tag = "Keys", request_body = NewValue,
-    params(("key" = String, Path, description = "Percent-encoded"), Lifetime),
+    params(("key" = String, Path, description = "Percent-encoded"), TtlQuery),
     responses((status = 201, body = SetResponse),
         (status = 200, body = SetResponse, description = "PUT replaced an existing value"),
         (status = 400, body = Problem),
@@ -231,7 +231,7 @@ pub(crate) struct SetResponse {
         (status = 503, body = Problem)))]
 async fn store(
     entry: Entry,
-    Parameters(query): Parameters<Lifetime>,
+    Parameters(query): Parameters<TtlQuery>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (headers, method) = (request.headers().clone(), request.method().clone());

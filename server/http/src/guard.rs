@@ -234,7 +234,7 @@ pub(crate) fn recognise(web: &Web, sent: &str, peer: IpAddr) -> Result<Arc<User>
     }
     web.backend.users().get().recognise(sent).cloned().ok_or_else(|| {
         *tried += u32::from(is_guess);
-        Problem::new(StatusCode::UNAUTHORIZED, "Invalid API key or password")
+        Problem::new(StatusCode::UNAUTHORIZED, "The API key or password is not valid")
     })
 }
 

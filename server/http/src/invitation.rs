@@ -95,6 +95,6 @@ pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String
     match (body["reply"]["type"].as_str(), body["reply"]["value"].as_str()) {
         (Some("status"), _) => Ok(()),
         (_, Some(refusal)) => Err(refusal.trim_start_matches("ERR ").to_owned()),
-        _ => Err(body["it rejected the request"].as_str().unwrap_or("it refuses").to_owned()),
+        _ => Err(body["detail"].as_str().unwrap_or("it rejected the request").to_owned()),
     }
 }

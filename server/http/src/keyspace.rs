@@ -51,14 +51,14 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
 /// The encoding of key names, which may be arbitrary bytes, in the request and the response.
 #[derive(Clone, Copy, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Spelling {
+struct KeyEncoding {
     /// Key names, patterns and separators are Base64-encoded in both directions. Use this for names
     /// that are not UTF-8.
     #[serde(default)]
     base64: bool,
 }
 
-impl Spelling {
+impl KeyEncoding {
     fn read(self, field: &str, text: &str) -> Result<Vec<u8>, Problem> {
         if !self.base64 {
             return Ok(text.into());
@@ -82,7 +82,7 @@ impl Spelling {
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Wanted {
+struct ListQuery {
     /// A Redis glob pattern, such as `user:*`.
     #[param(example = "user:*")]
     pattern: Option<String>,
@@ -108,12 +108,12 @@ struct Listing {
 }
 
 /// Lists keys.
-#[utoipa::path(get, path = "/keys", tag = "Keys", params(Wanted, Spelling),
+#[utoipa::path(get, path = "/keys", tag = "Keys", params(ListQuery, KeyEncoding),
     responses((status = 200, body = Listing)))]
 async fn keys(
     State(web): State<Web>,
-    Parameters(wanted): Parameters<Wanted>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(wanted): Parameters<ListQuery>,
+    Parameters(names): Parameters<KeyEncoding>,
 ) -> Result<Json<Listing>, Problem> {
     let pattern = wanted.pattern.unwrap_or_else(|| names.write(b"*"));
     let glob = names.read("pattern", &pattern)?;
@@ -180,7 +180,7 @@ async fn scan(
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct TreeWanted {
+struct TreeQuery {
     prefix: Option<String>,
     /// The delimiter between the levels of a key name; defaults to `:`.
     separator: Option<String>,
@@ -224,12 +224,12 @@ struct Leaf {
 }
 
 /// Returns key count and memory for each prefix one level below `prefix`.
-#[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeWanted, Spelling),
+#[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeQuery, KeyEncoding),
     responses((status = 200, body = Tree)))]
 async fn tree(
     State(web): State<Web>,
-    Parameters(wanted): Parameters<TreeWanted>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(wanted): Parameters<TreeQuery>,
+    Parameters(names): Parameters<KeyEncoding>,
 ) -> Result<Json<Tree>, Problem> {
     let prefix = wanted.prefix.unwrap_or_default();
     let separator = wanted.separator.filter(|it| !it.is_empty());
@@ -256,7 +256,7 @@ async fn tree(
 
 impl PrefixGroup {
     /// Parses an entry of KEYTREE, which uses the same format for single keys.
-    fn of(entry: &Value<'_>, names: Spelling) -> Self {
+    fn of(entry: &Value<'_>, names: KeyEncoding) -> Self {
         let fields = entry.items();
         Self {
             name: names.write_value(fields.first()),
@@ -291,7 +291,7 @@ struct KeyMetadata {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<KeyMetadata>, Problem> {
-    describe(&web, key, Spelling::default()).await
+    describe(&web, key, KeyEncoding::default()).await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -302,17 +302,21 @@ struct AnyKey {
 }
 
 /// Returns the metadata of a key whose name cannot be a path segment: empty, `..`, or arbitrary bytes.
-#[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, Spelling),
+#[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, KeyEncoding),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about_any(
     State(web): State<Web>,
     Parameters(AnyKey { key }): Parameters<AnyKey>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(names): Parameters<KeyEncoding>,
 ) -> Result<Json<KeyMetadata>, Problem> {
     describe(&web, key, names).await
 }
 
-async fn describe(web: &Web, key: String, names: Spelling) -> Result<Json<KeyMetadata>, Problem> {
+async fn describe(
+    web: &Web,
+    key: String,
+    names: KeyEncoding,
+) -> Result<Json<KeyMetadata>, Problem> {
     let name = &names.read("key", &key)?;
     let mut batch = Batch::default();
     // Inspecting a key must not count as an access for eviction.
@@ -457,11 +461,11 @@ struct Deleted {
 }
 
 /// Deletes the keys that match a pattern, up to 10,000 per request.
-#[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(Spelling), request_body = Deletion,
+#[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(KeyEncoding), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
     State(web): State<Web>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(names): Parameters<KeyEncoding>,
     Body(wanted): Body<Deletion>,
 ) -> Result<Json<Deleted>, Problem> {
     if wanted.pattern.is_empty() {
@@ -520,12 +524,12 @@ struct Count {
 }
 
 /// Lists the most frequently accessed keys of the last minute.
-#[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, Spelling),
+#[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
     State(web): State<Web>,
     Parameters(Count { count }): Parameters<Count>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(names): Parameters<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
     let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, names);
     let first = keys.first().filter(|first| first.share > 0.0);
@@ -535,10 +539,10 @@ async fn hot_keys(
 
 /// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
 pub(crate) async fn hottest(web: &Web, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
-    Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, Spelling::default()))
+    Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, KeyEncoding::default()))
 }
 
-fn hot_keys_of(reply: &Reply, names: Spelling) -> Vec<HotKey> {
+fn hot_keys_of(reply: &Reply, names: KeyEncoding) -> Vec<HotKey> {
     let value = reply.value();
     let keys = value.items().iter().map(|row| HotKey {
         key: names.write_value(row.field("key")),
@@ -550,12 +554,12 @@ fn hot_keys_of(reply: &Reply, names: Spelling) -> Vec<HotKey> {
 }
 
 /// Lists the keys that use the most memory.
-#[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, Spelling),
+#[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
     State(web): State<Web>,
     Parameters(Count { count }): Parameters<Count>,
-    Parameters(names): Parameters<Spelling>,
+    Parameters(names): Parameters<KeyEncoding>,
 ) -> Result<Json<BigKeys>, Problem> {
     let reply = ranking(&web, b"BIGKEYS", count).await?;
     let value = reply.value();
