@@ -99,7 +99,7 @@ def try_load_library(client, library):
     try:
         return client.function_load(library)
     except ResponseError as error:
-        assert "some nodes know no functions yet" in str(error), error
+        assert "some nodes do not support functions yet" in str(error), error
 
 
 def pubsub_across_nodes(cluster):

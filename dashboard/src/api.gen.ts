@@ -1837,7 +1837,7 @@ export interface components {
             virtualNodes: number;
         };
         /**
-         * @description Rights that most users fall into. Each role may do what those before it may.
+         * @description Predefined permission sets. Each role includes the permissions of the previous one.
          * @enum {string}
          */
         Role: "read" | "write" | "admin";

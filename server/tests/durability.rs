@@ -376,10 +376,7 @@ fn a_full_disk_stops_only_writes_and_only_while_it_is_full() {
             answer => break answer,
         }
     };
-    assert!(
-        refused.starts_with("-MISCONF") && refused.contains("may or may not last"),
-        "{refused}"
-    );
+    assert!(refused.starts_with("-MISCONF") && refused.contains("may not be durable"), "{refused}");
     assert_eq!(info(&mut connection, "persistence")["aof_last_write_status"], "err");
     assert!(say(&mut connection, "SET more 1").starts_with("-MISCONF"));
     assert_eq!(say(&mut connection, "GET first"), "\"1\"");

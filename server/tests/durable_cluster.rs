@@ -160,7 +160,7 @@ fn read_without_quorum_is_retryable() {
     let mut answer = String::new();
     eventually("a replica is missing", || {
         answer = say(&mut connection, "GET k");
-        answer.contains("Too few copies")
+        answer.contains("Too few replicas")
     });
     assert!(answer.starts_with("-TRYAGAIN"), "a read changes nothing: {answer}");
 }
@@ -258,5 +258,5 @@ fn standalone_data_is_not_discarded_on_joining_a_cluster() {
     let secret = ["--cluster-secret-file", &secret_file, "--cluster-port", "0"];
     let args = [&args[..], &peers, &secret].concat();
     let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
-    refused.ended().check_failed(5, &["was alone", "data import"]);
+    refused.ended().check_failed(5, &["standalone node", "data import"]);
 }

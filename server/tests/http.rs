@@ -381,16 +381,16 @@ fn bad_requests_get_an_error_response() {
 fn errors_name_the_field_and_what_it_must_be() {
     let web = Web::start(&[]);
     for (method, path, body, part) in [
-        ("POST", "/cache/n/incr", r#"{"delta": 1.5}"#, "'delta' in the body must be a whole"),
+        ("POST", "/cache/n/incr", r#"{"delta": 1.5}"#, "'delta' in the body must be an integer"),
         ("POST", "/mget", r#"{"keys": ["a", 1]}"#, "'keys[1]' in the body must be a string"),
         ("POST", "/mset", r#"{"entries": []}"#, "'entries' in the body must be an object"),
         ("POST", "/keys/delete", r#"{"dryRun": 1}"#, "'dryRun' in the body must be true or false"),
         ("POST", "/redis/pipeline", r#"["PING"]"#, "'[0]' in the body must be an array"),
         ("GET", "/get", "", "The query needs 'key'"),
-        ("GET", "/keys?limit=-1", "", "'limit' in the query must be a whole number"),
-        ("GET", "/keys?limit=", "", "'limit' in the query must be a whole number"),
+        ("GET", "/keys?limit=-1", "", "'limit' in the query must be an integer"),
+        ("GET", "/keys?limit=", "", "'limit' in the query must be an integer"),
         ("GET", "/keys?limit=99999999999999999999", "", "a number that is too large"),
-        ("DELETE", "/clients/ann", "", "'ann' in the path must be a whole number"),
+        ("DELETE", "/clients/ann", "", "'ann' in the path must be an integer"),
     ] {
         let answer = web.ask(method, path, body);
         assert!(answer.status == 400 && answer.body.contains(part), "{path}: {}", answer.body);
@@ -401,7 +401,7 @@ fn errors_name_the_field_and_what_it_must_be() {
 fn documentation_lists_fields_and_uses_the_request_host() {
     let web = Web::start(&[]);
     for (headers, part) in [
-        (&[][..], "<dt>delta</dt><dd><i>integer</i> 1 if it is missing.</dd>"),
+        (&[][..], "<dt>delta</dt><dd><i>integer</i> Defaults to 1.</dd>"),
         (&[], "<dt>keys</dt><dd><i>array of string, required</i>"),
         (&["Host: cache:81"], "<pre>curl http://cache:81/stats</pre>"),
         (&["X-Forwarded-Proto: https"], "<pre>curl https://localhost/stats</pre>"),

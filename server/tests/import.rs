@@ -35,7 +35,7 @@ fn import_keeps_values_and_ttls() {
     let text = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success(), "{done:?}");
     assert!(text.contains("2,003 keys copied"), "{text}");
-    assert!(text.contains("1 left alone"), "{text}");
+    assert!(text.contains("1 not overwritten"), "{text}");
     assert_eq!(say(&mut target, "GET k7"), "\"mine\"");
     assert_eq!(say(&mut target, "GET k1999"), "\"1999\"");
     assert_eq!(say(&mut target, "STRLEN long"), format!(":{}", long.len()));
@@ -91,7 +91,7 @@ fn failed_import_reports_the_fix() {
     let here = format!("redis://{}", to.address());
     for (from, flags, expected) in [
         ("10.0.0.1", &[][..], "expected redis://HOST:PORT"),
-        (&closed, &[], "no Redis answers"),
+        (&closed, &[], "cannot reach Redis"),
         ("memcached://127.0.0.1", &["--resume", "x"], "--keep"),
         (&here, &["--resume", foreign], "delete it"),
     ] {

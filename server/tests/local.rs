@@ -35,7 +35,7 @@ fn subcommands_query_a_node_that_exits_with_its_parent() {
     check(&["cluster", "status"], 0, "All keys are served.");
     check(&["cluster", "locate", "a"], 0, "a is in slot 15495.");
     check(&["cluster", "locate", "a", "--json"], 0, "\"slot\":15495");
-    check(&["cluster", "leave", "node-1"], 1, "this node is alone");
+    check(&["cluster", "leave", "node-1"], 1, "this node is standalone");
     check(&["cluster", "status", "--password-file", "/nonexistent"], 2, "/nonexistent");
     check(&["keys", "--tree"], 0, "There are no keys.");
     let mut client = velodrome_launcher::connect(&format!("redis://{address}/"));
@@ -52,7 +52,7 @@ fn subcommands_query_a_node_that_exits_with_its_parent() {
     let ops = ["--user", "ops", "--password-file", file.to_str().expect("valid UTF-8")];
     check(&[&["keys", "--tree"], &ops[..]].concat(), 0, "  user:\n");
     check(&[&["top", "--once"], &ops[..]].concat(), 1, "no permissions to run the 'gauges'");
-    check(&["keys", "--tree", "--user", "bob", ops[2], ops[3]], 1, "refuses this user or password");
+    check(&["keys", "--tree", "--user", "bob", ops[2], ops[3]], 1, "invalid user name or password");
     local.signal(Signal::INT);
     assert_eq!(local.ended().code, Some(0));
     assert!(!answers(ports[0]), "a node outlived its parent");

@@ -218,7 +218,7 @@ fn a_certificate_is_replaced_without_a_failed_request() {
         eventually("a change of the content alone is enough", || authority.shown(port) == new);
         assert_eq!(authority.modified("node"), time);
         std::fs::write(authority.path("node.pem"), "nonsense").unwrap();
-        node.wait_for_log("the certificate before stays in use");
+        node.wait_for_log("the previous certificate stays in use");
         assert_eq!(authority.shown(port), new);
         let other = authority.sign("other");
         let mut client = authority.connect(port);

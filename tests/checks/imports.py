@@ -32,7 +32,7 @@ def import_from_redis(node):
         source.xgroup_create("events", "g", id="0")
         source.function_load("#!lua name=lib\nredis.register_function('five', function() return 5 end)")
         output = run_import(node, f"redis://{redis.host}:{redis.port}")
-        assert "3,005 keys copied" in output and "1 library of functions copied" in output, output
+        assert "3,005 keys copied" in output and "1 function library copied" in output, output
         check_keys(node)
         node.client().flushall()
         node.client().function_flush()
@@ -81,7 +81,7 @@ def follow_redis(node):
         redis.close()
     output, _ = follower.communicate(timeout=20)
     equal(follower.returncode, 0, output)
-    assert "3,000 keys copied" in output and "All of them are here" in output, output
+    assert "3,000 keys copied" in output and "All of them were applied" in output, output
 
 
 @check

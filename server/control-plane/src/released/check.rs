@@ -48,6 +48,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("requester", "asker"),
     ("knows_requester", "knows_asker"),
     ("GossipId", "Known"),
+    ("SharedBytes", "Shared"),
+    ("BlockRequest", "Wanted"),
     ("generation", "life"),
 ];
 

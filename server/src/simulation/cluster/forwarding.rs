@@ -180,5 +180,5 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     turn.turn();
     assert!(!turn.wire.has_hung_up(conn));
     let sent = turn.wire.take(conn, usize::MAX);
-    assert!(String::from_utf8_lossy(&sent).contains("-ERR this command needs a node"));
+    assert!(String::from_utf8_lossy(&sent).contains("-ERR this command involves a node"));
 }
