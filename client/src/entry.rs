@@ -125,6 +125,9 @@ fn missing() -> Error {
 }
 
 /// A placeholder that is stored under the key while its owner loads the value.
+///
+/// A lease is stored in place of the value, not as a separate lock. Any write removes it, so a
+/// value loaded before that write cannot be cached.
 pub(crate) fn new_lease() -> Vec<u8> {
     let mut lease = vec![LEASE; LEASE_LEN];
     fill_random(&mut lease[1..]);

@@ -19,6 +19,8 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 /// Memory overhead per entry.
 const OVERHEAD_BYTES: usize = 200;
 
+/// The near cache. That of redis-rs 1.8 is not used: if a value and its invalidation arrive
+/// together, it keeps the stale value until it expires.
 pub(crate) struct Near {
     entries: Mutex<Entries>,
 }

@@ -229,6 +229,9 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Memory that counts against the limit: segments in use, index, large values and codecs.
+    ///
+    /// Only the filled part of an open segment counts. With 2 MiB per shard, 1.9 % of the limit
+    /// stays unused instead of 8.3 %.
     #[inline]
     pub fn accounted_bytes(&self) -> u64 {
         self.segments.totals().charged_bytes() + self.index_bytes() + self.large.bytes()

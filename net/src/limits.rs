@@ -43,6 +43,9 @@ pub(crate) const UNSURE_SEND_SLEEP_US_MAX: u64 = 1_000;
 /// only if the peer is slow.
 pub(crate) const SURE_SEND_SLEEP_US_MAX: u64 = 50_000;
 /// Maximum bytes per io_uring receive on a throttled connection.
+///
+/// While 200 clients flood a node, throttling cuts another client's slowest SET from 100-370 ms to
+/// 20-70 ms.
 pub(crate) const RECEIVE_PIECE_BYTES: usize = 64 << 10;
 /// Approximate receive budget per turn while received data must also be copied.
 pub(crate) const RECEIVE_BYTES_NARROW_MAX: usize = 256 << 10;
@@ -51,8 +54,13 @@ pub(crate) const BATCH_COMPLETIONS_MAX: u32 = 25;
 /// A batching wait targets at most one receive per this many connections.
 pub(crate) const BATCH_CONNECTIONS_EACH: usize = 4;
 /// Maximum latency that a batching wait may add.
+///
+/// Batching raises unpipelined throughput over 50 connections from 0.94 to 1.06 times that of
+/// Redis. On an idle shard it would double the latency.
 pub(crate) const BATCH_WAIT_US_MAX: u32 = 50;
 /// Maximum time that output stays corked. A reply from another core arrives sooner.
+///
+/// With corking, the replies to 16 requests over two shards take 2.5 TCP segments instead of 3.0.
 pub(crate) const OUTPUT_HOLD_US_MAX: u64 = 200;
 /// Output longer than this is not corked.
 pub(crate) const OUTPUT_HOLD_BYTES_MAX: usize = 32 << 10;

@@ -46,6 +46,8 @@ pub struct NodeInfo {
     pub cores: u16,
     /// The node persists its data. Its groups then map to cores in a fixed order, regardless of
     /// which it is the primary of, so that it can load them before it has the cluster state.
+    ///
+    /// With four cores, the busiest is then the primary of about 10 % more groups than the mean.
     pub is_durable: bool,
     /// Nodes in the same zone are expected to fail together.
     pub zone: Option<String>,

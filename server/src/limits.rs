@@ -33,6 +33,9 @@ pub(crate) const UPKEEP_WAITS_NS_MAX: u64 = 100_000;
 /// Commands that are parsed and prefetched before the first of them runs.
 pub(crate) const COMMANDS_PER_BATCH_MAX: usize = 64;
 /// A batch also ends with the request that brings it to this many arguments.
+///
+/// Requests that a turn has no time for are parsed again; without this limit, that is a third of
+/// the CPU time for pipelined requests of 100 keys.
 pub(crate) const ARGUMENTS_PER_BATCH_MAX: usize = 320;
 
 /// A shard gets the connections whose packets arrive on its CPU until it has 25% plus this many
@@ -43,6 +46,9 @@ pub(crate) const NEAR_CONNECTIONS_MORE_MAX: usize = 4;
 pub(crate) const COLLECTING_MS: u64 = 1_000;
 
 /// Most keys of a command that one shard processes in one step.
+///
+/// An MGET of 1,000 keys takes 0.5 of Valkey's time in such steps, and 1.46 key by key. Large
+/// values are still read key by key, to avoid copying them.
 pub(crate) const KEYS_IN_ONE_PIECE_MAX: usize = 256;
 
 /// Most value bytes that one step of an MGET reads, where their lengths are checked.
@@ -100,6 +106,9 @@ pub(crate) const GATHERED_BYTES_ALWAYS: usize = 64 << 10;
 
 /// When client memory is low, 1/8 of it is the limit on each of: unsent bytes of all connections,
 /// their unparsed bytes, and the output of one turn.
+///
+/// With equal shares, 200 clients that never read use 75 MiB instead of up to 3.2 GB, and other
+/// clients are not slowed.
 pub(crate) const CLIENT_SHARES: u64 = 8;
 
 /// Most bytes in one connection's MULTI queue.
@@ -151,6 +160,9 @@ pub(crate) const SEGMENTS_TOLD_MAX: usize = 1024;
 pub(crate) const SCAN_STEP_ITEMS_MAX: usize = 256;
 
 /// How long a shard spins for replies from other shards before it sleeps.
+///
+/// Spinning raises the throughput of two shards from 0.70 to 0.73 of that of one; spinning for 100
+/// µs lowers it.
 pub(crate) const SPIN_US_MAX: u64 = 20;
 
 /// How long a stopping node waits for its connections.
@@ -183,6 +195,9 @@ pub(crate) const LONG_COLLECTION_BYTES: usize = if cfg!(test) { 4 << 10 } else {
 /// A turn with at least this many changes replicates them together with those of the next turn.
 pub(crate) const GATHERED_CHANGES_MIN: u64 = 16;
 /// A change is delayed by at most this many further turns.
+///
+/// Most of the cost of replication is per group and round, largely in cache misses, so batching
+/// turns cuts the primary's CPU time for a SET at `quorum` by 14 %.
 pub(crate) const GATHERED_TURNS_MAX: u32 = 3;
 
 /// Payloads of at least this size are sent to other nodes in chunks of this size.
@@ -327,6 +342,9 @@ pub(crate) const LOGGED_TURNS_WAITING_MAX: usize = 1024;
 pub(crate) const UNLOGGED_BYTES_MAX: u64 = 128 << 20;
 
 /// Without `--appendfsync always`, changes are batched for this long.
+///
+/// Otherwise the AOF thread would wake up for every turn. SET at pipeline depth 16 reaches 0.80 of
+/// its throughput without an AOF at 1 ms, and 0.89 at 5 ms.
 pub(crate) const GATHER: Duration = Duration::from_millis(10);
 
 /// With `--appendfsync everysec`, the time between fsyncs.
@@ -350,6 +368,10 @@ pub(crate) const SNAPSHOT_STEP_BYTES: usize = 64 << 10;
 pub(crate) const SNAPSHOT_STEPS_PER_TURN_MAX: usize = 8;
 
 /// After each snapshot step, a busy shard pauses for this multiple of the step's duration.
+///
+/// At 20 % of peak load, a snapshot then raises the CPU time per command by 19 % instead of 89 %.
+/// Pauses shrink while the AOF grows faster than the snapshot: under continuous writes, 0.7 GB of
+/// data need 3 GB of disk instead of 9 GB.
 pub(crate) const SNAPSHOT_REST: u64 = 24;
 
 /// Bytes of a snapshot that may be written between fsyncs.
@@ -379,6 +401,9 @@ pub(crate) const SAVES_WAITING_MAX: usize = 64;
 /// A snapshot replaces the append-only log once that has grown both by the size of the last
 /// snapshot and by this fraction of the disk, within bounds. A long log adds seconds to the next
 /// start; a short one costs a busy node many snapshots.
+///
+/// At a fixed 64 MiB, a write-only node spends a third of its time on snapshots. Replaying 512 MiB
+/// takes about 3 s.
 pub(crate) const LOG_GROWTH_DISK_SHARE: u64 = 16;
 pub(crate) const LOG_GROWTH_BYTES_MIN: u64 = 64 << 20;
 pub(crate) const LOG_GROWTH_BYTES_MAX: u64 = 512 << 20;

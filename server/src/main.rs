@@ -9,6 +9,8 @@ use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::logging;
 use velodrome_server::node::Node;
 
+// mimalloc 2, without transparent huge pages for its own memory: an idle node takes 6 MiB instead
+// of 18.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

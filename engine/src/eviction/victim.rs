@@ -91,6 +91,9 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Chooses the least recently used segment.
+    ///
+    /// On a recorded trace, the miss ratio is then 0.008 above that of exact LRU; choosing the
+    /// segment that frees the most memory makes it 0.017.
     fn choose_due(&mut self) -> bool {
         let heads = Queue::ALL.into_iter().filter_map(|queue| self.segments.oldest_of(queue));
         let may_pay = |number: &u32| {

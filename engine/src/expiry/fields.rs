@@ -31,6 +31,9 @@ const RETRY_MS: u64 = 1000;
 type Hint = (u64, KeyHash);
 
 /// The schedule of hashes to check, in wall-clock time.
+///
+/// The expiry times themselves are in the rows, so other hashes need no extra byte and the first
+/// HEXPIRE rewrites nothing. Being wall-clock times, they follow changes of the system clock.
 #[derive(Debug, Default)]
 pub(crate) struct FieldHints {
     hints: BTreeSet<Hint>,

@@ -33,6 +33,7 @@ use crate::memory::Address;
 use crate::stats::Stats;
 
 const ROUND_MS: u64 = 60_000;
+/// Maximum accesses tracked per round. Each costs several hundred instructions.
 const USES_PER_ROUND_MAX: u32 = 1 << 17;
 /// Decay of earlier reads per round, for a half-life of ten rounds.
 const FADE: f32 = 0.933;

@@ -123,6 +123,9 @@ struct Size {
 }
 
 /// The memory of all tables of one engine.
+///
+/// With the global allocator instead, the overhead of a 32-byte item would be 31 bytes rather than
+/// 26.
 #[derive(Debug)]
 pub(crate) struct Arena {
     mapping: ManuallyDrop<Mapping>,

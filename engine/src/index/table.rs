@@ -16,13 +16,20 @@ use crate::memory::{Address, prefetch};
 
 pub(crate) const TABLE_BYTES_MAX: usize = TABLE_BUCKETS_MAX * size_of::<Bucket>();
 /// A table is full when four of its buckets, 32 cells, contain this many entries on average.
+///
+/// 28 would cost 0.3 bytes more per item; 30 would lengthen probe sequences.
 const FULL_LOAD: usize = 29;
 /// A table is loose if its entries would fit the next smaller size and still leave 1/N of the cells
 /// free.
+///
+/// Shrinking loose tables keeps the index at 10.5 bytes per item instead of 11.6.
 const TRIM_SLACK: usize = 16;
 /// A removal shrinks a table of more than `SHRINKS_AT_ONCE_BUCKETS_MAX` buckets only if the smaller
 /// size would leave 1/N of the cells free. Removing half of all items then costs about one rebuild
 /// per table.
+///
+/// While 5 of 10 million items expire, shrinking late keeps the p99 turn time at 1.4 times its
+/// normal value instead of 2.5.
 const SHRINK_SLACK: usize = 4;
 const SHRINKS_AT_ONCE_BUCKETS_MAX: usize = 8;
 /// Low bits of a fragment that do not affect the position of its entry.

@@ -52,6 +52,9 @@ pub struct HeapPage {
 }
 
 /// The state of defragmentation between steps.
+///
+/// When strings replace lists under a limit of 128 MiB, defragmentation keeps the growth of the
+/// process to 140 MiB instead of 229.
 #[derive(Debug)]
 pub(super) struct Defragmenter {
     allocator: Allocator,

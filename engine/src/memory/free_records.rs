@@ -46,6 +46,9 @@ impl Link {
 }
 
 /// The top of each stack: first those of new items (or of all items), then those of survivors.
+///
+/// FIFO and S3-FIFO reuse dead records too: a 64 MiB cache under S3-FIFO is 92 % live bytes instead
+/// of 85 %.
 #[derive(Debug)]
 pub(super) struct FreeRecords(Box<[Link]>);
 

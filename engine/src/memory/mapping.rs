@@ -63,6 +63,9 @@ impl Mapping {
     }
 
     /// Sets whether a reserved range gets new huge pages. Existing ones stay.
+    ///
+    /// With 4 million items at pipeline depth 64, huge pages cut the CPU time of GET by 12 % and of
+    /// SET by 1 %, and use no more memory.
     pub(crate) fn allow_huge_pages(&mut self, are_allowed: bool) {
         if self.has_huge_pages != are_allowed {
             self.has_huge_pages = are_allowed;

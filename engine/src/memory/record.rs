@@ -302,6 +302,9 @@ fn deadline_field(watched: Option<Watched>) -> [u8; DEADLINE_LEN] {
 }
 
 /// A record, read in place.
+///
+/// It does not store the key's hash: that saves 8 bytes per item, at the cost of rehashing the key
+/// when the item moves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {
     head: &'a [u8; HEAD_LEN],

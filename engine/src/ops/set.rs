@@ -125,6 +125,8 @@ impl<E: Effects> Engine<E> {
 
     /// The slow path of `set`: the value may need compression or its own mapping, may be too long,
     /// or its key is sampled for the hit-ratio curves.
+    ///
+    /// With this path out of line, overwriting a short value takes 593 instructions instead of 794.
     #[cold]
     #[inline(never)]
     pub(crate) fn set_long(

@@ -88,6 +88,9 @@ struct Part {
 }
 
 /// The accesses of the last minute.
+///
+/// Hot-key and big-key tracking is always on, because it takes less than 1 % of an operation's
+/// instructions in the engine.
 #[derive(Debug)]
 pub(crate) struct Sketches {
     /// Accesses until the next sample.

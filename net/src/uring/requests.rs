@@ -63,6 +63,8 @@ impl Headers {
         let Some(socket) = raw(of) else { return 0 };
         let token = Token::Send(conn);
         let flags = match patience {
+            // With a non-blocking send, a lightly loaded turn enters the kernel once instead of
+            // twice.
             Patience::None => libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT,
             Patience::UntilWritable => libc::MSG_NOSIGNAL,
         };

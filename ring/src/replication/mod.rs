@@ -64,6 +64,9 @@ pub const WAITING_MAX: usize = if cfg!(test) { 16 } else { 64 * 1024 };
 /// The heartbeat interval of an active primary.
 pub const BEAT_MS: u64 = 50;
 /// The heartbeat interval of an idle primary.
+///
+/// Liveness comes from the links, so it can be long: an idle node of three uses 0.5 % of a CPU
+/// instead of 1.0 %.
 pub const QUIET_BEAT_MS: u64 = 1000;
 /// Effects and ranges are retransmitted after this long without progress.
 pub const RESEND_MS: u64 = 200;

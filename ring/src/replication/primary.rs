@@ -35,6 +35,9 @@ pub enum Outcome {
     Uncertain,
 }
 
+/// A group's primary. Each group confirms its writes separately: confirming a whole turn would be
+/// cheaper, but needs a second protocol in addition to the simulated one. Storing a group's state
+/// contiguously gains nothing.
 #[derive(Debug)]
 pub(super) struct Primary<E> {
     me: Member,
@@ -419,6 +422,8 @@ impl<E: Clone + Weight> Primary<E> {
     fn answer(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         // Effects that every peer has are no longer needed; free them now so that their memory is
         // reused.
+        // Otherwise each write would touch cold memory, and a node would retain up to 1 GB of
+        // effects.
         if let Some(held) = self.links.iter().map(|link| link.held).min().flatten() {
             let unheld = self.backlog.last().saturating_sub(held) as usize;
             self.backlog.shorten(unheld);

@@ -213,6 +213,8 @@ fn get_and_more(
     let won = wanted.minds_stale && wants_writer && tag & AWAITED == 0;
     let noted = tag | if won { AWAITED } else { 0 } | if wanted.looks_back { READ } else { 0 };
     if noted != tag {
+        // Tags are not replicated, so after a failover a second client may win the recache, which
+        // costs one redundant computation.
         engine.retag(key, noted, now_ms)?;
     }
     let earlier = |facts: &mut Facts| {

@@ -17,6 +17,8 @@ pub const HEAVY_VALUE_BYTES: usize = 16 << 10;
 pub const TIME_ALL_BELOW_US: i64 = 1_000;
 
 /// Target number of samples between two ticks; at a million commands per second that is one in 251.
+///
+/// Reading the clocks for every command would take 37 ns of a 400 ns GET.
 pub const TIMED_PER_TICK: u64 = 400;
 
 /// Sampling periods, chosen by load. They are prime, so that every position in a batch gets

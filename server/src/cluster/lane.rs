@@ -40,6 +40,9 @@ type Stream = Option<u16>;
 const MESSAGES: Stream = None;
 
 /// The large payloads that are queued on one link.
+///
+/// At 100 Mbit/s, a GET behind an 8 MB value takes 0.1 s instead of up to 1.4 s. Only a little is
+/// passed to the kernel at a time, or everything would queue in the socket buffer.
 #[derive(Debug)]
 pub(crate) struct Lane {
     /// The chunk size, which is also the threshold from which a payload is large.

@@ -521,6 +521,9 @@ impl<D: Disk> Saver<D> {
     }
 
     /// Abandons the snapshot in progress.
+    ///
+    /// A snapshot must not outlive a gap in the AOF (a disk failure, or the AOF turned off and on):
+    /// it would refer to frames of another sequence.
     pub(crate) fn abandon(&mut self) {
         self.shared.wanted.fetch_add(1, Ordering::Release);
         if let Some(current) = self.current.take()

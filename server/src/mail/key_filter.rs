@@ -12,6 +12,10 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 const BITS_PER_KEY: u32 = 6;
 
 /// A blocked Bloom filter of a command's keys: all bits of a key are in one word.
+///
+/// During a command on 100,000 keys, other commands wait 26 to 45 ms instead of 55 to 149. The
+/// filter takes about 8 % of a large EXISTS, and does not shorten the longest wait up to 1,000
+/// keys.
 #[derive(Debug)]
 pub(crate) struct KeyFilter {
     words: Vec<u64>,

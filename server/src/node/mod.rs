@@ -728,6 +728,9 @@ fn tell_systemd(state: NotifyState<'_>) {
 }
 
 /// Derives the key hashing secrets from the cluster secret.
+///
+/// All nodes hash keys alike, so a hash range means the same keys everywhere and a full
+/// resynchronisation can proceed in bounded steps.
 fn shared_secrets(secret: &str) -> [u64; 2] {
     let digest = Sha256::new().chain_update("velodrome: hashes of keys").chain_update(secret);
     let digest = digest.finalize();

@@ -358,6 +358,10 @@ impl<W: Wire> Turn<W> {
     }
 
     /// Sends message batches to other shards and wakes those that are asleep.
+    ///
+    /// Waking at the end of every turn, rather than when the sender goes idle, lowers the CPU time
+    /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
+    /// machine.
     fn post_mail(&mut self) {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.

@@ -227,6 +227,9 @@ impl Shard {
     }
 
     /// Adds connections with requests left from an earlier turn.
+    ///
+    /// The connection that has waited longest comes first; a fixed order would starve the last
+    /// ones.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
         let look = self.metrics.looks.latest;
         for _ in 0..self.sessions.backlog.len() {

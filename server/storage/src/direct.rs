@@ -72,6 +72,7 @@ impl DirectFolder {
         let path = self.folder.path().join(name);
         // Write-only, so that glommio sleeps until the disk is done. If its first file is readable,
         // it polls the disk instead and takes a core from the shards.
+        // Writing 680 MB takes 0.4 s of CPU time this way, and 1.8 s with polling.
         let mut options = OpenOptions::new();
         let file = executor.run(options.read(false).write(true).dma_open(&path))?;
         let executor = Rc::clone(executor);
