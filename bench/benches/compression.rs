@@ -55,8 +55,8 @@ fn compression(criterion: &mut Criterion) {
             });
         });
         let stats = engine.stats();
-        if stats.packed_stored_bytes > 0 {
-            let ratio = stats.packed_raw_bytes as f64 / stats.packed_stored_bytes as f64;
+        if stats.compressed_stored_bytes > 0 {
+            let ratio = stats.compressed_raw_bytes as f64 / stats.compressed_stored_bytes as f64;
             println!("{name}: ratio {ratio:.2}");
         }
     }

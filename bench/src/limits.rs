@@ -12,7 +12,7 @@ pub const LOADED_WITHIN_MAX: Duration = Duration::from_secs(300);
 pub const JOIN_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Timeout for the reply to an administrative command.
-pub const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+pub const REPLY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Bytes of a server's output that are shown if it does not start.
 pub const OUTPUT_TAIL_LEN_MAX: usize = 2_048;
@@ -33,13 +33,13 @@ pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 pub const PIPELINE_MAX: usize = 65_536;
 
 /// Highest pipeline depth while preloading, reached with short values.
-pub const FILL_PIPELINE_MAX: usize = 64;
+pub const PRELOAD_PIPELINE_MAX: usize = 64;
 
 /// Most value bytes in flight per connection while preloading.
-pub const FILL_BYTES_MAX: usize = 1 << 20;
+pub const PRELOAD_BYTES_MAX: usize = 1 << 20;
 
 /// Most requests encoded between two system calls. More would leave the server idle.
-pub const REQUESTS_PER_ENTRY_MAX: usize = 128;
+pub const REQUESTS_PER_POLL_MAX: usize = 128;
 
 /// Upper bound of the latency histograms; higher latencies are clamped.
 pub const LATENCY_NS_MAX: u64 = 100_000_000_000;

@@ -8,7 +8,7 @@ use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
 use velodrome_bench::commands::Commands;
 use velodrome_bench::compare::Compare;
-use velodrome_bench::density::{Density, Weigh};
+use velodrome_bench::density::{Density, DensityCase};
 use velodrome_bench::durability::Durability;
 use velodrome_bench::load::Load;
 use velodrome_bench::micro::Micro;
@@ -50,14 +50,14 @@ enum Command {
     /// Regenerate the tables and plots in PERFORMANCE.md from the records it references
     Report(Report),
     #[command(hide = true)]
-    Weigh(Weigh),
+    Weigh(DensityCase),
     #[command(hide = true)]
     Micro(Micro),
 }
 
 fn main() -> ExitCode {
-    let command = Command::parse_from(familiar(std::env::args_os()));
-    let ended = signals::watch().map_err(Into::into).and_then(|()| match command {
+    let command = Command::parse_from(normalise_args(std::env::args_os()));
+    let result = signals::watch().map_err(Into::into).and_then(|()| match command {
         Command::Load(it) => it.run(),
         Command::Compare(it) => it.run(),
         Command::Commands(it) => it.run(),
@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         Command::Weigh(it) => it.run(),
         Command::Micro(it) => it.run(),
     });
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("velodrome-bench: {error:#}");
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
 }
 
 /// Accepts the flags of older load generators: `-url` for `--url`, and no command for `load`.
-fn familiar(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+fn normalise_args(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     const WORDS: [&str; 4] = ["-url", "-keys", "-size", "-read"];
     let mut args: Vec<OsString> = args.into_iter().collect();
     for arg in &mut args {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn accepts_single_dash_flags_and_an_implicit_load_command() {
         let check = |before: &str, after: &str| {
-            let found = familiar(before.split(' ').map(OsString::from));
+            let found = normalise_args(before.split(' ').map(OsString::from));
             assert_eq!(found.join(&OsString::from(" ")), after);
         };
         check("b -url h:1 -c 10 -d 30s", "b load --url h:1 -c 10 -d 30s");

@@ -28,7 +28,7 @@ const MEMORY_BYTES: u64 = 64 << 20;
 /// With this little memory, every write of a new key evicts an item.
 const FULL_MEMORY_BYTES: u64 = 2 << 20;
 /// Writes between two maintenance passes, as in a shard's turn.
-const WRITES_PER_UPKEEP: u64 = 16;
+const WRITES_PER_MAINTENANCE: u64 = 16;
 const NOW_MS: u64 = 1_000_000;
 /// The slot is the top bits of a multiplicative hash.
 const SLOT_SHIFT: u32 = u64::BITS - SLOT_COUNT.ilog2();
@@ -149,7 +149,7 @@ impl Bench {
                 let round = (number / KEYS + 1) as u32;
                 self.keys[at][..4].copy_from_slice(&round.to_le_bytes());
                 self.set(number)?;
-                if number.is_multiple_of(WRITES_PER_UPKEEP) {
+                if number.is_multiple_of(WRITES_PER_MAINTENANCE) {
                     black_box(self.engine.maintain(NOW_MS + number, 1));
                 }
             }

@@ -7,23 +7,23 @@ use anyhow::{Result, ensure};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::{register, register_conditional_shutdown};
 
-static CAME: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+static RECEIVED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Starts to watch for signals. A second signal ends the process at once.
 pub fn watch() -> std::io::Result<()> {
     for signal in [SIGINT, SIGTERM] {
-        register_conditional_shutdown(signal, 1, CAME.clone())?;
-        register(signal, CAME.clone())?;
+        register_conditional_shutdown(signal, 1, RECEIVED.clone())?;
+        register(signal, RECEIVED.clone())?;
     }
     Ok(())
 }
 
-pub fn came() -> bool {
-    CAME.load(Ordering::Relaxed)
+pub fn received() -> bool {
+    RECEIVED.load(Ordering::Relaxed)
 }
 
 /// Returns an error if a signal has arrived.
 pub fn check() -> Result<()> {
-    ensure!(!came(), "stopped by a signal");
+    ensure!(!received(), "stopped by a signal");
     Ok(())
 }

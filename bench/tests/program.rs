@@ -19,8 +19,8 @@ fn bench(args: &str) -> (i32, String, String) {
 
 #[test]
 fn single_dash_flags_run_a_load_and_write_reports() {
-    let (server, folder) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
-    let (json, html) = (folder.path().join("a/load.json"), folder.path().join("load.html"));
+    let (server, dir) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
+    let (json, html) = (dir.path().join("a/load.json"), dir.path().join("load.html"));
     let (code, text, _) = bench(&format!(
         "-url {} -c 10 -d 3.1s -keys 1000 -size 100 -read 0.7 --json {} --html {}",
         server.url(),
@@ -41,8 +41,8 @@ fn single_dash_flags_run_a_load_and_write_reports() {
 
 #[test]
 fn measures_several_rates_with_keys_from_a_trace() {
-    let (server, folder) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
-    let (url, trace) = (server.url(), folder.path().join("trace"));
+    let (server, dir) = (Fake::start(Fault::None), tempfile::tempdir().unwrap());
+    let (url, trace) = (server.url(), dir.path().join("trace"));
     fs::write(&trace, "one\ntwo,5\none\nthree 9\n").unwrap();
     let flags = format!("load --url {url} --trace {} --preload --read 1", trace.display());
     let (code, text, _) = bench(&format!("{flags} --rate 500,1k,2k -d 0.3s"));
@@ -55,15 +55,16 @@ fn failures_print_a_message_and_set_the_exit_code() {
         let (found, _, errors) = bench(args);
         assert!(found == code && errors.contains(expected), "{args}: {found} {errors}");
     };
-    let (dying, lying) = (Fake::start(Fault::Death(5000)), Fake::start(Fault::WrongValue(7)));
+    let (crashing, corrupting) =
+        (Fake::start(Fault::Crash(5000)), Fake::start(Fault::WrongValue(7)));
     let full = Fake::start(Fault::Full);
     check(
-        &format!("load --url {} -d 20s --read 1", dying.url()),
+        &format!("load --url {} -d 20s --read 1", crashing.url()),
         1,
         "the server closed a connection",
     );
     check(
-        &format!("load --url {} -n 500 --preload --read 1", lying.url()),
+        &format!("load --url {} -n 500 --preload --read 1", corrupting.url()),
         1,
         "71 requests failed",
     );
@@ -78,13 +79,13 @@ fn failures_print_a_message_and_set_the_exit_code() {
 
 #[test]
 fn a_trace_is_replayed() {
-    let folder = tempfile::tempdir().unwrap();
-    let trace = folder.path().join("web.txt");
+    let dir = tempfile::tempdir().unwrap();
+    let trace = dir.path().join("web.txt");
     let keys: String =
         (0..5_000_u32).map(|number| format!("{}\n", number * number % 300)).collect();
     fs::write(&trace, keys).unwrap();
     let flags = "--policies lru,random --items 20,50,100 --exact --html";
-    let page = folder.path().join("trace.html");
+    let page = dir.path().join("trace.html");
     let (code, text, _) = bench(&format!("trace {} {flags} {}", trace.display(), page.display()));
     assert!(code == 0 && text.contains("web, 5000 requests"), "{text}");
     assert!(text.contains("| items |   lru | exact lru | random |"), "{text}");
@@ -96,11 +97,11 @@ fn a_signal_ends_a_run_at_once() {
     let server = Fake::start(Fault::None);
     let mut command = Command::new(env!("CARGO_BIN_EXE_velodrome-bench"));
     command.args(["load", "--url", &server.url(), "-d", "60s"]).stderr(Stdio::null());
-    let (began, mut child) = (Instant::now(), command.spawn().unwrap());
+    let (started, mut child) = (Instant::now(), command.spawn().unwrap());
     while server.accepted.load(std::sync::atomic::Ordering::Relaxed) < 10 {
         std::thread::sleep(Duration::from_millis(5));
     }
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1));
-    assert!(began.elapsed() < Duration::from_secs(20));
+    assert!(started.elapsed() < Duration::from_secs(20));
 }

@@ -16,9 +16,9 @@ fn load(kind: Kind, protocol: Option<Protocol>, mix: &str) {
     let flags = "--preload -n 10k -c 30 -P 8 --draw zipf --size 10-5000 --ttl 100s-200s";
     let outcomes = Plan::of(&format!("{flags} --mix {mix}")).measure(&target, &mut |_| {}).unwrap();
     outcomes[0].check().unwrap();
-    assert_eq!(outcomes[0].answered, 10_000);
-    assert_eq!(outcomes[0].figures.missing_percent > 0.0, mix.contains("delete"));
-    assert!(outcomes[0].figures.ns_per_op > 0.0);
+    assert_eq!(outcomes[0].completed, 10_000);
+    assert_eq!(outcomes[0].metrics.miss_percent > 0.0, mix.contains("delete"));
+    assert!(outcomes[0].metrics.ns_per_op > 0.0);
 }
 
 #[test]
@@ -40,9 +40,9 @@ fn redis_passes_over_tls_with_reconnects() {
         return println!("skipped: {} is not installed", kind.program());
     }
     let (certificate, program) = (Certificate::new().unwrap(), kind.program().as_ref());
-    let server = Server::start_encrypted(&certificate, "it", kind, program, &[0], &[]).unwrap();
+    let server = Server::start_with_tls(&certificate, "it", kind, program, &[0], &[]).unwrap();
     let plan = Plan::of("--preload --keys 100 -n 400 -c 4 -P 2 --reconnect-after 10");
     let outcomes = plan.measure(&Target::of(&server), &mut |_| {}).unwrap();
     outcomes[0].check().unwrap();
-    assert_eq!(outcomes[0].answered, 400);
+    assert_eq!(outcomes[0].completed, 400);
 }

@@ -26,7 +26,7 @@ use velodrome_client::{Cache, Ttl, Typed};
 const PRODUCTS: u32 = 1000;
 const VISITORS: u32 = 64;
 /// One in this many visits changes a price.
-const VISITS_A_CHANGE: u32 = 100;
+const VISITS_PER_CHANGE: u32 = 100;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -127,7 +127,7 @@ async fn visit(
             break;
         }
         let id = (visitor * 7919 + number * 31) % PRODUCTS;
-        let request = match number % VISITS_A_CHANGE {
+        let request = match number % VISITS_PER_CHANGE {
             0 => {
                 let body = (500 + number % 900).to_string();
                 let head = "host: shop\r\ncontent-type: application/json";
@@ -191,32 +191,36 @@ pub(crate) async fn run(program: &FilePath, seconds: f64) -> Result<(), Failure>
     let (phase, began) = (Duration::from_secs_f64(seconds / 3.0), Instant::now());
     let visit = |visitor| tokio::spawn(visit(address.clone(), visitor, began + phase * 3));
     let visitors: Vec<_> = (0..VISITORS).map(visit).collect();
-    let mut asked = vec![0];
+    let mut query_counts = vec![0];
     tokio::time::sleep(phase).await;
-    asked.push(queries.load(Ordering::Relaxed));
+    query_counts.push(queries.load(Ordering::Relaxed));
     drop(node);
     tokio::time::sleep(phase).await;
-    asked.push(queries.load(Ordering::Relaxed));
+    query_counts.push(queries.load(Ordering::Relaxed));
     let _node = Node::start(program, port)?;
     let mut visits = Vec::new();
     for visitor in visitors {
         visits.extend(visitor.await??);
     }
-    asked.push(queries.load(Ordering::Relaxed));
+    query_counts.push(queries.load(Ordering::Relaxed));
     service.abort();
 
     println!("cache  visits/s    p50 ms    p99 ms   SQLite/s");
     for (number, name) in ["up", "down", "back"].into_iter().enumerate() {
         let from = began + phase * number as u32;
         let during = visits.iter().filter(|(at, _)| (from..from + phase).contains(at));
-        let mut took: Vec<Duration> = during.map(|(_, took)| *took).collect();
-        took.sort_unstable();
-        let ms = |part: usize| {
-            took.get(took.len() * part / 100).map_or(0.0, |it| it.as_secs_f64() * 1e3)
+        let mut latencies: Vec<Duration> = during.map(|(_, latencies)| *latencies).collect();
+        latencies.sort_unstable();
+        let ms = |percentile: usize| {
+            latencies
+                .get(latencies.len() * percentile / 100)
+                .map_or(0.0, |it| it.as_secs_f64() * 1e3)
         };
-        let a_second = |count: f64| count / phase.as_secs_f64();
-        let (visits, queries) =
-            (a_second(took.len() as f64), a_second((asked[number + 1] - asked[number]) as f64));
+        let per_second = |count: f64| count / phase.as_secs_f64();
+        let (visits, queries) = (
+            per_second(latencies.len() as f64),
+            per_second((query_counts[number + 1] - query_counts[number]) as f64),
+        );
         println!("{name:5} {visits:9.0} {:9.2} {:9.2} {queries:10.0}", ms(50), ms(99));
     }
     println!("{:?}", cache.stats());

@@ -7,10 +7,10 @@ use crate::error::Error;
 /// Several addresses are separated by commas.
 pub(crate) fn parse(addresses: &str) -> Result<Vec<ConnectionInfo>, Error> {
     let infos = split(addresses).into_iter().map(parse_one).collect::<Result<Vec<_>, _>>()?;
-    if infos.is_empty() { Err(wrong("no address given")) } else { Ok(infos) }
+    if infos.is_empty() { Err(invalid("no address given")) } else { Ok(infos) }
 }
 
-fn wrong(why: &str) -> Error {
+fn invalid(why: &str) -> Error {
     let expected = "expected HOST, HOST:PORT, redis://HOST:PORT or \
                     redis://USER:PASSWORD@HOST:PORT (rediss:// for TLS)";
     Error::Setup(format!("invalid cache address: {why}; {expected}").into())
@@ -37,7 +37,7 @@ fn parse_one(address: &str) -> Result<ConnectionInfo, Error> {
     format!("{scheme}{address}").into_connection_info().map_err(|error| {
         // Strip the credentials, because the error may be logged.
         let shown = address.rsplit('@').next().unwrap_or_default();
-        wrong(&format!("`{shown}`: {error}"))
+        invalid(&format!("`{shown}`: {error}"))
     })
 }
 
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn error_shows_the_expected_format_and_hides_the_password() {
-        for wrong in ["http://:secret@a", "redis://:secret@a:port", "", " , "] {
-            let text = parse(wrong).unwrap_err().to_string();
+        for invalid in ["http://:secret@a", "redis://:secret@a:port", "", " , "] {
+            let text = parse(invalid).unwrap_err().to_string();
             assert!(text.contains("redis://HOST:PORT") && !text.contains("secret"), "{text}");
         }
     }

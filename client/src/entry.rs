@@ -57,7 +57,7 @@ impl Entry {
     }
 
     /// The value; a negative entry is an error.
-    pub(crate) fn there<T: DeserializeOwned>(&self) -> Result<T, Error> {
+    pub(crate) fn required<T: DeserializeOwned>(&self) -> Result<T, Error> {
         self.get()?.ok_or_else(missing)
     }
 
@@ -66,9 +66,9 @@ impl Entry {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
-        let known = self.decoded.0.get().map(|known| Arc::clone(known).downcast());
-        if let Some(Ok(known)) = known {
-            return Ok(Some(known));
+        let memoised = self.decoded.0.get().map(|memoised| Arc::clone(memoised).downcast());
+        if let Some(Ok(memoised)) = memoised {
+            return Ok(Some(memoised));
         }
         let value = self.get()?.map(Arc::new);
         if let Some(value) = &value {
@@ -79,7 +79,7 @@ impl Entry {
         Ok(value)
     }
 
-    pub(crate) fn shared_there<T>(&self) -> Result<Arc<T>, Error>
+    pub(crate) fn shared_required<T>(&self) -> Result<Arc<T>, Error>
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
@@ -143,7 +143,7 @@ pub(crate) fn fill_random(bytes: &mut [u8]) {
 }
 
 /// A uniform random number from 0 to 1.
-pub(crate) fn draw() -> f64 {
+pub(crate) fn random_fraction() -> f64 {
     let mut bytes = [0; 4];
     fill_random(&mut bytes);
     f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX)

@@ -25,23 +25,23 @@ impl Flights {
     pub(crate) fn join(
         &self,
         key: &str,
-        patience: Duration,
+        timeout: Duration,
         load: impl Future<Output = Outcome> + Send + 'static,
     ) -> Flight {
         let (sender, receiver) = watch::channel(None);
         let flight = Flight(receiver);
         match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.to_owned()) {
             MapEntry::Occupied(flight) => return flight.get().clone(),
-            MapEntry::Vacant(place) => _ = place.insert(flight.clone()),
+            MapEntry::Vacant(vacant) => _ = vacant.insert(flight.clone()),
         }
         // The lock must be released by now: a runtime that is shutting down drops the task at once,
         // and the guard's `drop` takes the lock.
-        let landing =
-            Landing { flights: self.clone(), key: key.to_owned(), flight: flight.clone() };
+        let guard =
+            FlightGuard { flights: self.clone(), key: key.to_owned(), flight: flight.clone() };
         tokio::spawn(async move {
-            let outcome = tokio::time::timeout(patience, load).await;
-            sender.send_replace(Some(outcome.unwrap_or(Err(Error::Slow(patience)))));
-            drop(landing);
+            let outcome = tokio::time::timeout(timeout, load).await;
+            sender.send_replace(Some(outcome.unwrap_or(Err(Error::Slow(timeout)))));
+            drop(guard);
         });
         flight
     }
@@ -62,13 +62,13 @@ impl Flight {
 }
 
 /// Removes the flight from the map when its load ends, even by panic.
-struct Landing {
+struct FlightGuard {
     flights: Flights,
     key: String,
     flight: Flight,
 }
 
-impl Drop for Landing {
+impl Drop for FlightGuard {
     fn drop(&mut self) {
         let mut flights = self.flights.0.lock().unwrap_or_else(PoisonError::into_inner);
         // After `close`, the key may belong to a newer flight.

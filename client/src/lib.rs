@@ -1,7 +1,6 @@
 #![doc = include_str!("../README.md")]
 
 mod address;
-mod behind;
 mod builder;
 mod compat;
 mod entry;
@@ -17,6 +16,7 @@ mod pool;
 mod stats;
 mod ttl;
 mod typed;
+mod write_behind;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,7 +28,6 @@ use serde::de::DeserializeOwned;
 use tokio::task::{JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use behind::WriteBehind;
 pub use builder::Builder;
 #[allow(deprecated)]
 pub use compat::*;
@@ -40,19 +39,20 @@ pub use redis;
 pub use stats::Stats;
 pub use ttl::Ttl;
 pub use typed::Typed;
+pub use write_behind::WriteBehind;
 
 use builder::Settings;
-use entry::{Entry, draw, is_lease, new_lease, wall_ms};
+use entry::{Entry, is_lease, new_lease, random_fraction, wall_ms};
 use flight::{Flights, Outcome};
 use memory::Memory;
-use near::Near;
+use near::NearCache;
 #[cfg(not(feature = "encryption"))]
 use no_keys as keys;
 use pool::Pool;
-use ttl::LIFE_MAX;
+use ttl::TTL_MAX;
 
 /// Backoff range for polling while another process loads a value.
-const LOOK_AGAIN_MS: std::ops::RangeInclusive<u64> = 5..=100;
+const POLL_BACKOFF_MS: std::ops::RangeInclusive<u64> = 5..=100;
 
 /// A cache client. Clones share their connections.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ pub struct Cache(Arc<Inner>);
 
 struct Inner {
     store: Store,
-    near: Option<(Arc<Near>, Pool)>,
+    near: Option<(Arc<NearCache>, Pool)>,
     flights: Flights,
     stats: Mutex<Stats>,
     settings: Settings,
@@ -106,13 +106,13 @@ impl Cache {
     fn open(address: &str, settings: Settings) -> Result<Self, Error> {
         let pool = Pool::new(address, &settings)?;
         let near = (settings.near_bytes > 0).then(|| {
-            let near = Arc::new(Near::new(settings.near_bytes));
+            let near = Arc::new(NearCache::new(settings.near_bytes));
             (Arc::clone(&near), pool.for_near(near))
         });
         Ok(Self::with(Store::Pool(pool), near, settings))
     }
 
-    fn with(store: Store, near: Option<(Arc<Near>, Pool)>, settings: Settings) -> Self {
+    fn with(store: Store, near: Option<(Arc<NearCache>, Pool)>, settings: Settings) -> Self {
         let (flights, stats) = (Flights::default(), Mutex::default());
         Self(Arc::new(Inner { store, near, flights, stats, settings }))
     }
@@ -130,8 +130,8 @@ impl Cache {
         *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn count(&self, change: impl FnOnce(&mut Stats)) {
-        change(&mut self.0.stats.lock().unwrap_or_else(PoisonError::into_inner));
+    fn count(&self, mutate: impl FnOnce(&mut Stats)) {
+        mutate(&mut self.0.stats.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// A connection of redis-rs, for everything else: lists, sets, sorted sets, scripts and so on.
@@ -171,7 +171,7 @@ impl Cache {
 
     async fn write(&self, key: &str, mut entry: Entry, ttl: Ttl) -> Result<(), Error> {
         match self.set_command(key, &mut entry, ttl) {
-            Some(set) => self.change(key, &set).await.map(drop),
+            Some(set) => self.mutate(key, &set).await.map(drop),
             None => self.remove(key).await,
         }
     }
@@ -179,7 +179,7 @@ impl Cache {
     /// Removes a value. Call this after each change to the source; it also prevents an in-flight
     /// load from caching the old value.
     pub async fn remove(&self, key: &str) -> Result<(), Error> {
-        self.change(key, cmd("DEL").arg(key)).await.map(drop)
+        self.mutate(key, cmd("DEL").arg(key)).await.map(drop)
     }
 
     /// Reads several values at once, in the order of their keys.
@@ -234,7 +234,7 @@ impl Cache {
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let load = move || async move { load().await.map(Some) };
-        self.fetch(key, ttl.into(), load, Entry::there).await
+        self.fetch(key, ttl.into(), load, Entry::required).await
     }
 
     /// Like [`Cache::get_with`], for values that may not exist in the source. [`Ttl::missing`] sets
@@ -272,13 +272,15 @@ impl Cache {
         if let Ok(Some(entry)) = self.read(key).await
             && let Ok(value) = view(&entry)
         {
-            if entry.value.is_some() && ttl.is_due(entry.remaining(wall_ms()), draw) {
+            if entry.value.is_some()
+                && ttl.should_refresh(entry.remaining(wall_ms()), random_fraction)
+            {
                 flights.join(key, limit, self.clone().refresh(key.to_owned(), ttl, entry, load));
             }
             return Ok(value);
         }
-        let is_useful = move |entry: &Entry| view(entry).is_ok();
-        let load = self.clone().load(key.to_owned(), ttl, load, is_useful);
+        let is_decodable = move |entry: &Entry| view(entry).is_ok();
+        let load = self.clone().load(key.to_owned(), ttl, load, is_decodable);
         view(&*flights.join(key, limit, load).outcome().await?)
     }
 
@@ -304,15 +306,15 @@ impl Cache {
         let written = tokio::spawn(async move {
             let lease = new_lease();
             let load_timeout_ms = cache.load_timeout_ms();
-            let take = cmd("SET").arg(&key).arg(&lease).arg("PX").arg(load_timeout_ms).clone();
-            let _ = cache.change(&key, &take).await;
+            let acquire = cmd("SET").arg(&key).arg(&lease).arg("PX").arg(load_timeout_ms).clone();
+            let _ = cache.mutate(&key, &acquire).await;
             let saved = save.await.map_err(Error::source);
             if saved.is_err() || !cache.replace(&key, &lease, entry, ttl).await.1 {
                 let _ = cache.remove(&key).await;
             }
             saved
         });
-        written.await.unwrap_or_else(behind::panicked)
+        written.await.unwrap_or_else(write_behind::panicked)
     }
 
     /// Write-behind: returns a queue whose writes are cached immediately and saved to the source in
@@ -336,7 +338,7 @@ impl Cache {
         key: String,
         ttl: Ttl,
         load: impl FnOnce() -> F,
-        is_useful: impl Fn(&Entry) -> bool,
+        is_decodable: impl Fn(&Entry) -> bool,
     ) -> Outcome
     where
         T: Serialize,
@@ -344,7 +346,7 @@ impl Cache {
         F: Future<Output = Result<Option<T>, E>>,
     {
         let lease = new_lease();
-        let take = cmd("SET")
+        let acquire = cmd("SET")
             .arg(&key)
             .arg(&lease)
             .arg("NX")
@@ -352,10 +354,10 @@ impl Cache {
             .arg("PX")
             .arg(self.load_timeout_ms())
             .clone();
-        let mut pause_ms = *LOOK_AGAIN_MS.start();
+        let mut backoff_ms = *POLL_BACKOFF_MS.start();
         let start = Instant::now();
         let replaced = loop {
-            match self.0.store.run(&take).await {
+            match self.0.store.run(&acquire).await {
                 Ok(Value::Nil) => break Some(lease),
                 // The command was retried after its first reply was lost.
                 Ok(Value::BulkString(found)) if found == lease => break Some(lease),
@@ -364,11 +366,11 @@ impl Cache {
                         // Its owner may have died.
                         break Some(found);
                     }
-                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-                    pause_ms = (pause_ms * 2).min(*LOOK_AGAIN_MS.end());
+                    tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
+                    backoff_ms = (backoff_ms * 2).min(*POLL_BACKOFF_MS.end());
                 }
                 Ok(Value::BulkString(found)) => match self.decode(&key, &found) {
-                    Some(entry) if is_useful(&entry) => return Ok(Arc::new(entry)),
+                    Some(entry) if is_decodable(&entry) => return Ok(Arc::new(entry)),
                     _ => break Some(found),
                 },
                 _ => break None,
@@ -401,14 +403,14 @@ impl Cache {
         F: Future<Output = Result<Option<T>, E>>,
     {
         let (lock, token) = (format!("{key}:refresh"), new_lease());
-        let take = cmd("SET")
+        let acquire = cmd("SET")
             .arg(&lock)
             .arg(&token)
             .arg("NX")
             .arg("PX")
             .arg(self.load_timeout_ms())
             .clone();
-        if !matches!(self.0.store.run(&take).await, Ok(Value::Okay)) {
+        if !matches!(self.0.store.run(&acquire).await, Ok(Value::Okay)) {
             return Ok(old);
         }
         let entry = match self.0.store.run(cmd("GET").arg(&key)).await {
@@ -441,7 +443,7 @@ impl Cache {
             tokio::task::coop::consume_budget().await;
             return Ok(Some(entry));
         }
-        let found = self.ask(key).await;
+        let found = self.read_remote(key).await;
         self.count(|stats| match &found {
             Ok(Some(_)) => stats.hits += 1,
             Ok(None) => stats.misses += 1,
@@ -450,18 +452,18 @@ impl Cache {
         found
     }
 
-    async fn ask(&self, key: &str) -> Result<Option<Arc<Entry>>, Error> {
+    async fn read_remote(&self, key: &str) -> Result<Option<Arc<Entry>>, Error> {
         let get = cmd("GET").arg(key).clone();
         let entry = |found| match found {
             Value::BulkString(found) => self.decode(key, &found).map(Arc::new),
             _ => None,
         };
         if let Some((near, pool)) = &self.0.near {
-            let mark = near.ask(key);
+            let token = near.begin_read(key);
             if let Ok(found) = pool.run(&get).await {
                 let entry = entry(found);
                 if let Some(entry) = &entry {
-                    near.keep(key, mark, entry, Instant::now());
+                    near.finish_read(key, token, entry, Instant::now());
                 }
                 return Ok(entry);
             }
@@ -481,34 +483,34 @@ impl Cache {
         ttl: Ttl,
     ) -> (Arc<Entry>, bool) {
         let result = match self.set_command(key, &mut entry, ttl) {
-            Some(mut set) => self.change(key, set.arg("IFDEQ").arg(digest(old))).await,
+            Some(mut set) => self.mutate(key, set.arg("IFDEQ").arg(digest(old))).await,
             None => self.remove_if(key, old).await,
         };
         (Arc::new(entry), matches!(result, Ok(Value::Okay | Value::Int(1))))
     }
 
     async fn remove_if(&self, key: &str, old: &[u8]) -> Result<Value, Error> {
-        self.change(key, cmd("DELEX").arg(key).arg("IFDEQ").arg(digest(old))).await
+        self.mutate(key, cmd("DELEX").arg(key).arg("IFDEQ").arg(digest(old))).await
     }
 
     /// Runs a command that modifies a key, and invalidates local state. Later reads must not return
     /// the old value, even if the reply is lost.
-    async fn change(&self, key: &str, command: &Cmd) -> Result<Value, Error> {
+    async fn mutate(&self, key: &str, command: &Cmd) -> Result<Value, Error> {
         let result = self.0.store.run(command).await;
         self.0.flights.close(key);
         if let Some((near, _)) = &self.0.near {
-            near.forget(key);
+            near.invalidate(key);
         }
         result
     }
 
     /// The `SET` command for an entry, or `None` if its TTL is zero.
     fn set_command(&self, key: &str, entry: &mut Entry, ttl: Ttl) -> Option<Cmd> {
-        let (fresh, stale) = ttl.life(entry.value.is_none(), draw());
+        let (fresh, stale) = ttl.durations(entry.value.is_none(), random_fraction());
         entry.fresh_until_ms = wall_ms() + fresh.as_millis() as u64;
-        let kept_ms = (fresh + stale).as_micros().div_ceil(1000) as u64;
+        let ttl_ms = (fresh + stale).as_micros().div_ceil(1000) as u64;
         let bytes = entry.encode(key, self.0.settings.keys.as_ref());
-        (kept_ms > 0).then(|| cmd("SET").arg(key).arg(bytes).arg("PX").arg(kept_ms).clone())
+        (ttl_ms > 0).then(|| cmd("SET").arg(key).arg(bytes).arg("PX").arg(ttl_ms).clone())
     }
 
     fn decode(&self, key: &str, bytes: &[u8]) -> Option<Entry> {
@@ -516,7 +518,7 @@ impl Cache {
     }
 
     fn load_timeout_ms(&self) -> u64 {
-        self.0.settings.load_timeout.min(LIFE_MAX).as_millis().max(1) as u64
+        self.0.settings.load_timeout.min(TTL_MAX).as_millis().max(1) as u64
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) struct Memory(Mutex<HashMap<Vec<u8>, Item>>);
 
 struct Item {
     value: Vec<u8>,
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
 impl Memory {
@@ -33,31 +33,31 @@ impl Memory {
         let at = |option: &str| options.iter().position(|word| *word == option.as_bytes());
         let text = |at: usize| str::from_utf8(options[at + 1]).expect("text");
         let mut items = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let until = items.get(key).and_then(|item| item.until);
-        if until.is_some_and(|until| until <= Instant::now()) {
+        let expires_at = items.get(key).and_then(|item| item.expires_at);
+        if expires_at.is_some_and(|expires_at| expires_at <= Instant::now()) {
             items.remove(key);
         }
         let old = items.get(key).map(|item| item.value.clone());
-        let is_wanted = at("IFDEQ")
+        let condition_holds = at("IFDEQ")
             .is_none_or(|at| old.as_deref().is_some_and(|old| digest(old) == text(at)))
             && !(at("NX").is_some() && old.is_some());
         let returned = |old: Option<Vec<u8>>| old.map_or(Value::Nil, Value::BulkString);
         match name {
             b"GET" => returned(old),
             b"SET" => {
-                if is_wanted {
-                    let life = at("PX").map(|at| text(at).parse().expect("milliseconds"));
-                    let until =
-                        life.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
-                    items.insert(key.to_vec(), Item { value: words[2].to_vec(), until });
+                if condition_holds {
+                    let ttl_ms = at("PX").map(|at| text(at).parse().expect("milliseconds"));
+                    let expires_at =
+                        ttl_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
+                    items.insert(key.to_vec(), Item { value: words[2].to_vec(), expires_at });
                 }
                 match at("GET") {
                     Some(_) => returned(old),
-                    None if is_wanted => Value::Okay,
+                    None if condition_holds => Value::Okay,
                     None => Value::Nil,
                 }
             }
-            _ => Value::Int(i64::from(is_wanted && items.remove(key).is_some())),
+            _ => Value::Int(i64::from(condition_holds && items.remove(key).is_some())),
         }
     }
 }

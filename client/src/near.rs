@@ -21,27 +21,27 @@ const OVERHEAD_BYTES: usize = 200;
 
 /// The near cache. That of redis-rs 1.8 is not used: if a value and its invalidation arrive
 /// together, it keeps the stale value until it expires.
-pub(crate) struct Near {
+pub(crate) struct NearCache {
     entries: Mutex<Entries>,
 }
 
 struct Entries {
-    by_key: LruCache<String, Slot>,
+    by_key: LruCache<String, EntryState>,
     bytes: usize,
     bytes_max: usize,
     reads: u64,
 }
 
-enum Slot {
+enum EntryState {
     /// A read is in flight; contains the token of the latest reader.
-    Asked(u64),
-    Kept {
+    Pending(u64),
+    Cached {
         entry: Arc<Entry>,
-        until: Instant,
+        expires_at: Instant,
     },
 }
 
-impl Near {
+impl NearCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let entries = Entries { by_key: LruCache::unbounded(), bytes: 0, bytes_max, reads: 0 };
         Self { entries: Mutex::new(entries) }
@@ -49,29 +49,34 @@ impl Near {
 
     pub(crate) fn get(&self, key: &str, now: Instant) -> Option<Arc<Entry>> {
         match self.lock().by_key.get(key)? {
-            Slot::Kept { entry, until } if now < *until => Some(Arc::clone(entry)),
+            EntryState::Cached { entry, expires_at } if now < *expires_at => {
+                Some(Arc::clone(entry))
+            }
             _ => None,
         }
     }
 
     /// Inserts a token for a read that is about to be sent.
-    pub(crate) fn ask(&self, key: &str) -> u64 {
+    pub(crate) fn begin_read(&self, key: &str) -> u64 {
         let mut entries = self.lock();
         entries.reads += 1;
-        let mark = entries.reads;
-        entries.put(key, Slot::Asked(mark));
-        mark
+        let token = entries.reads;
+        entries.put(key, EntryState::Pending(token));
+        token
     }
 
     /// Stores the result of a read, unless the key was invalidated since `begin_read`.
-    pub(crate) fn keep(&self, key: &str, mark: u64, entry: &Arc<Entry>, now: Instant) {
+    pub(crate) fn finish_read(&self, key: &str, token: u64, entry: &Arc<Entry>, now: Instant) {
         let mut entries = self.lock();
-        if matches!(entries.by_key.peek(key), Some(Slot::Asked(last)) if *last == mark) {
-            entries.put(key, Slot::Kept { entry: Arc::clone(entry), until: now + AGE_MAX });
+        if matches!(entries.by_key.peek(key), Some(EntryState::Pending(last)) if *last == token) {
+            entries.put(
+                key,
+                EntryState::Cached { entry: Arc::clone(entry), expires_at: now + AGE_MAX },
+            );
         }
     }
 
-    pub(crate) fn forget(&self, key: &str) {
+    pub(crate) fn invalidate(&self, key: &str) {
         self.lock().remove(key);
     }
 
@@ -82,7 +87,7 @@ impl Near {
     }
 
     /// Handles a push message from the tracking connection, through which all entries were read.
-    pub(crate) fn hear(&self, push: &PushInfo) {
+    pub(crate) fn handle_push(&self, push: &PushInfo) {
         match (&push.kind, &push.data[..]) {
             (PushKind::Invalidate, [Value::Array(keys)]) => {
                 let mut entries = self.lock();
@@ -106,29 +111,29 @@ impl Near {
 }
 
 impl Entries {
-    fn put(&mut self, key: &str, slot: Slot) {
-        self.bytes += cost(key, &slot);
-        if let Some((key, old)) = self.by_key.push(key.to_owned(), slot) {
+    fn put(&mut self, key: &str, state: EntryState) {
+        self.bytes += cost(key, &state);
+        if let Some((key, old)) = self.by_key.push(key.to_owned(), state) {
             self.bytes -= cost(&key, &old);
         }
         while self.bytes > self.bytes_max
-            && let Some((key, slot)) = self.by_key.pop_lru()
+            && let Some((key, state)) = self.by_key.pop_lru()
         {
-            self.bytes -= cost(&key, &slot);
+            self.bytes -= cost(&key, &state);
         }
     }
 
     fn remove(&mut self, key: &str) {
-        if let Some(slot) = self.by_key.pop(key) {
-            self.bytes -= cost(key, &slot);
+        if let Some(state) = self.by_key.pop(key) {
+            self.bytes -= cost(key, &state);
         }
     }
 }
 
-fn cost(key: &str, slot: &Slot) -> usize {
-    let value = match slot {
-        Slot::Kept { entry, .. } => entry.value.as_ref().map_or(0, Vec::len),
-        Slot::Asked(_) => 0,
+fn cost(key: &str, state: &EntryState) -> usize {
+    let value = match state {
+        EntryState::Cached { entry, .. } => entry.value.as_ref().map_or(0, Vec::len),
+        EntryState::Pending(_) => 0,
     };
     OVERHEAD_BYTES + key.len() + value
 }
@@ -146,29 +151,29 @@ mod tests {
         })
     }
 
-    fn changed(keys: &[&str]) -> PushInfo {
+    fn invalidation(keys: &[&str]) -> PushInfo {
         let keys = keys.iter().map(|key| Value::BulkString(key.as_bytes().to_vec())).collect();
         PushInfo { kind: PushKind::Invalidate, data: vec![Value::Array(keys)] }
     }
 
     #[test]
     fn a_value_invalidated_during_its_read_is_not_stored() {
-        let near = Near::new(10_000);
+        let near = NearCache::new(10_000);
         let now = Instant::now();
         let read = |key: &str, meanwhile: &dyn Fn()| {
-            let mark = near.ask(key);
+            let token = near.begin_read(key);
             meanwhile();
-            near.keep(key, mark, &entry(1), now);
+            near.finish_read(key, token, &entry(1), now);
             near.get(key, now).is_some()
         };
         assert!(read("a", &|| {}));
-        assert!(!read("a", &|| near.hear(&changed(&["b", "a"]))));
-        assert!(read("a", &|| near.hear(&changed(&["b"]))));
-        assert!(!read("a", &|| near.forget("a")));
+        assert!(!read("a", &|| near.handle_push(&invalidation(&["b", "a"]))));
+        assert!(read("a", &|| near.handle_push(&invalidation(&["b"]))));
+        assert!(!read("a", &|| near.invalidate("a")));
         let flushed = PushInfo { kind: PushKind::Invalidate, data: vec![Value::Nil] };
-        assert!(!read("a", &|| near.hear(&flushed)));
+        assert!(!read("a", &|| near.handle_push(&flushed)));
         let lost = PushInfo { kind: PushKind::Disconnection, data: Vec::new() };
-        assert!(!read("a", &|| near.hear(&lost)));
+        assert!(!read("a", &|| near.handle_push(&lost)));
         // With concurrent readers, the latest one stores its value.
         assert!(read("a", &|| assert!(read("a", &|| {}))));
         assert!(near.get("a", now + AGE_MAX).is_none(), "entries expire after AGE_MAX");
@@ -176,19 +181,19 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let near = Near::new(10_000);
+        let near = NearCache::new(10_000);
         let now = Instant::now();
         for i in 0..1000 {
             let key = format!("{}", i % 100);
-            let mark = near.ask(&key);
-            near.keep(&key, mark, &entry(i), now);
+            let token = near.begin_read(&key);
+            near.finish_read(&key, token, &entry(i), now);
             let entries = near.lock();
-            let sum: usize = entries.by_key.iter().map(|(key, slot)| cost(key, slot)).sum();
+            let sum: usize = entries.by_key.iter().map(|(key, state)| cost(key, state)).sum();
             assert_eq!(entries.bytes, sum);
             assert!(sum <= 10_000);
         }
         assert!(near.get("99", now).is_some());
-        near.forget("99");
+        near.invalidate("99");
         near.clear();
         assert_eq!(near.lock().bytes, 0);
     }

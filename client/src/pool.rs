@@ -19,12 +19,12 @@ use redis::{
 use crate::address;
 use crate::builder::Settings;
 use crate::error::Error;
-use crate::near::Near;
+use crate::near::NearCache;
 
 /// Consecutive failures that open the circuit breaker.
 const FAILURES_MAX: u32 = 3;
 /// How long the circuit breaker stays open before it lets one probe through.
-const REST: Duration = Duration::from_secs(1);
+const BREAKER_OPEN_DURATION: Duration = Duration::from_secs(1);
 /// Retry interval of the cluster client while no node serves a slot.
 const CLUSTER_WAIT_MS: u64 = 50;
 
@@ -32,8 +32,8 @@ pub(crate) struct Pool {
     /// The nodes from the configured addresses.
     seeds: Vec<Client>,
     /// The nodes discovered through `CLUSTER SLOTS`.
-    learned: Arc<Mutex<Vec<Client>>>,
-    places: Vec<Place>,
+    discovered: Arc<Mutex<Vec<Client>>>,
+    connections: Vec<PooledConnection>,
     /// Counts commands, to use the connections round-robin.
     commands: AtomicUsize,
     /// Counts connection attempts, to try the nodes round-robin.
@@ -41,21 +41,21 @@ pub(crate) struct Pool {
     timeout: Duration,
     #[cfg(feature = "tls")]
     certificates: Option<redis::TlsCertificates>,
-    breaker: Mutex<Breaker>,
+    breaker: Mutex<CircuitBreaker>,
     /// Caches what is read through this pool, and must receive its invalidations.
-    near: Option<Arc<Near>>,
+    near: Option<Arc<NearCache>>,
 }
 
 /// A connection that is opened on demand.
 #[derive(Default)]
-struct Place {
-    link: Mutex<Option<Arc<Link>>>,
+struct PooledConnection {
+    transport: Mutex<Option<Arc<Transport>>>,
     /// Held while connecting, so that only one caller connects.
     connecting: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
-enum Link {
+enum Transport {
     /// A connection to one node, which serves all keys.
     Node(MultiplexedConnection),
     /// Connections to all nodes, routed by the slot table.
@@ -82,8 +82,10 @@ impl Pool {
         };
         Ok(Self {
             seeds: infos.into_iter().map(client).collect::<RedisResult<_>>()?,
-            learned: Arc::default(),
-            places: (0..settings.connections.max(1)).map(|_| Place::default()).collect(),
+            discovered: Arc::default(),
+            connections: (0..settings.connections.max(1))
+                .map(|_| PooledConnection::default())
+                .collect(),
             commands: AtomicUsize::new(0),
             connects: AtomicUsize::new(0),
             timeout: settings.timeout,
@@ -95,11 +97,11 @@ impl Pool {
     }
 
     /// A single-connection pool to the same cache, for the near cache's tracked reads.
-    pub(crate) fn for_near(&self, near: Arc<Near>) -> Self {
+    pub(crate) fn for_near(&self, near: Arc<NearCache>) -> Self {
         Self {
             seeds: self.seeds.clone(),
-            learned: Arc::clone(&self.learned),
-            places: vec![Place::default()],
+            discovered: Arc::clone(&self.discovered),
+            connections: vec![PooledConnection::default()],
             commands: AtomicUsize::new(0),
             connects: AtomicUsize::new(0),
             timeout: self.timeout,
@@ -113,82 +115,89 @@ impl Pool {
     /// Runs an idempotent command.
     pub(crate) async fn run(&self, command: &Cmd) -> Result<Value, Error> {
         let breaker = || self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
-        if !breaker().lets_pass(Instant::now()) {
+        if !breaker().allows(Instant::now()) {
             return Err(Error::Resting);
         }
-        let place = &self.places[self.commands.fetch_add(1, Ordering::Relaxed) % self.places.len()];
-        let sent = tokio::time::timeout(self.timeout, self.send(place, command)).await;
+        let pooled = &self.connections
+            [self.commands.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
+        let sent = tokio::time::timeout(self.timeout, self.send(pooled, command)).await;
         let result = match sent {
             Ok(result) => result.map_err(Error::Cache),
             Err(_) => Err(Error::Timeout(self.timeout)),
         };
-        let has_answered = match &result {
+        let has_reply = match &result {
             Ok(_) => true,
-            Err(Error::Cache(error)) => is_answer(error),
+            Err(Error::Cache(error)) => is_error_reply(error),
             Err(_) => false,
         };
-        if breaker().note(has_answered, Instant::now()) {
+        if breaker().record(has_reply, Instant::now()) {
             if let Err(error) = &result {
                 tracing::warn!(%error, "the cache is not responding; circuit breaker opened");
             }
             // The connections may be half-open.
-            self.places.iter().for_each(|place| self.disconnect(place, None));
+            self.connections.iter().for_each(|pooled| self.disconnect(pooled, None));
         }
         result
     }
 
     /// A connection for arbitrary commands, shared with this client's own requests.
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
-        let link = tokio::time::timeout(self.timeout, self.link(&self.places[0])).await;
-        let link = link.map_err(|_| Error::Timeout(self.timeout))??;
-        Ok(Connection(Link::clone(&link)))
+        let transport =
+            tokio::time::timeout(self.timeout, self.transport(&self.connections[0])).await;
+        let transport = transport.map_err(|_| Error::Timeout(self.timeout))??;
+        Ok(Connection(Transport::clone(&transport)))
     }
 
-    async fn send(&self, place: &Place, command: &Cmd) -> RedisResult<Value> {
-        let link = self.link(place).await?;
-        match (&*link, link.send(command).await) {
+    async fn send(&self, pooled: &PooledConnection, command: &Cmd) -> RedisResult<Value> {
+        let transport = self.transport(pooled).await?;
+        match (&*transport, transport.send(command).await) {
             // Cluster connections reconnect by themselves. A standalone node may have joined a
             // cluster and now redirect.
-            (Link::Node(_), Err(error)) if !is_answer(&error) || error.is_cluster_error() => {
-                self.disconnect(place, Some(&link));
-                self.link(place).await?.send(command).await
+            (Transport::Node(_), Err(error))
+                if !is_error_reply(&error) || error.is_cluster_error() =>
+            {
+                self.disconnect(pooled, Some(&transport));
+                self.transport(pooled).await?.send(command).await
             }
             (_, result) => result,
         }
     }
 
-    async fn link(&self, place: &Place) -> RedisResult<Arc<Link>> {
-        let known = || place.link.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(link) = known() {
-            return Ok(link);
+    async fn transport(&self, pooled: &PooledConnection) -> RedisResult<Arc<Transport>> {
+        let existing = || pooled.transport.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(transport) = existing() {
+            return Ok(transport);
         }
-        let _connecting = place.connecting.lock().await;
-        if let Some(link) = known() {
-            return Ok(link);
+        let _connecting = pooled.connecting.lock().await;
+        if let Some(transport) = existing() {
+            return Ok(transport);
         }
-        let link = Arc::new(self.connect().await?);
-        *place.link.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&link));
-        Ok(link)
+        let transport = Arc::new(self.connect().await?);
+        *pooled.transport.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Arc::clone(&transport));
+        Ok(transport)
     }
 
     /// Drops the connection, unless it has been replaced already.
-    fn disconnect(&self, place: &Place, broken: Option<&Arc<Link>>) {
-        let mut link = place.link.lock().unwrap_or_else(PoisonError::into_inner);
-        if broken.is_none_or(|it| link.as_ref().is_some_and(|link| Arc::ptr_eq(link, it))) {
-            *link = None;
+    fn disconnect(&self, pooled: &PooledConnection, broken: Option<&Arc<Transport>>) {
+        let mut transport = pooled.transport.lock().unwrap_or_else(PoisonError::into_inner);
+        if broken
+            .is_none_or(|it| transport.as_ref().is_some_and(|transport| Arc::ptr_eq(transport, it)))
+        {
+            *transport = None;
         }
-        drop(link);
+        drop(transport);
         // Invalidations no longer arrive, so drop everything. Later reads use a new connection.
         if let Some(near) = &self.near {
             near.clear();
         }
     }
 
-    async fn connect(&self) -> RedisResult<Link> {
+    async fn connect(&self) -> RedisResult<Transport> {
         let mut nodes = self.seeds.clone();
         if self.near.is_none() {
-            let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
-            nodes.extend(learned.iter().cloned());
+            let discovered = self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
+            nodes.extend(discovered.iter().cloned());
         }
         // Start with a different node each time, because a dead one can use up the whole timeout.
         let first = self.connects.fetch_add(1, Ordering::Relaxed) % nodes.len();
@@ -203,14 +212,14 @@ impl Pool {
         result
     }
 
-    async fn connect_to(&self, client: &Client) -> RedisResult<Link> {
+    async fn connect_to(&self, client: &Client) -> RedisResult<Transport> {
         // `run` applies one timeout to the whole request.
         let mut config =
             AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
         if let Some(near) = &self.near {
             let near = Arc::clone(near);
             config = config.set_push_sender(move |push: PushInfo| {
-                near.hear(&push);
+                near.handle_push(&push);
                 Ok::<_, ()>(())
             });
         }
@@ -218,17 +227,18 @@ impl Pool {
         let slots = cmd("CLUSTER").arg("SLOTS").query_async(&mut node).await;
         let info = client.get_connection_info();
         let addresses = slots.map_or(BTreeSet::new(), |slots| addresses(&slots));
-        let infos: Vec<_> = addresses.into_iter().map(|address| at(info, address)).collect();
-        let learned = infos.iter().cloned().map(Client::open).collect::<RedisResult<_>>()?;
-        *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = learned;
+        let infos: Vec<_> =
+            addresses.into_iter().map(|address| with_address(info, address)).collect();
+        let discovered = infos.iter().cloned().map(Client::open).collect::<RedisResult<_>>()?;
+        *self.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
         if self.near.is_some() {
             // Any node serves all keys on the configured port and sends invalidations for all of
             // them.
             cmd("CLIENT").arg("TRACKING").arg("ON").exec_async(&mut node).await?;
-            return Ok(Link::Node(node));
+            return Ok(Transport::Node(node));
         }
         if infos.len() < 2 {
-            return Ok(Link::Node(node));
+            return Ok(Transport::Node(node));
         }
         let cluster = ClusterClientBuilder::new(infos)
             .connection_timeout(self.timeout)
@@ -243,11 +253,11 @@ impl Pool {
             Some(certificates) => cluster.certs(certificates.clone()),
             None => cluster,
         };
-        Ok(Link::Cluster(cluster.build()?.get_async_connection().await?))
+        Ok(Transport::Cluster(cluster.build()?.get_async_connection().await?))
     }
 }
 
-impl Link {
+impl Transport {
     async fn send(&self, command: &Cmd) -> RedisResult<Value> {
         match self {
             Self::Node(node) => command.query_async(&mut node.clone()).await,
@@ -258,13 +268,13 @@ impl Link {
 
 /// A connection of redis-rs, for what [`Cache`](crate::Cache) does not do: lists, sets, scripts and so on.
 #[derive(Clone)]
-pub struct Connection(Link);
+pub struct Connection(Transport);
 
 impl ConnectionLike for Connection {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
         match &mut self.0 {
-            Link::Node(node) => node.req_packed_command(command),
-            Link::Cluster(cluster) => cluster.req_packed_command(command),
+            Transport::Node(node) => node.req_packed_command(command),
+            Transport::Cluster(cluster) => cluster.req_packed_command(command),
         }
     }
 
@@ -275,15 +285,15 @@ impl ConnectionLike for Connection {
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
         match &mut self.0 {
-            Link::Node(node) => node.req_packed_commands(pipeline, offset, count),
-            Link::Cluster(cluster) => cluster.req_packed_commands(pipeline, offset, count),
+            Transport::Node(node) => node.req_packed_commands(pipeline, offset, count),
+            Transport::Cluster(cluster) => cluster.req_packed_commands(pipeline, offset, count),
         }
     }
 
     fn get_db(&self) -> i64 {
         match &self.0 {
-            Link::Node(node) => node.get_db(),
-            Link::Cluster(cluster) => cluster.get_db(),
+            Transport::Node(node) => node.get_db(),
+            Transport::Cluster(cluster) => cluster.get_db(),
         }
     }
 }
@@ -311,7 +321,7 @@ fn choose_provider() -> Result<(), Error> {
 }
 
 /// Whether the error is an error reply from the server, as opposed to a connection failure.
-fn is_answer(error: &RedisError) -> bool {
+fn is_error_reply(error: &RedisError) -> bool {
     matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension)
 }
 
@@ -333,7 +343,7 @@ fn addresses(slots: &Value) -> BTreeSet<(String, u16)> {
 }
 
 /// The same connection settings with another node's address.
-fn at(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
+fn with_address(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
     let addr = match info.addr().clone() {
         ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
             ConnectionAddr::TcpTls { host, port, insecure, tls_params }
@@ -345,33 +355,33 @@ fn at(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
 
 /// A circuit breaker, so that an unavailable cache does not add a timeout to every call.
 #[derive(Default)]
-struct Breaker {
+struct CircuitBreaker {
     /// Consecutive commands without a reply.
     failures: u32,
     retry_at: Option<Instant>,
 }
 
-impl Breaker {
-    fn lets_pass(&mut self, now: Instant) -> bool {
-        if self.retry_at.is_some_and(|at| now < at) {
+impl CircuitBreaker {
+    fn allows(&mut self, now: Instant) -> bool {
+        if self.retry_at.is_some_and(|retry_at| now < retry_at) {
             return false;
         }
         if self.failures >= FAILURES_MAX {
             // Half-open: this command is the probe, and the others keep failing fast.
-            self.retry_at = Some(now + REST);
+            self.retry_at = Some(now + BREAKER_OPEN_DURATION);
         }
         true
     }
 
     /// Records a command's outcome. Returns whether this opened the breaker.
-    fn note(&mut self, has_answered: bool, now: Instant) -> bool {
-        if has_answered {
+    fn record(&mut self, has_reply: bool, now: Instant) -> bool {
+        if has_reply {
             *self = Self::default();
             return false;
         }
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
-            self.retry_at = Some(now + REST);
+            self.retry_at = Some(now + BREAKER_OPEN_DURATION);
         }
         self.failures == FAILURES_MAX
     }
@@ -383,17 +393,17 @@ mod tests {
 
     #[test]
     fn breaker_opens_after_consecutive_failures_and_closes_on_success() {
-        let mut breaker = Breaker::default();
+        let mut breaker = CircuitBreaker::default();
         let start = Instant::now();
-        assert!(!breaker.note(false, start) && !breaker.note(false, start));
-        assert!(breaker.lets_pass(start));
-        assert!(breaker.note(false, start), "opens");
-        assert!(!breaker.lets_pass(start));
-        assert!(breaker.lets_pass(start + REST), "one probe passes");
-        assert!(!breaker.lets_pass(start + REST), "but only one");
-        assert!(!breaker.note(false, start + REST), "already open");
-        assert!(!breaker.lets_pass(start + REST));
-        breaker.note(true, start + REST);
-        assert!(breaker.lets_pass(start + REST), "the cache is back");
+        assert!(!breaker.record(false, start) && !breaker.record(false, start));
+        assert!(breaker.allows(start));
+        assert!(breaker.record(false, start), "opens");
+        assert!(!breaker.allows(start));
+        assert!(breaker.allows(start + BREAKER_OPEN_DURATION), "one probe passes");
+        assert!(!breaker.allows(start + BREAKER_OPEN_DURATION), "but only one");
+        assert!(!breaker.record(false, start + BREAKER_OPEN_DURATION), "already open");
+        assert!(!breaker.allows(start + BREAKER_OPEN_DURATION));
+        breaker.record(true, start + BREAKER_OPEN_DURATION);
+        assert!(breaker.allows(start + BREAKER_OPEN_DURATION), "the cache is back");
     }
 }

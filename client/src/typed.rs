@@ -63,7 +63,7 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Typed<T> {
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let load = move || async move { load().await.map(Some) };
-        self.cache.fetch(&self.key(id), self.ttl, load, Entry::shared_there).await
+        self.cache.fetch(&self.key(id), self.ttl, load, Entry::shared_required).await
     }
 
     /// As [`Cache::optionally_get_with`].

@@ -18,9 +18,11 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use velodrome_client::{Builder, Cache, EncryptionKeys, Error, Ttl, redis};
-use velodrome_launcher::{LocalCluster, Node, Shape, binary_path, info, info_number, say};
+use velodrome_launcher::{
+    LocalCluster, Node, Topology, binary_path, info, info_number, send_command,
+};
 
-const TWO_SHARDS: Shape = Shape { shards: 2, driver: "auto" };
+const TWO_SHARDS: Topology = Topology { shards: 2, driver: "auto" };
 const HOUR: Ttl = Ttl::minutes(60);
 /// Timeout of every wait; shorter than the near cache's maximum age.
 const DEADLINE: Duration = Duration::from_secs(8);
@@ -39,17 +41,17 @@ fn start_node() -> Node {
     Node::start(TWO_SHARDS, &[])
 }
 
-fn open(url: &str, shape: impl FnOnce(Builder) -> Builder) -> Cache {
-    shape(Cache::builder(url)).build().expect("an address")
+fn open(url: &str, configure: impl FnOnce(Builder) -> Builder) -> Cache {
+    configure(Cache::builder(url)).build().expect("an address")
 }
 
 /// Generous timeouts, for busy machines.
-fn patient(cache: Builder) -> Builder {
+fn long_timeouts(cache: Builder) -> Builder {
     cache.timeout(DEADLINE).load_timeout(Duration::from_secs(60))
 }
 
 fn near(cache: Builder) -> Builder {
-    patient(cache).near_bytes(1 << 20)
+    long_timeouts(cache).near_bytes(1 << 20)
 }
 
 /// Polls until `done` returns true. Each attempt awaits the cache, so there is no sleep.
@@ -63,8 +65,8 @@ async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
 #[tokio::test]
 async fn set_get_remove_and_expire() {
     let node = start_node();
-    for shape in [patient, near] {
-        let cache = open(&node.url(), shape);
+    for configure in [long_timeouts, near] {
+        let cache = open(&node.url(), configure);
         assert_eq!(cache.get::<User>("u").await.unwrap(), None);
         cache.set("u", &user("Ada"), HOUR).await.unwrap();
         assert_eq!(cache.get("u").await.unwrap(), Some(user("Ada")));
@@ -82,18 +84,18 @@ async fn set_get_remove_and_expire() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stampede_loads_once() {
     let node = start_node();
-    let caches: Vec<_> = (0..4).map(|_| open(&node.url(), patient)).collect();
-    let (asked, all_asked) = watch::channel(0);
+    let caches: Vec<_> = (0..4).map(|_| open(&node.url(), long_timeouts)).collect();
+    let (started, all_started) = watch::channel(0);
     let loads = Arc::new(AtomicUsize::new(0));
     let callers: Vec<_> = (0..1000)
         .map(|i| {
-            let (cache, asked) = (caches[i % 4].clone(), asked.clone());
-            let (mut all_asked, loads) = (all_asked.clone(), Arc::clone(&loads));
+            let (cache, started) = (caches[i % 4].clone(), started.clone());
+            let (mut all_started, loads) = (all_started.clone(), Arc::clone(&loads));
             tokio::spawn(async move {
-                asked.send_modify(|asked| *asked += 1);
+                started.send_modify(|started| *started += 1);
                 let load = async move {
                     loads.fetch_add(1, Ordering::Relaxed);
-                    all_asked.wait_for(|asked| *asked == 1000).await.unwrap();
+                    all_started.wait_for(|started| *started == 1000).await.unwrap();
                     Ok::<_, Error>(Some(user("Ada")))
                 };
                 cache.optionally_get_with("u", HOUR, || load).await
@@ -109,7 +111,7 @@ async fn a_stampede_loads_once() {
 #[tokio::test]
 async fn a_failed_load_is_not_cached() {
     let node = start_node();
-    let cache = open(&node.url(), patient);
+    let cache = open(&node.url(), long_timeouts);
     let load = async |result: Result<Option<u8>, &'static str>| {
         cache
             .optionally_get_with("k", HOUR.missing(Duration::from_secs(60)), move || async move {
@@ -131,7 +133,7 @@ async fn a_failed_load_is_not_cached() {
 #[tokio::test]
 async fn a_load_survives_cancellation_but_not_invalidation() {
     let node = start_node();
-    let cache = open(&node.url(), patient);
+    let cache = open(&node.url(), long_timeouts);
     for is_removed in [false, true] {
         let (go, mut may_go) = watch::channel(false);
         let (started, mut has_started) = watch::channel(false);
@@ -164,9 +166,9 @@ async fn a_load_survives_cancellation_but_not_invalidation() {
 #[tokio::test]
 async fn waiting_for_a_load_is_bounded() {
     let node = start_node();
-    let cache = open(&node.url(), |it| patient(it).load_timeout(Duration::from_secs(2)));
+    let cache = open(&node.url(), |it| long_timeouts(it).load_timeout(Duration::from_secs(2)));
     // The lease of a process that crashed while loading the value.
-    assert_eq!(say(&mut node.connect(), "SET k L0123456789abcdef"), "+OK");
+    assert_eq!(send_command(&mut node.connect(), "SET k L0123456789abcdef"), "+OK");
     let load = async { Ok::<_, Error>(Some(1)) };
     assert_eq!(cache.optionally_get_with("k", HOUR, || load).await.unwrap(), Some(1));
     assert_eq!(cache.get("k").await.unwrap(), Some(1));
@@ -177,7 +179,7 @@ async fn waiting_for_a_load_is_bounded() {
 #[tokio::test]
 async fn a_stale_value_is_served_while_one_caller_loads() {
     let node = start_node();
-    let caches = [open(&node.url(), patient), open(&node.url(), near)];
+    let caches = [open(&node.url(), long_timeouts), open(&node.url(), near)];
     let ttl = Ttl::seconds(0).stale(Duration::from_secs(600));
     caches[0].set("k", &1, ttl).await.unwrap();
     let (go, may_go) = watch::channel(false);
@@ -230,7 +232,7 @@ async fn a_cache_outage_falls_back_to_the_source() {
     assert!(cache.get::<u8>("k").await.is_err());
     let save = async { Ok::<_, Error>(()) };
     cache.write_through("k", &1, HOUR, save).await.expect("the source accepts the write");
-    let _node = Node::start_at(TWO_SHARDS, port);
+    let _node = Node::start_on_port(TWO_SHARDS, port);
     eventually("the cache is used again", async || {
         let before = loads.load(Ordering::Relaxed);
         assert_eq!(read().await, Some(1));
@@ -244,7 +246,7 @@ async fn a_cache_outage_falls_back_to_the_source() {
 #[tokio::test(flavor = "multi_thread")]
 async fn write_through_never_leaves_a_stale_value() {
     let node = start_node();
-    let caches = [open(&node.url(), patient), open(&node.url(), near)];
+    let caches = [open(&node.url(), long_timeouts), open(&node.url(), near)];
     for round in 0..100 {
         let source = Arc::new(Mutex::new(0));
         let work = (0..8).map(|i| {
@@ -284,32 +286,34 @@ async fn write_through_never_leaves_a_stale_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn near_cache_is_invalidated_by_every_change() {
     let node = start_node();
-    let (reader, writer) = (open(&node.url(), near), open(&node.url(), patient));
+    let (reader, writer) = (open(&node.url(), near), open(&node.url(), long_timeouts));
     for i in 0..500 {
         writer.set("k", &i, HOUR).await.unwrap();
         // A read that races with the write must not cache the old value.
         eventually("the new value", async || reader.get("k").await.unwrap() == Some(i)).await;
     }
-    let asked = info_number(&mut node.connect(), "keyspace_hits");
+    let hits_before = info_number(&mut node.connect(), "keyspace_hits");
     for _ in 0..1000 {
         assert_eq!(reader.get("k").await.unwrap(), Some(499));
     }
     assert!(
-        info_number(&mut node.connect(), "keyspace_hits") <= asked + 1,
+        info_number(&mut node.connect(), "keyspace_hits") <= hits_before + 1,
         "reads bypassed the near cache"
     );
 
     // A change during a disconnection must be noticed too.
-    assert!(say(&mut node.connect(), "CLIENT KILL TYPE normal SKIPME yes").starts_with(':'));
+    assert!(
+        send_command(&mut node.connect(), "CLIENT KILL TYPE normal SKIPME yes").starts_with(':')
+    );
     writer.set("k", &1, HOUR).await.unwrap();
     eventually("the new value", async || reader.get("k").await.unwrap() == Some(1)).await;
-    assert_eq!(say(&mut node.connect(), "FLUSHALL"), "+OK");
+    assert_eq!(send_command(&mut node.connect(), "FLUSHALL"), "+OK");
     eventually("a miss", async || reader.get::<u64>("k").await.unwrap().is_none()).await;
 }
 
 /// A fake server whose value changes on every read: each reply arrives together with its
 /// invalidation. The first read returns 1, the second 2, and so on.
-fn restless_cache() -> String {
+fn invalidating_server() -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let address = format!("redis://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -337,7 +341,7 @@ fn restless_cache() -> String {
 
 #[tokio::test]
 async fn near_cache_drops_a_value_invalidated_on_arrival() {
-    let cache = near(Cache::builder(&restless_cache())).build().unwrap();
+    let cache = near(Cache::builder(&invalidating_server())).build().unwrap();
     for i in 1..10 {
         assert_eq!(cache.get::<u8>("k").await.unwrap(), Some(i));
     }
@@ -346,10 +350,10 @@ async fn near_cache_drops_a_value_invalidated_on_arrival() {
 #[tokio::test(flavor = "multi_thread")]
 async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
     let cluster = LocalCluster::start(3, &[]);
-    let (reader, writer) = (open(&cluster.url(0), near), open(&cluster.url(0), patient));
+    let (reader, writer) = (open(&cluster.url(0), near), open(&cluster.url(0), long_timeouts));
     let addresses = cluster.ports.iter().map(|port| format!("redis://127.0.0.1:{port}"));
     let addresses = addresses.collect::<Vec<_>>().join(",");
-    let knows_all = near(Cache::builder(&addresses)).build().unwrap();
+    let all_seeds = near(Cache::builder(&addresses)).build().unwrap();
     let write = async |round: usize| {
         for i in 0..100 {
             let key = format!("k{i}");
@@ -357,7 +361,7 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
                 return false;
             }
             eventually("the new value", async || {
-                let (one, other) = tokio::join!(reader.get(&key), knows_all.get(&key));
+                let (one, other) = tokio::join!(reader.get(&key), all_seeds.get(&key));
                 one.is_ok_and(|found| found == Some(round))
                     && other.is_ok_and(|found| found == Some(round))
             })
@@ -382,7 +386,7 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
 #[tokio::test]
 async fn write_behind_saves_the_last_value_of_each_key() {
     let node = start_node();
-    let cache = open(&node.url(), patient);
+    let cache = open(&node.url(), long_timeouts);
     let table = Arc::new(Mutex::new(HashMap::new()));
     let fails = Arc::new(Mutex::new(true));
     let (saved, is_down) = (Arc::clone(&table), Arc::clone(&fails));
@@ -420,13 +424,14 @@ async fn write_behind_saves_the_last_value_of_each_key() {
 #[tokio::test]
 async fn encrypted_values_need_the_key() {
     let node = start_node();
-    let encrypted = open(&node.url(), |it| patient(it).encrypt(EncryptionKeys::new(1, &[7; 32])));
+    let encrypted =
+        open(&node.url(), |it| long_timeouts(it).encrypt(EncryptionKeys::new(1, &[7; 32])));
     encrypted.set("u", &user("Ada"), HOUR).await.unwrap();
     let bytes: Option<Vec<u8>> = redis::cmd("GET").arg("u").query(&mut node.connect()).unwrap();
     let bytes = bytes.expect("a value");
     assert!(!bytes.windows(3).any(|part| part == b"Ada"));
     assert_eq!(encrypted.get("u").await.unwrap(), Some(user("Ada")));
-    let plain = open(&node.url(), patient);
+    let plain = open(&node.url(), long_timeouts);
     assert_eq!(plain.get::<User>("u").await.unwrap(), None);
     // A client that cannot decrypt the value treats it as a miss and overwrites it.
     let load = async { Ok::<_, Error>(Some(user("Eve"))) };
@@ -467,7 +472,9 @@ async fn typed_readers_share_one_decoded_value() {
 #[tokio::test]
 async fn get_many_and_set_many() {
     let cluster = LocalCluster::start(3, &[]);
-    for cache in [open(&cluster.url(0), patient), open(&cluster.url(0), near), Cache::in_memory()] {
+    for cache in
+        [open(&cluster.url(0), long_timeouts), open(&cluster.url(0), near), Cache::in_memory()]
+    {
         let keys = || (0..1000).map(|i| format!("k{i}"));
         cache.set_many(keys().zip(0..).skip(1), HOUR).await.unwrap();
         let found = cache.get_many::<usize>(keys()).await.unwrap();
@@ -484,7 +491,7 @@ async fn get_many_and_set_many() {
 #[tokio::test]
 async fn in_memory_cache_behaves_like_a_server() {
     let node = start_node();
-    for cache in [Cache::in_memory(), open(&node.url(), patient)] {
+    for cache in [Cache::in_memory(), open(&node.url(), long_timeouts)] {
         let ttl = HOUR.missing(Duration::from_secs(60));
         let load = async |value: Option<u8>| {
             cache.optionally_get_with("k", ttl, move || async move { Ok::<_, Error>(value) }).await
@@ -516,7 +523,7 @@ async fn connection_exposes_redis_rs() {
     use redis::AsyncCommands;
     let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
     for url in [node.url(), cluster.url(0)] {
-        let mut connection = open(&url, patient).connection().await.unwrap();
+        let mut connection = open(&url, long_timeouts).connection().await.unwrap();
         let letters: usize = connection.rpush("letters", &["a", "b"]).await.unwrap();
         assert_eq!(letters, 2);
         let pipeline = redis::pipe().lpop("letters", None).llen("letters").clone();

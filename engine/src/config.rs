@@ -2,14 +2,14 @@
 
 use crate::change::Version;
 use crate::compression::Compression;
+use crate::error::StartError;
 use crate::eviction::Policy;
 use crate::key::KeyHasher;
 use crate::limits::{
-    ADDRESS_SPACE_BYTES_MAX, MEMORY_BYTES_MIN, PAGE_LEN_BYTES_MAX, SEGMENT_LEN_BYTES_MAX,
-    SEGMENT_LEN_BYTES_MIN, SEGMENTS_WANTED_MIN, VALUE_LEN_BYTES_MAX,
+    ADDRESS_SPACE_BYTES_MAX, MEMORY_BYTES_MIN, PAGE_LEN_BYTES_MAX, SEGMENT_COUNT_TARGET,
+    SEGMENT_LEN_BYTES_MAX, SEGMENT_LEN_BYTES_MIN, VALUE_LEN_BYTES_MAX,
 };
 use crate::memory::page_len;
-use crate::refused::StartError;
 
 /// Capacity limits of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Config {
 impl Config {
     /// The segment length that suits a memory limit: 1/128 of it, within bounds.
     pub fn segment_len_for(memory_bytes_max: u64) -> usize {
-        let wanted = (memory_bytes_max / SEGMENTS_WANTED_MIN).max(1);
+        let wanted = (memory_bytes_max / SEGMENT_COUNT_TARGET).max(1);
         let floor = 1_u64 << wanted.ilog2();
         floor.clamp(SEGMENT_LEN_BYTES_MIN as u64, SEGMENT_LEN_BYTES_MAX as u64) as usize
     }

@@ -9,17 +9,17 @@ use std::sync::Arc;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::change::{Effects, LoadedDeadlines, SlotVersions, Version};
-use crate::compression::Packing;
+use crate::change::{Effects, LoadedExpiries, SlotVersions, Version};
+use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
-use crate::eviction::{AgeWalk, Policy, PolicyState, Pool, Respite, Victim};
+use crate::error::StartError;
+use crate::eviction::{AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
 use crate::expiry::{FieldHints, Wheel};
-use crate::forecast::Forecaster;
+use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
 use crate::limits::{ADDRESS_SPACE_BYTES_MAX, SPARE_SEGMENTS};
 use crate::memory::{LargeValue, LargeValues, Segments};
-use crate::refused::StartError;
 use crate::stats::{Stats, Work};
 use crate::top_keys::{BigKeys, Sketches};
 
@@ -46,18 +46,18 @@ pub struct Engine<E: Effects> {
     pub(crate) is_expiry_paused: bool,
     /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
     /// ahead.
-    pub(crate) ahead_ms: i64,
+    pub(crate) wall_offset_ms: i64,
     pub(crate) versions: SlotVersions,
-    pub(crate) loaded: LoadedDeadlines,
+    pub(crate) loaded: LoadedExpiries,
     pub(crate) policy: PolicyState,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
-    pub(crate) respite: Option<Respite>,
+    pub(crate) compaction_delay: Option<CompactionDelay>,
     pub(crate) age_walk: Option<AgeWalk>,
     pub(crate) hot_keys: Sketches,
     pub(crate) big_keys: BigKeys,
-    pub(crate) forecaster: Forecaster,
-    pub(crate) packing: Packing,
+    pub(crate) reuse_tracker: ReuseTracker,
+    pub(crate) compression: CompressionState,
     pub(crate) rng: SmallRng,
     pub(crate) counters: Stats,
     /// Scratch buffer in which values are assembled before they are written.
@@ -75,12 +75,13 @@ impl<E: Effects> Engine<E> {
     pub fn new(config: Config, effects: E) -> Result<Self, StartError> {
         config.check()?;
         let bytes = config.address_space_bytes;
-        let refused = |cause| StartError::Reserve { bytes, cause };
+        let reserve_error = |cause| StartError::Reserve { bytes, cause };
         // Partly filled and partly evacuated segments need address space beyond the memory limit.
         let spare = (SPARE_SEGMENTS * config.segment_len) as u64;
         let reserved = (bytes + spare).min(ADDRESS_SPACE_BYTES_MAX);
-        let mut segments = Segments::reserve(config.segment_len, reserved).map_err(refused)?;
-        segments.tell_queues_apart(config.policy.walks_queues());
+        let mut segments =
+            Segments::reserve(config.segment_len, reserved).map_err(reserve_error)?;
+        segments.set_per_queue_free_lists(config.policy.walks_queues());
         Ok(Self {
             effects,
             hasher: config.hasher,
@@ -89,24 +90,24 @@ impl<E: Effects> Engine<E> {
             address_space_bytes: bytes,
             ceiling: config.limits.memory_bytes_max,
             overdraft: 0,
-            index: Index::reserve(bytes).map_err(refused)?,
+            index: Index::reserve(bytes).map_err(reserve_error)?,
             segments,
             large: LargeValues::default(),
             wheel: Wheel::new(),
             field_hints: FieldHints::default(),
             is_expiry_paused: false,
-            ahead_ms: 0,
+            wall_offset_ms: 0,
             versions: SlotVersions::new(config.start),
-            loaded: LoadedDeadlines::default(),
+            loaded: LoadedExpiries::default(),
             policy: PolicyState::new(config.policy),
             pool: Pool::default(),
             victim: Victim::default(),
-            respite: None,
+            compaction_delay: None,
             age_walk: None,
             hot_keys: Sketches::new(config.seed),
             big_keys: BigKeys::default(),
-            forecaster: Forecaster::default(),
-            packing: Packing::new(config.compression, config.clock_ns),
+            reuse_tracker: ReuseTracker::default(),
+            compression: CompressionState::new(config.compression, config.clock_ns),
             rng: SmallRng::seed_from_u64(config.seed),
             counters: Stats::default(),
             scratch: Vec::new(),
@@ -145,16 +146,16 @@ impl<E: Effects> Engine<E> {
         limits.check()?;
         let (memory_bytes, max) = (limits.memory_bytes_max, self.address_space_bytes);
         if memory_bytes > max {
-            return Err(StartError::BeyondAddresses { memory_bytes, max });
+            return Err(StartError::BeyondAddressSpace { memory_bytes, max });
         }
         self.limits = limits;
         self.check_contexts();
-        let held = self.accounted_bytes();
+        let used_bytes = self.accounted_bytes();
         let ceiling = core::mem::replace(&mut self.ceiling, memory_bytes);
-        if held > memory_bytes {
-            self.ceiling = (held + self.reserve_bytes()).min(ceiling);
+        if used_bytes > memory_bytes {
+            self.ceiling = (used_bytes + self.reserve_bytes()).min(ceiling);
         }
-        self.settle_overdraft();
+        self.lower_overdraft();
         Ok(())
     }
 
@@ -170,8 +171,8 @@ impl<E: Effects> Engine<E> {
         if policy != self.policy.kind {
             self.policy.set(policy);
             self.pool = Pool::default();
-            self.segments.tell_queues_apart(self.policy.walks_queues());
-            self.age_walk = Some(AgeWalk::levelling());
+            self.segments.set_per_queue_free_lists(self.policy.walks_queues());
+            self.age_walk = Some(AgeWalk::resetting());
         }
     }
 
@@ -179,35 +180,35 @@ impl<E: Effects> Engine<E> {
     /// `apply`, `replace_range` and `drop_slot`: its items are neither evicted nor removed when
     /// they expire, though reads hide expired ones. Totals, scans, random keys and `flush` exclude
     /// replica slots.
-    pub fn set_copy(&mut self, slots: Range<u16>, is_copy: bool, now_ms: u64) {
-        if is_copy && !self.policy.has_copies {
-            self.gets_memory(self.segments.segment_len() as u64);
+    pub fn set_replica(&mut self, slots: Range<u16>, is_replica: bool, now_ms: u64) {
+        if is_replica && !self.policy.has_replica_slots {
+            self.try_grow_limit(self.segments.segment_len() as u64);
         }
         // With replica slots, a segment is evacuated only if all of its items fit elsewhere, so
         // free that much first.
-        while is_copy
-            && !self.policy.has_copies
-            && self.lacks_segment()
+        while is_replica
+            && !self.policy.has_replica_slots
+            && self.is_low_on_memory()
             && self.reclaim_step(now_ms)
         {}
-        let has_copies = self.index.set_copy(slots, is_copy);
+        let has_replica_slots = self.index.set_replica(slots, is_replica);
         self.pool = Pool::default();
-        if has_copies != self.policy.has_copies {
-            self.policy.set_copies(has_copies);
-            self.segments.tell_queues_apart(self.policy.walks_queues());
+        if has_replica_slots != self.policy.has_replica_slots {
+            self.policy.set_has_replica_slots(has_replica_slots);
+            self.segments.set_per_queue_free_lists(self.policy.walks_queues());
         }
     }
 
     /// Bumps the versions of slots for which this node was promoted to primary. Clients use
     /// versions as tokens, so they must exceed every version that the old primary assigned, even to
     /// writes that were never replicated. Call it before the first write.
-    pub fn renew_versions(&mut self, slots: Range<u16>, wall_ms: u64) {
-        slots.for_each(|slot| self.versions.renew(slot, wall_ms));
+    pub fn bump_versions(&mut self, slots: Range<u16>, wall_ms: u64) {
+        slots.for_each(|slot| self.versions.bump(slot, wall_ms));
     }
 
     /// Whether this node is a replica for the slot.
-    pub fn is_copy(&self, slot: u16) -> bool {
-        self.index.is_copy(slot)
+    pub fn is_replica(&self, slot: u16) -> bool {
+        self.index.is_replica(slot)
     }
 
     /// Milliseconds since the key was last accessed, if the policy tracks that. Does not count as
@@ -262,8 +263,8 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Number of items with a TTL in a database, excluding replica slots.
-    pub fn len_with_deadline(&self, db: u8) -> u64 {
-        self.directory(db).map_or(0, Directory::deadlines)
+    pub fn len_with_ttl(&self, db: u8) -> u64 {
+        self.directory(db).map_or(0, Directory::ttl_items)
     }
 
     /// Number of items of a slot in database 0.
@@ -287,25 +288,26 @@ impl<E: Effects> Engine<E> {
         let mut longest_step = self.counters.longest_step;
         longest_step.raise(self.index.footprint.longest);
         let totals = self.segments.totals();
-        let (tally, unpacking) = (&self.packing.tally, &self.packing.unpacking);
+        let (compressed, decompression) =
+            (&self.compression.totals, &self.compression.decompression);
         Stats {
             items: self.index.items(),
-            copies: self.index.items() - self.index.own_items(),
-            items_with_deadline: self.index.deadlines(),
+            replica_items: self.index.items() - self.index.primary_items(),
+            items_with_ttl: self.index.ttl_items(),
             segments: self.segments.in_use() as u64,
             live_bytes: totals.live_bytes,
             dead_bytes: totals.charged_bytes() - totals.live_bytes,
             index_bytes: self.index_bytes(),
-            large_bytes: self.large.bytes() - self.large.set_apart_bytes(),
-            codec_bytes: self.large.set_apart_bytes(),
+            large_bytes: self.large.bytes() - self.large.codec_bytes(),
+            codec_bytes: self.large.codec_bytes(),
             wheel_entries: self.wheel.entries(),
             longest_step,
-            packed_items: tally.items,
-            packed_raw_bytes: tally.raw_bytes,
-            packed_stored_bytes: tally.stored_bytes,
-            unpacks: unpacking.count.get(),
-            unpack_ns: unpacking.took_ns.get(),
-            pack_waiting: self.packing.queue.len() as u64,
+            compressed_items: compressed.items,
+            compressed_raw_bytes: compressed.raw_bytes,
+            compressed_stored_bytes: compressed.stored_bytes,
+            decompressions: decompression.count.get(),
+            decompress_ns: decompression.took_ns.get(),
+            compression_queued: self.compression.queue.len() as u64,
             ..self.counters
         }
     }
@@ -313,9 +315,9 @@ impl<E: Effects> Engine<E> {
     /// Sets the counters to zero. Current totals are not affected.
     pub fn reset_stats(&mut self) {
         self.counters = Stats::default();
-        self.forecaster.reset();
-        self.packing.unpacking.count.set(0);
-        self.packing.unpacking.took_ns.set(0);
+        self.reuse_tracker.reset();
+        self.compression.decompression.count.set(0);
+        self.compression.decompression.took_ns.set(0);
         self.index.footprint.longest = Work::default();
     }
 }

@@ -19,35 +19,37 @@
 //! `engine.rs` joins these modules. `maintenance.rs` does a bounded amount of background work on
 //! every turn.
 
+pub mod aof;
 mod change;
 mod compression;
 mod config;
 mod engine;
+mod error;
 mod eviction;
 mod expiry;
-mod forecast;
+mod hit_ratio;
 mod index;
 mod key;
 pub mod limits;
-pub mod log;
+mod maintenance;
 mod memory;
 mod ops;
-mod refused;
 mod stats;
 mod top_keys;
-mod upkeep;
 
 pub use change::{Cause, Change, Effect, Effects, LongWrite, Version, shifted};
-pub use compression::{Codec, Compression, PackDone, PackJob, Packed, Packer};
+pub use compression::{
+    Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,
+};
 pub use config::{Config, Limits};
 pub use engine::Engine;
-pub use eviction::{Outlook, Policy};
+pub use error::{EngineError, StartError};
+pub use eviction::{EvictionEstimate, Policy};
 pub use expiry::FIELDS_EXPIRED;
-pub use forecast::{Curve, Forecast, Prefix};
+pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
-pub use memory::{Allocator, Collected, HeapPage, LargeValue, SegmentUse};
-pub use ops::{Condition, Cursor, Deadline, Item, Stored, ValueRef, Write};
-pub use refused::{Refused, StartError};
+pub use memory::{Allocator, HeapPage, LargeRequest, LargeValue, SegmentUse};
+pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
 pub use top_keys::{BigKey, HotKey, HotKeys};

@@ -26,7 +26,7 @@ pub const MOVED_TABLES_MAX: usize = 16;
 /// Trailing gaps of a size class that one bounded step may remove.
 pub const CLOSED_GAPS_MAX: usize = 64;
 /// Tables that one bounded step may check to find one to shrink.
-pub const TRIM_LOOKS_MAX: usize = 64;
+pub const TRIM_CHECKS_MAX: usize = 64;
 
 /// Largest page size of the kernel. Segments and bounded steps consist of whole pages.
 pub const PAGE_LEN_BYTES_MAX: usize = 64 << 10;
@@ -35,7 +35,7 @@ pub const SEGMENT_LEN_BYTES_MIN: usize = 64 << 10;
 /// Largest segment.
 pub const SEGMENT_LEN_BYTES_MAX: usize = 1 << 20;
 /// A small memory limit is divided into about this many segments.
-pub const SEGMENTS_WANTED_MIN: u64 = 128;
+pub const SEGMENT_COUNT_TARGET: u64 = 128;
 /// Smallest memory limit an engine works with.
 pub const MEMORY_BYTES_MIN: u64 = 2 << 20;
 /// Address space of one engine: 36 bits of 2-byte units.
@@ -64,7 +64,7 @@ pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// ones per queue, the front one of each queue, and those waiting to be released.
 pub const SPARE_SEGMENTS: usize = 20;
 /// Near the limit, a write scans this many times its own length of old records to reclaim memory.
-pub const CLEAN_PACE: usize = 6;
+pub const RECLAIM_PACE: usize = 6;
 /// Segments considered when choosing the next one to evacuate.
 pub const VICTIM_CANDIDATES_MAX: usize = 256;
 /// Records sampled to estimate how much the least recently used segment would free.
@@ -104,7 +104,7 @@ pub const EVICTION_POOL_MAX: usize = 16;
 pub const CUTOFF_SAMPLES: usize = 96;
 
 /// Checkpoints that map access ticks to wall time, for idle times.
-pub const IDLE_MOMENTS_MAX: usize = 128;
+pub const IDLE_CHECKPOINTS_MAX: usize = 128;
 
 /// Ages above this count as equal: half the range of the access clock.
 pub const AGE_TICKS_MAX: u32 = 1 << 19;
@@ -121,14 +121,14 @@ pub const WHEEL_TICK_MS: u64 = 1024;
 /// Levels of the wheel. 64^7 ticks cover 48 bits of milliseconds.
 pub const WHEEL_LEVELS: usize = 7;
 /// Latest expiry time, in milliseconds since the Unix epoch.
-pub const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
+pub const EXPIRES_AT_MS_MAX: u64 = (1 << 48) - 1;
 /// Hash fields that one bounded step may expire.
 pub const EXPIRED_FIELDS_MAX: usize = 64;
 /// The wheel may have one stale entry for every two items with a TTL, plus this many.
 pub const WHEEL_STALE_MAX: u64 = 4096;
 
 /// Accesses are counted in intervals of this length: 30 seconds, half the window.
-pub const HOT_PART_MS: u64 = 30_000;
+pub const HOT_INTERVAL_MS: u64 = 30_000;
 /// Number of samples after which the average distance between samples doubles.
 pub const HOT_STAGE_MAX: u32 = 128;
 /// Largest average distance between two sampled accesses, a power of two.
@@ -171,7 +171,7 @@ pub const ZSTD_RAW_BYTES_MAX: usize = 512 << 10;
 /// Gzip: 325 us.
 pub const GZIP_RAW_BYTES_MAX: usize = 128 << 10;
 /// A value stays uncompressed unless compression saves at least 1/N of it.
-pub const PACKED_GAIN_SHARE: usize = 8;
+pub const COMPRESSION_GAIN_SHARE: usize = 8;
 /// Highest Zstandard level. Higher ones need tens of megabytes to compress anything.
 pub const ZSTD_LEVEL_MAX: u8 = 19;
 /// Highest gzip level.
@@ -188,16 +188,16 @@ pub const ZSTD_SLOW_CONTEXT_BYTES_MAX: usize = 108 << 10;
 /// Gzip's context.
 pub const GZIP_CONTEXT_BYTES_MAX: usize = 376 << 10;
 /// Memory for decompressing Zstandard on a shard.
-pub const ZSTD_UNPACK_BYTES_MAX: usize = 94 << 10;
+pub const ZSTD_DECOMPRESS_BYTES_MAX: usize = 94 << 10;
 /// Memory for decompressing gzip on a shard. LZ4 needs none.
-pub const GZIP_UNPACK_BYTES_MAX: usize = 48 << 10;
+pub const GZIP_DECOMPRESS_BYTES_MAX: usize = 48 << 10;
 /// Peak memory of a `Compressor`, for values of any length. Zstandard's highest level takes the
 /// most.
-pub const PACKER_BYTES_MAX: usize = 10 << 20;
+pub const COMPRESSOR_BYTES_MAX: usize = 10 << 20;
 /// Codecs may take 1/N of a shard's memory limit. If they need more, values are compressed by the
 /// worker or stay uncompressed.
 pub const CODEC_MEMORY_SHARE: u64 = 8;
 /// Values that may be queued for the compression worker. Further ones stay uncompressed.
-pub const PACK_QUEUE_MAX: usize = 256;
+pub const COMPRESSION_QUEUE_MAX: usize = 256;
 /// Compression jobs in flight per engine.
-pub const PACK_JOBS_MAX: usize = 4;
+pub const COMPRESSION_JOBS_MAX: usize = 4;

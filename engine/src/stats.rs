@@ -37,9 +37,9 @@ pub struct Stats {
     /// Items in all databases.
     pub items: u64,
     /// Of those, the items in replica slots.
-    pub copies: u64,
+    pub replica_items: u64,
     /// Items with a TTL.
-    pub items_with_deadline: u64,
+    pub items_with_ttl: u64,
     /// Segments in use.
     pub segments: u64,
     /// Bytes of live records.
@@ -61,25 +61,25 @@ pub struct Stats {
     /// Writes that stalled until more memory was reclaimed.
     pub stalls: u64,
     /// Items with a compressed value.
-    pub packed_items: u64,
+    pub compressed_items: u64,
     /// Total length of compressed values before compression.
-    pub packed_raw_bytes: u64,
+    pub compressed_raw_bytes: u64,
     /// Total length of compressed values as stored.
-    pub packed_stored_bytes: u64,
+    pub compressed_stored_bytes: u64,
     /// Values compressed, on the shard or by the worker.
-    pub packs: u64,
+    pub compressions: u64,
     /// Values left uncompressed because compression would not have saved enough.
-    pub poor_packs: u64,
+    pub incompressible: u64,
     /// Values left uncompressed because they were too long or the queue was full.
-    pub pack_skips: u64,
+    pub compression_skips: u64,
     /// Values queued for the compression worker.
-    pub pack_waiting: u64,
+    pub compression_queued: u64,
     /// Values decompressed.
-    pub unpacks: u64,
+    pub decompressions: u64,
     /// Time that the shard spent compressing, in nanoseconds of `Config::clock_ns`.
-    pub pack_ns: u64,
+    pub compress_ns: u64,
     /// Time spent decompressing.
-    pub unpack_ns: u64,
+    pub decompress_ns: u64,
     /// Time that the worker spent compressing, by its own clock.
     pub worker_ns: u64,
     /// The most work that any bounded step did.

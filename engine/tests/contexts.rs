@@ -3,12 +3,13 @@
 //! This test has its own binary, because the memory of other tests would count too.
 
 use velodrome_engine::limits::{
-    GZIP_CONTEXT_BYTES_MAX, LZ4_CONTEXT_BYTES_MAX, PACKER_BYTES_MAX, ZSTD_FAST_CONTEXT_BYTES_MAX,
+    COMPRESSOR_BYTES_MAX, GZIP_CONTEXT_BYTES_MAX, LZ4_CONTEXT_BYTES_MAX,
+    ZSTD_FAST_CONTEXT_BYTES_MAX,
 };
-use velodrome_engine::{Codec, Packer};
+use velodrome_engine::{Codec, Compressor};
 
 /// Enough compressors that the allocator's own overhead does not matter.
-const PACKERS: usize = 64;
+const COMPRESSORS: usize = 64;
 
 fn rss_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").expect("is Linux");
@@ -36,18 +37,19 @@ fn contexts_match_their_reservation() {
         (Codec::Gzip(1), shard_len(Codec::Gzip(1)), GZIP_CONTEXT_BYTES_MAX),
         (Codec::Gzip(9), 128 << 10, GZIP_CONTEXT_BYTES_MAX),
         (Codec::Zstd(3), shard_len(Codec::Zstd(3)), ZSTD_FAST_CONTEXT_BYTES_MAX),
-        (Codec::Zstd(19), 512 << 10, PACKER_BYTES_MAX),
+        (Codec::Zstd(19), 512 << 10, COMPRESSOR_BYTES_MAX),
     ] {
-        let mut packed = Vec::with_capacity(1 << 20);
-        packed.resize(1 << 20, 1);
+        let mut compressed = Vec::with_capacity(1 << 20);
+        compressed.resize(1 << 20, 1);
         // The first use also allocates memory for the allocator itself, which must not count.
-        Packer::default().pack(codec, &raw[..len], &mut packed);
+        Compressor::default().compress(codec, &raw[..len], &mut compressed);
         let before = rss_bytes();
-        let mut packers: Vec<Packer> = (0..PACKERS).map(|_| Packer::default()).collect();
-        for packer in &mut packers {
-            assert!(packer.pack(codec, &raw[..len], &mut packed), "{codec:?}");
+        let mut compressors: Vec<Compressor> =
+            (0..COMPRESSORS).map(|_| Compressor::default()).collect();
+        for compressor in &mut compressors {
+            assert!(compressor.compress(codec, &raw[..len], &mut compressed), "{codec:?}");
         }
-        let each = rss_bytes().saturating_sub(before) / PACKERS;
+        let each = rss_bytes().saturating_sub(before) / COMPRESSORS;
         println!("{codec:?} of {len}: {each} bytes each");
         assert!(each <= bytes_max + bytes_max / 16, "{each} bytes of {codec:?}");
         assert!(each >= bytes_max / 4, "only {each} bytes of {codec:?}");

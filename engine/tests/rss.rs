@@ -8,7 +8,7 @@ mod support;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use support::{START_MS, check_bounds, engine, key, seed};
-use velodrome_engine::{Refused, Write};
+use velodrome_engine::{EngineError, Write};
 
 fn rss_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").expect("is Linux");
@@ -35,8 +35,8 @@ fn churn_of_mixed_sizes_stays_within_the_bound() {
                 [rng.random_range(0..100), rng.random_range(0..10_000)][rng.random_range(0..2)]
             };
             match engine.set(&key, Write::plain(&value[..len]), START_MS) {
-                Ok(_) | Err(Refused::OutOfMemory { .. }) => {}
-                Err(refused) => panic!("{refused}"),
+                Ok(_) | Err(EngineError::OutOfMemory { .. }) => {}
+                Err(error) => panic!("{error}"),
             }
             if rng.random_bool(0.2) {
                 engine.delete(&key, START_MS);

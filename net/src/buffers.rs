@@ -56,7 +56,7 @@ pub(crate) struct Blocks {
     memory: Mapping,
     block_len: usize,
     /// Reference count of each block: one per chunk, plus one while it is being filled.
-    holders: Box<[Cell<u32>]>,
+    ref_counts: Box<[Cell<u32>]>,
     /// Blocks with no references.
     free: RefCell<Vec<u16>>,
 }
@@ -65,9 +65,9 @@ impl Blocks {
     pub(crate) fn new(count: u16, block_len: usize) -> io::Result<Rc<Blocks>> {
         assert!(count > 0 && block_len > 0 && block_len <= u32::MAX as usize);
         let memory = Mapping::new(count as usize * block_len)?;
-        let holders = (0..count).map(|_| Cell::new(0)).collect();
+        let ref_counts = (0..count).map(|_| Cell::new(0)).collect();
         let free = RefCell::new((0..count).rev().collect());
-        Ok(Rc::new(Blocks { memory, block_len, holders, free }))
+        Ok(Rc::new(Blocks { memory, block_len, ref_counts, free }))
     }
 
     pub(crate) fn block_len(&self) -> usize {
@@ -81,26 +81,26 @@ impl Blocks {
     /// Takes a free block, with one reference for its writer.
     pub(crate) fn take_free(&self) -> Option<u16> {
         let block = self.free.borrow_mut().pop()?;
-        let holders = &self.holders[block as usize];
-        assert!(holders.get() == 0);
-        holders.set(1);
+        let ref_count = &self.ref_counts[block as usize];
+        assert!(ref_count.get() == 0);
+        ref_count.set(1);
         Some(block)
     }
 
     /// Drops one reference to a block.
     #[inline]
     pub(crate) fn release(&self, block: u16) {
-        let holders = &self.holders[block as usize];
-        assert!(holders.get() > 0, "each reference is released once");
-        holders.set(holders.get() - 1);
-        if holders.get() == 0 {
+        let ref_count = &self.ref_counts[block as usize];
+        assert!(ref_count.get() > 0, "each reference is released once");
+        ref_count.set(ref_count.get() - 1);
+        if ref_count.get() == 0 {
             self.free.borrow_mut().push(block);
         }
     }
 
     /// The address at which the kernel writes a block's bytes.
     pub(crate) fn address(&self, block: u16) -> *mut u8 {
-        assert!((block as usize) < self.holders.len());
+        assert!((block as usize) < self.ref_counts.len());
         // SAFETY: the block was checked to be within the mapping.
         unsafe { self.memory.as_ptr().add(block as usize * self.block_len) }
     }
@@ -110,25 +110,25 @@ impl Blocks {
     #[inline]
     pub(crate) fn chunk(self: &Rc<Blocks>, block: u16, offset: usize, len: usize) -> Chunk {
         assert!(offset + len <= self.block_len);
-        let holders = &self.holders[block as usize];
-        assert!(holders.get() > 0, "a chunk needs a referenced block");
-        holders.set(holders.get() + 1);
+        let ref_count = &self.ref_counts[block as usize];
+        assert!(ref_count.get() > 0, "a chunk needs a referenced block");
+        ref_count.set(ref_count.get() + 1);
         Chunk { blocks: self.clone(), block, offset: offset as u32, len: len as u32 }
     }
 }
 
 /// The block that is being filled by system calls (epoll).
-pub(crate) struct Filling {
+pub(crate) struct BlockWriter {
     blocks: Rc<Blocks>,
     current: Option<(u16, usize)>,
     /// A block with less space than this is retired.
     space_min: usize,
 }
 
-impl Filling {
-    pub(crate) fn new(blocks: Rc<Blocks>) -> Filling {
+impl BlockWriter {
+    pub(crate) fn new(blocks: Rc<Blocks>) -> BlockWriter {
         let space_min = blocks.block_len / 4;
-        Filling { blocks, current: None, space_min }
+        BlockWriter { blocks, current: None, space_min }
     }
 
     /// Lets `read` fill the free space. Returns the chunk and the buffer length that was offered,
@@ -179,8 +179,8 @@ impl Chunk {
     /// is empty.
     pub fn copied(bytes: &[u8]) -> Chunk {
         let blocks = Blocks::new(1, bytes.len()).expect("memory for one chunk");
-        let mut filling = Filling::new(blocks);
-        let filled = filling.fill(|free| {
+        let mut writer = BlockWriter::new(blocks);
+        let filled = writer.fill(|free| {
             free.copy_from_slice(bytes);
             Ok(bytes.len())
         });
@@ -217,8 +217,8 @@ impl fmt::Debug for Chunk {
 mod tests {
     use super::*;
 
-    fn put(filling: &mut Filling, bytes: &[u8]) -> Option<Chunk> {
-        let filled = filling.fill(|free| {
+    fn put(writer: &mut BlockWriter, bytes: &[u8]) -> Option<Chunk> {
+        let filled = writer.fill(|free| {
             free[..bytes.len()].copy_from_slice(bytes);
             Ok(bytes.len())
         });
@@ -228,13 +228,13 @@ mod tests {
     #[test]
     fn a_block_is_freed_once_its_writer_and_chunks_release_it() {
         let blocks = Blocks::new(2, 8).unwrap();
-        let mut filling = Filling::new(blocks.clone());
-        let one = put(&mut filling, b"1234567").unwrap();
-        let two = put(&mut filling, b"abcdefgh").unwrap();
-        assert!(put(&mut filling, b"x").is_none(), "both blocks are in use");
+        let mut writer = BlockWriter::new(blocks.clone());
+        let one = put(&mut writer, b"1234567").unwrap();
+        let two = put(&mut writer, b"abcdefgh").unwrap();
+        assert!(put(&mut writer, b"x").is_none(), "both blocks are in use");
         assert_eq!((&*one, &*two), (&b"1234567"[..], &b"abcdefgh"[..]));
         drop(one);
-        let three = put(&mut filling, b"yz").unwrap();
+        let three = put(&mut writer, b"yz").unwrap();
         assert_eq!((&*three, &*two), (&b"yz"[..], &b"abcdefgh"[..]));
         assert!(!blocks.has_free());
         drop(two);

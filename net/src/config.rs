@@ -52,7 +52,7 @@ pub struct DriverConfig {
     /// 6.12. Newer kernels put several receives into one block.
     pub whole_blocks: bool,
     /// Sent to connections that are dropped because file descriptors are exhausted.
-    pub shed_answer: Vec<u8>,
+    pub shed_reply: Vec<u8>,
 }
 
 /// The address of a server.

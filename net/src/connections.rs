@@ -50,7 +50,7 @@ pub(crate) enum Phase {
     /// Ended, but kernel requests may still reference it.
     Ending,
     /// Its final event is queued.
-    Over,
+    Closed,
 }
 
 /// One connection as the drivers see it.
@@ -61,14 +61,14 @@ pub(crate) struct Connection {
     /// Whether it is in the hub's dirty list.
     pub(crate) dirty: bool,
     /// Output is corked until this `mono_ns` time; 0 if it is not corked.
-    pub(crate) held_until_ns: u64,
+    pub(crate) corked_until_ns: u64,
     /// Whether the server wants to receive (has not paused the connection).
     pub(crate) wants_receive: bool,
     /// io_uring: whether a multishot receive is armed. epoll: unused.
     pub(crate) receiving: bool,
     /// io_uring: whether to receive at most once per turn, so that a high-volume peer cannot starve
     /// the others.
-    pub(crate) measured: bool,
+    pub(crate) throttled: bool,
     /// Whether a send is in flight or waiting for the socket to become writable.
     pub(crate) sending: bool,
     /// Whether `PeerClosed` was reported.
@@ -131,7 +131,7 @@ impl Connections {
         assert!(slot.phase == Phase::Free);
         slot.phase = phase;
         slot.wants_receive = true;
-        slot.measured = true;
+        slot.throttled = true;
         slot.socket = Some(socket);
         Ok(ConnId::new(slot.generation, index))
     }
@@ -153,7 +153,7 @@ impl Connections {
     /// Frees the slot after the last event was taken. The id is then invalid.
     pub(crate) fn release(&mut self, conn: ConnId) {
         let slot = self.get_mut(conn).expect("released once");
-        assert!(slot.phase == Phase::Over && slot.requests == 0);
+        assert!(slot.phase == Phase::Closed && slot.requests == 0);
         let generation = slot.generation.wrapping_add(1);
         *slot = Connection { generation, ..Connection::default() };
         self.free.push(conn.index() as u32);
@@ -177,7 +177,7 @@ mod tests {
         let mut connections = Connections::new(1);
         let first = connections.insert(socket(), Phase::Open).unwrap();
         assert!(connections.insert(socket(), Phase::Open).is_err(), "the limit is one");
-        connections.get_mut(first).unwrap().phase = Phase::Over;
+        connections.get_mut(first).unwrap().phase = Phase::Closed;
         connections.release(first);
         let second = connections.insert(socket(), Phase::Open).unwrap();
         assert_eq!(first.index(), second.index());

@@ -46,7 +46,7 @@ pub struct Driver {
 impl Driver {
     /// Creates the driver. Call this on the thread that will use it.
     pub fn new(config: DriverConfig) -> Result<Driver, DriverError> {
-        let hub = Hub::new(config.limits, config.shed_answer)?;
+        let hub = Hub::new(config.limits, config.shed_reply)?;
         let mut fallback_reason = None;
         if config.choice != DriverChoice::Epoll {
             match UringDriver::new(&hub.limits, !config.never_batch, !config.whole_blocks) {
@@ -55,7 +55,7 @@ impl Driver {
                     let backend = Backend::Uring(Box::new(uring));
                     return Ok(Driver { hub, backend, fallback_reason });
                 }
-                Err(error) => fallback_reason = Some(refusal(&error)),
+                Err(error) => fallback_reason = Some(unavailable_reason(&error)),
             }
         }
         if config.choice == DriverChoice::IoUring {
@@ -83,9 +83,9 @@ impl Driver {
     ///
     /// # Errors
     /// With epoll, or if the kernel does not support it.
-    pub fn poll_busily(&mut self, us: u32) -> io::Result<()> {
+    pub fn enable_busy_poll(&mut self, us: u32) -> io::Result<()> {
         match &mut self.backend {
-            Backend::Uring(uring) => uring.poll_busily(us),
+            Backend::Uring(uring) => uring.enable_busy_poll(us),
             Backend::Epoll(_) => Err(io::Error::other("epoll follows sysctl net.core.busy_poll")),
         }
     }
@@ -146,7 +146,7 @@ impl Driver {
     /// already pending.
     pub fn poll(&mut self, wait: Wait) -> io::Result<()> {
         dispatch!(self.poll(wait))?;
-        self.hub.shake_hands();
+        self.hub.drive_handshakes();
         Ok(())
     }
 
@@ -169,13 +169,13 @@ impl Driver {
 
     /// Delays a connection's queued output because more will follow soon, like `TCP_CORK`. Ends
     /// with `uncork` or `close`, or `OUTPUT_CORK_US_MAX` after the first call.
-    pub fn hold(&mut self, conn: ConnId) {
-        self.hub.hold(conn);
+    pub fn cork(&mut self, conn: ConnId) {
+        self.hub.cork(conn);
     }
 
     /// Ends `cork`: the next poll sends the queued output.
-    pub fn release(&mut self, conn: ConnId) {
-        self.hub.release(conn);
+    pub fn uncork(&mut self, conn: ConnId) {
+        self.hub.uncork(conn);
     }
 
     /// Queues shared bytes without a copy, in order with `output`. Returns false if the connection
@@ -229,8 +229,8 @@ impl Driver {
 
     /// Caps the bytes received per turn at what one turn can copy. Used while large requests are
     /// being buffered.
-    pub fn receive_narrowly(&mut self, narrowly: bool) {
-        self.hub.narrow = narrowly;
+    pub fn throttle_receives(&mut self, throttled: bool) {
+        self.hub.throttle_receives = throttled;
     }
 
     /// Resumes receiving.
@@ -259,7 +259,7 @@ impl Driver {
     pub fn trim(&mut self, conn: ConnId) {
         if let Some(connection) = self.hub.connections.get_mut(conn) {
             connection.output.trim();
-            self.hub.settle(conn);
+            self.hub.update_backlog(conn);
         }
     }
 
@@ -303,7 +303,7 @@ impl Drop for Driver {
     }
 }
 
-fn refusal(error: &io::Error) -> String {
+fn unavailable_reason(error: &io::Error) -> String {
     format!(
         "io_uring is refused ({error}): allow the system calls {SYSTEM_CALLS} \
          (a container's seccomp profile, or sysctl kernel.io_uring_disabled=0)"

@@ -14,13 +14,14 @@ use rustix::net::{
 use rustix::time::Timespec;
 use socket2::{SockAddr, SockRef};
 
-use crate::buffers::{Blocks, Filling};
+use crate::buffers::{BlockWriter, Blocks};
 use crate::connections::{ConnId, Connection, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    ACCEPTS_PER_TURN_MAX, READY_EVENTS_MAX, RECEIVE_BYTES_NARROW_MAX, RECEIVE_BYTES_PER_TURN_MAX,
-    SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_LITTLE_BYTES_MAX, SEND_PIECES_MAX,
+    ACCEPTS_PER_TURN_MAX, READY_EVENTS_MAX, RECEIVE_BYTES_PER_TURN_MAX,
+    RECEIVE_BYTES_THROTTLED_MAX, SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_PIECES_MAX,
+    SEND_SMALL_BYTES_MAX,
 };
 use crate::listeners::is_transient;
 use crate::output::Staged;
@@ -35,13 +36,13 @@ const EVENTFD: u64 = 2 << 56;
 /// The epoll driver of one core.
 pub(crate) struct EpollDriver {
     epoll: OwnedFd,
-    filling: Filling,
+    writer: BlockWriter,
     /// This turn's remaining receive budget, and its send budget for bulk output.
     receive_left: usize,
     send_left: usize,
     /// The first event that found the receive budget exhausted. It is served first in the next
     /// turn.
-    unserved: Option<u64>,
+    first_starved: Option<u64>,
     ready: Vec<epoll::Event>,
 }
 
@@ -55,17 +56,22 @@ impl EpollDriver {
         let ready = Vec::with_capacity(READY_EVENTS_MAX);
         Ok(EpollDriver {
             epoll,
-            filling: Filling::new(blocks),
+            writer: BlockWriter::new(blocks),
             receive_left: usize::MAX,
             send_left: SEND_BYTES_PER_TURN_MAX,
-            unserved: None,
+            first_starved: None,
             ready,
         })
     }
 
-    pub(crate) fn listen(&mut self, hub: &mut Hub, socket: OwnedFd, number: u16) -> io::Result<()> {
+    pub(crate) fn listen(
+        &mut self,
+        hub: &mut Hub,
+        socket: OwnedFd,
+        listener_id: u16,
+    ) -> io::Result<()> {
         sockets::set_nonblocking(&socket, true)?;
-        let slot = hub.listeners.insert(socket, number)?;
+        let slot = hub.listeners.insert(socket, listener_id)?;
         self.watch_listener(hub, slot)
     }
 
@@ -145,8 +151,8 @@ impl EpollDriver {
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
         self.flush(hub);
         let mut sleep = hub.sleep(wait);
-        if sleep != Sleep::Not && !hub.waker.park() {
-            sleep = Sleep::Not;
+        if sleep != Sleep::Never && !hub.waker.park() {
+            sleep = Sleep::Never;
         }
         let mut ready = std::mem::take(&mut self.ready);
         ready.clear();
@@ -155,16 +161,17 @@ impl EpollDriver {
         if hub.waker.unpark() {
             hub.events.push_back(Event::Mailbox);
         }
-        self.receive_left = if hub.narrow { RECEIVE_BYTES_NARROW_MAX } else { usize::MAX };
+        self.receive_left =
+            if hub.throttle_receives { RECEIVE_BYTES_THROTTLED_MAX } else { usize::MAX };
         self.send_left = SEND_BYTES_PER_TURN_MAX;
         // epoll keeps reporting ready sockets in the same order, so without rotation the last ones
         // would starve.
-        let first = ready.iter().position(|event| Some(event.data.u64()) == self.unserved);
+        let first = ready.iter().position(|event| Some(event.data.u64()) == self.first_starved);
         ready.rotate_left(first.unwrap_or(0));
-        self.unserved = None;
+        self.first_starved = None;
         for event in &ready {
             if self.receive_left == 0 {
-                self.unserved.get_or_insert(event.data.u64());
+                self.first_starved.get_or_insert(event.data.u64());
             }
             self.dispatch(hub, event.data.u64(), event.flags);
         }
@@ -191,36 +198,36 @@ impl EpollDriver {
             if connection.phase != Phase::Connecting && !connection.sending {
                 self.send(hub, conn);
             }
-            hub.settle(conn);
+            hub.update_backlog(conn);
         }
-        hub.sent_all(sendable);
+        hub.recycle_sendable(sendable);
     }
 
     /// Updates a connection's epoll interest set if it has changed.
     fn update_interest(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         let wanted = interest_of(connection);
-        let had = EventFlags::from_bits_retain(connection.interest);
-        if wanted == had {
+        let registered = EventFlags::from_bits_retain(connection.interest);
+        if wanted == registered {
             return;
         }
         let index = (conn.index() as u64) << 32;
         let data = EventData::new_u64(CONNECTION | index | u64::from(conn.generation()));
         let socket = connection.socket.as_ref().expect("open until finished").as_fd();
-        let told = if wanted.is_empty() {
+        let result = if wanted.is_empty() {
             epoll::delete(&self.epoll, socket)
-        } else if had.is_empty() {
+        } else if registered.is_empty() {
             epoll::add(&self.epoll, socket, data, wanted)
         } else {
             epoll::modify(&self.epoll, socket, data, wanted)
         };
         connection.interest = wanted.bits();
         // The kernel is out of memory or watches, so this connection can no longer be served.
-        if let Err(error) = told
+        if let Err(error) = result
             && !wanted.is_empty()
         {
             connection.interest = 0;
-            self.broke(hub, conn, error);
+            self.fail(hub, conn, error);
         }
     }
 
@@ -274,7 +281,7 @@ impl EpollDriver {
             let Some(connection) = hub.connections.get(conn) else { return };
             let wanted = connection.wants_receive && connection.phase == Phase::Open;
             let Some(socket) = connection.socket.as_ref().filter(|_| wanted) else { return };
-            let filled = self.filling.fill(|free| {
+            let filled = self.writer.fill(|free| {
                 retry(|| recv(socket, &mut *free, RecvFlags::empty()))
                     .map(|(count, _)| count)
                     .map_err(Into::into)
@@ -298,7 +305,7 @@ impl EpollDriver {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
                 Err(error) => {
                     let error = Errno::from_io_error(&error).unwrap_or(Errno::IO);
-                    return self.broke(hub, conn, error);
+                    return self.fail(hub, conn, error);
                 }
             }
         }
@@ -312,16 +319,16 @@ impl EpollDriver {
             if connection.broken {
                 connection.output.discard_all();
             }
-            let much = connection.output.unsent_bytes() > SEND_LITTLE_BYTES_MAX;
-            if much && self.send_left == 0 {
+            let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
+            if is_bulk && self.send_left == 0 {
                 // The socket is writable, so the next wait returns immediately.
                 connection.sending = true;
                 return self.update_interest(hub, conn);
             }
-            let share =
-                if much { self.send_left.min(SEND_BYTES_MAX) } else { SEND_LITTLE_BYTES_MAX };
-            let sent = send_staged(connection, share);
-            if let (true, Some(Ok(count))) = (much, &sent) {
+            let bytes_max =
+                if is_bulk { self.send_left.min(SEND_BYTES_MAX) } else { SEND_SMALL_BYTES_MAX };
+            let sent = send_staged(connection, bytes_max);
+            if let (true, Some(Ok(count))) = (is_bulk, &sent) {
                 self.send_left = self.send_left.saturating_sub(*count);
             }
             match sent {
@@ -332,22 +339,22 @@ impl EpollDriver {
                     }
                     return self.update_interest(hub, conn);
                 }
-                Some(Ok(count)) => hub.took(conn, count),
+                Some(Ok(count)) => hub.record_sent(conn, count),
                 Some(Err(Errno::AGAIN | Errno::NOBUFS)) => {
                     connection.sending = true;
                     return self.update_interest(hub, conn);
                 }
-                Some(Err(error)) => return self.broke(hub, conn, error),
+                Some(Err(error)) => return self.fail(hub, conn, error),
             }
         }
     }
 
-    fn broke(&mut self, hub: &mut Hub, conn: ConnId, error: Errno) {
+    fn fail(&mut self, hub: &mut Hub, conn: ConnId, error: Errno) {
         if let Some(connection) = hub.connections.get_mut(conn) {
             connection.sending = false;
             connection.output.discard_all();
         }
-        hub.settle(conn);
+        hub.update_backlog(conn);
         if hub.peer_closed(conn, CloseReason::Failed(error.raw_os_error())) {
             return self.end(hub, conn, false);
         }
@@ -360,7 +367,7 @@ impl EpollDriver {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
             match accept_with(&listener.socket, flags) {
                 Ok(socket) => {
-                    let listener = listener.number;
+                    let listener = listener.id;
                     hub.events.push_back(Event::Accepted { listener, socket });
                 }
                 Err(Errno::AGAIN) => return,
@@ -392,7 +399,7 @@ fn interest_of(connection: &Connection) -> EventFlags {
 fn timeout(sleep: Sleep) -> Option<Timespec> {
     let millis = match sleep {
         Sleep::Forever => return None,
-        Sleep::Not => 0,
+        Sleep::Never => 0,
         Sleep::For(duration) => duration.as_nanos().div_ceil(1_000_000).min(1 << 30) as i64,
     };
     Some(Timespec { tv_sec: millis / 1000, tv_nsec: millis % 1000 * 1_000_000 })

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::buffers::{Blocks, Chunk, Filling};
+use crate::buffers::{BlockWriter, Blocks, Chunk};
 use crate::connections::{ConnId, Connection, Connections, Phase};
 use crate::event::{CloseReason, Event};
-use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_HOLD_BYTES_MAX, OUTPUT_HOLD_US_MAX};
+use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX, OUTPUT_CORK_US_MAX};
 use crate::listeners::{Listeners, is_out_of_descriptors};
 use crate::sockets;
 use crate::timers::mono_ns;
@@ -31,7 +31,7 @@ pub enum Wait {
 /// How long a driver may sleep in the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sleep {
-    Not,
+    Never,
     For(Duration),
     Forever,
 }
@@ -57,30 +57,30 @@ pub(crate) struct Hub {
     /// Connections with output that was not yet passed to the kernel.
     pub(crate) dirty: Vec<ConnId>,
     /// The earliest time at which corked output must be sent.
-    held_until_ns: Option<u64>,
+    corked_until_ns: Option<u64>,
     handshakes: Handshakes,
     /// Blocks for decrypted bytes, allocated on first use.
-    decrypted: Option<Filling>,
+    decrypted: Option<BlockWriter>,
     pub(crate) waker: Waker,
     /// Whether the bytes received per turn are capped at what one turn can copy.
-    pub(crate) narrow: bool,
+    pub(crate) throttle_receives: bool,
     /// Memory used by all output queues.
     pub(crate) output_bytes: usize,
 }
 
 impl Hub {
-    pub(crate) fn new(limits: Limits, shed_answer: Vec<u8>) -> io::Result<Hub> {
+    pub(crate) fn new(limits: Limits, shed_reply: Vec<u8>) -> io::Result<Hub> {
         Ok(Hub {
             connections: Connections::new(limits.connections_max),
-            listeners: Listeners::new(shed_answer),
+            listeners: Listeners::new(shed_reply),
             timers: Timers::default(),
             events: VecDeque::new(),
             dirty: Vec::new(),
-            held_until_ns: None,
+            corked_until_ns: None,
             handshakes: Handshakes::default(),
             decrypted: None,
             waker: Waker::new()?,
-            narrow: false,
+            throttle_receives: false,
             output_bytes: 0,
             limits,
         })
@@ -119,51 +119,51 @@ impl Hub {
     }
 
     /// Corks a connection's output, for at most `OUTPUT_CORK_US_MAX` from the first call.
-    pub(crate) fn hold(&mut self, conn: ConnId) {
+    pub(crate) fn cork(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
-        if connection.held_until_ns == 0
+        if connection.corked_until_ns == 0
             && connection.phase == Phase::Open
-            && connection.output.unsent_bytes() <= OUTPUT_HOLD_BYTES_MAX
+            && connection.output.unsent_bytes() <= OUTPUT_CORK_BYTES_MAX
         {
-            connection.held_until_ns = mono_ns() + OUTPUT_HOLD_US_MAX * 1000;
+            connection.corked_until_ns = mono_ns() + OUTPUT_CORK_US_MAX * 1000;
         }
     }
 
     /// Uncorks a connection's output.
-    pub(crate) fn release(&mut self, conn: ConnId) {
+    pub(crate) fn uncork(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(conn) {
-            connection.held_until_ns = 0;
+            connection.corked_until_ns = 0;
         }
     }
 
     /// The connections to flush now. Corked ones stay dirty for a later turn. Return the list with
     /// `recycle_sendable`.
     pub(crate) fn take_sendable(&mut self) -> Vec<ConnId> {
-        let Self { connections, dirty, held_until_ns, .. } = self;
+        let Self { connections, dirty, corked_until_ns, .. } = self;
         let (mut now_ns, mut first_ns) = (None, u64::MAX);
-        let mut held = Vec::new();
+        let mut corked = Vec::new();
         dirty.retain(|conn| {
             let Some(connection) = connections.get_mut(*conn) else { return false };
-            let until_ns = connection.held_until_ns;
+            let until_ns = connection.corked_until_ns;
             if until_ns > 0 {
                 if until_ns > *now_ns.get_or_insert_with(mono_ns)
-                    && connection.output.unsent_bytes() <= OUTPUT_HOLD_BYTES_MAX
+                    && connection.output.unsent_bytes() <= OUTPUT_CORK_BYTES_MAX
                 {
                     first_ns = first_ns.min(until_ns);
-                    held.push(*conn);
+                    corked.push(*conn);
                     return false;
                 }
-                connection.held_until_ns = 0;
+                connection.corked_until_ns = 0;
             }
             connection.dirty = false;
             true
         });
-        *held_until_ns = (first_ns != u64::MAX).then_some(first_ns);
-        std::mem::replace(dirty, held)
+        *corked_until_ns = (first_ns != u64::MAX).then_some(first_ns);
+        std::mem::replace(dirty, corked)
     }
 
     /// Takes the list back, so that the next turn reuses its allocation.
-    pub(crate) fn sent_all(&mut self, mut list: Vec<ConnId>) {
+    pub(crate) fn recycle_sendable(&mut self, mut list: Vec<ConnId>) {
         list.clear();
         list.append(&mut self.dirty);
         self.dirty = list;
@@ -187,7 +187,7 @@ impl Hub {
         let tls = connection.output.tls.insert(Box::new(Tls::new(session)));
         if tls.is_handshaking() {
             let until_ns = mono_ns() + self.limits.handshake_ms * 1_000_000;
-            self.handshakes.under_way.push_back((until_ns, conn));
+            self.handshakes.deadlines.push_back((until_ns, conn));
         }
         // The session may already have received something.
         self.decrypt(conn, &[]);
@@ -198,21 +198,21 @@ impl Hub {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         let Some(tls) = &mut connection.output.tls else { return };
         if !tls.has_answered_hello() {
-            if !bytes.is_empty() && tls.keep_hello(bytes) {
+            if !bytes.is_empty() && tls.buffer_hello(bytes) {
                 self.handshakes.hellos.push_back(conn);
             }
             return;
         }
         loop {
             let blocks = self.decrypted.as_mut();
-            let opened =
-                blocks.and_then(|blocks| blocks.fill(|free| Ok(tls.open(&mut bytes, free))));
-            let Some(Ok((plain, offered))) = opened else {
+            let decrypted =
+                blocks.and_then(|blocks| blocks.fill(|free| Ok(tls.decrypt(&mut bytes, free))));
+            let Some(Ok((plain, offered))) = decrypted else {
                 // No blocks are allocated yet, or all are full. The old ones are freed with their
                 // last chunk.
                 let Limits { receive_blocks, receive_block_bytes, .. } = self.limits;
                 match Blocks::new(receive_blocks, receive_block_bytes as usize) {
-                    Ok(blocks) => self.decrypted = Some(Filling::new(blocks)),
+                    Ok(blocks) => self.decrypted = Some(BlockWriter::new(blocks)),
                     Err(_) => {
                         self.peer_closed(conn, CloseReason::Failed(Errno::NOMEM.raw_os_error()));
                         return;
@@ -220,42 +220,42 @@ impl Hub {
                 }
                 continue;
             };
-            let is_all = plain.len() < offered;
+            let is_drained = plain.len() < offered;
             if !plain.is_empty() {
                 self.events.push_back(Event::Received { conn, bytes: plain });
             }
-            if is_all {
+            if is_drained {
                 break;
             }
         }
         // There may be handshake messages to send, or output that was waiting for the handshake.
-        let (is_over, sends) = (tls.is_over(), !connection.output.is_empty());
-        if is_over {
+        let (is_eof, has_output) = (tls.is_eof(), !connection.output.is_empty());
+        if is_eof {
             self.peer_closed(conn, CloseReason::End);
         }
-        if sends {
+        if has_output {
             self.mark_dirty(conn);
         }
     }
 
     /// Times out stalled handshakes, and answers one ClientHello if the rate limit allows.
-    pub(crate) fn shake_hands(&mut self) {
+    pub(crate) fn drive_handshakes(&mut self) {
         if self.handshakes.next_at().is_none() {
             return;
         }
         let now_ns = mono_ns();
-        while let Some((until_ns, conn)) = self.handshakes.under_way.front().copied() {
+        while let Some((until_ns, conn)) = self.handshakes.deadlines.front().copied() {
             let tls = self.connections.get(conn).and_then(|c| c.output.tls.as_ref());
-            let goes_on = tls.is_some_and(|tls| tls.is_handshaking());
-            if goes_on && until_ns > now_ns {
+            let in_progress = tls.is_some_and(|tls| tls.is_handshaking());
+            if in_progress && until_ns > now_ns {
                 break;
             }
-            self.handshakes.under_way.pop_front();
-            if goes_on {
+            self.handshakes.deadlines.pop_front();
+            if in_progress {
                 self.peer_closed(conn, CloseReason::Failed(Errno::TIMEDOUT.raw_os_error()));
             }
         }
-        if (self.events.is_empty() || now_ns >= self.handshakes.rests_until_ns)
+        if (self.events.is_empty() || now_ns >= self.handshakes.paused_until_ns)
             && let Some(conn) = self.handshakes.hellos.pop_front()
             && let Some(connection) = self.connections.get_mut(conn)
             && let Some(tls) = &mut connection.output.tls
@@ -263,24 +263,24 @@ impl Hub {
             tls.answer_hello();
             self.decrypt(conn, &[]);
             let done_ns = mono_ns();
-            self.handshakes.rests_until_ns = done_ns + (done_ns - now_ns);
+            self.handshakes.paused_until_ns = done_ns + (done_ns - now_ns);
         }
     }
 
     /// Records that `count` bytes of a connection's output were written.
     #[inline]
-    pub(crate) fn took(&mut self, conn: ConnId, count: usize) {
+    pub(crate) fn record_sent(&mut self, conn: ConnId, count: usize) {
         let Some(connection) = self.connections.get_mut(conn) else {
             return;
         };
         connection.output.advance(count);
-        self.settle(conn);
+        self.update_backlog(conn);
     }
 
     /// Updates a connection's memory accounting, and reports `Sent` when its backlog has fallen to
     /// the low-water mark.
     #[inline]
-    pub(crate) fn settle(&mut self, conn: ConnId) {
+    pub(crate) fn update_backlog(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.get_mut(conn) else {
             return;
         };
@@ -327,7 +327,7 @@ impl Hub {
             _ => return false,
         }
         connection.phase = Phase::Closing;
-        connection.held_until_ns = 0;
+        connection.corked_until_ns = 0;
         connection.wants_receive = false;
         if let Some(tls) = &mut connection.output.tls {
             tls.close();
@@ -336,8 +336,8 @@ impl Hub {
         if drained || connection.broken {
             return true;
         }
-        let patience_ns = self.limits.linger_ms * 1_000_000;
-        self.timers.set(mono_ns() + patience_ns, Due::Linger(conn));
+        let linger_ns = self.limits.linger_ms * 1_000_000;
+        self.timers.set(mono_ns() + linger_ns, Due::Linger(conn));
         self.mark_dirty(conn);
         false
     }
@@ -345,7 +345,7 @@ impl Hub {
     /// Marks a connection as ended. Returns `None` if it already was.
     pub(crate) fn begin_end(&mut self, conn: ConnId, reset: bool) -> Option<&mut Connection> {
         let connection = self.connections.get_mut(conn)?;
-        if matches!(connection.phase, Phase::Ending | Phase::Over) {
+        if matches!(connection.phase, Phase::Ending | Phase::Closed) {
             return None;
         }
         connection.phase = Phase::Ending;
@@ -359,20 +359,20 @@ impl Hub {
 
     /// Closes the socket of an ended connection that the kernel no longer uses, and reports it.
     pub(crate) fn finish(&mut self, conn: ConnId) {
-        self.give_up(conn, Phase::Ending);
+        self.close_socket(conn, Phase::Ending);
         self.events.push_back(Event::Closed { conn });
     }
 
     /// Reports a failed outbound connection. Its id is invalid once the event is taken.
     pub(crate) fn connect_failed(&mut self, conn: ConnId, error: io::Error) {
-        self.give_up(conn, Phase::Connecting);
+        self.close_socket(conn, Phase::Connecting);
         self.events.push_back(Event::ConnectFailed { conn, error });
     }
 
-    fn give_up(&mut self, conn: ConnId, phase: Phase) {
+    fn close_socket(&mut self, conn: ConnId, phase: Phase) {
         let connection = self.connections.get_mut(conn).expect("given up once");
         assert!(connection.phase == phase && connection.requests == 0);
-        connection.phase = Phase::Over;
+        connection.phase = Phase::Closed;
         connection.socket = None;
         connection.output.discard_all();
         self.output_bytes -= std::mem::take(&mut connection.output.accounted_bytes);
@@ -394,16 +394,16 @@ impl Hub {
     /// How long the driver may sleep, given pending events and the next timer.
     pub(crate) fn sleep(&self, wait: Wait) -> Sleep {
         let Wait::Until(until_mono_ns) = wait else {
-            return Sleep::Not;
+            return Sleep::Never;
         };
         if !self.events.is_empty() {
-            return Sleep::Not;
+            return Sleep::Never;
         }
-        let moments =
-            [until_mono_ns, self.timers.next_at(), self.held_until_ns, self.handshakes.next_at()];
-        let Some(next) = moments.into_iter().flatten().min() else { return Sleep::Forever };
+        let deadlines =
+            [until_mono_ns, self.timers.next_at(), self.corked_until_ns, self.handshakes.next_at()];
+        let Some(next) = deadlines.into_iter().flatten().min() else { return Sleep::Forever };
         match next.saturating_sub(mono_ns()) {
-            0 => Sleep::Not,
+            0 => Sleep::Never,
             left => Sleep::For(Duration::from_nanos(left)),
         }
     }

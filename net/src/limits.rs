@@ -27,32 +27,32 @@ pub(crate) const SEND_PIECES_MAX: usize = 16;
 /// system call.
 pub(crate) const SEND_BYTES_MAX: usize = 512 << 10;
 /// Maximum bytes in a send that waits until its socket is writable.
-pub(crate) const SEND_PATIENT_BYTES_MAX: usize = 256 << 10;
+pub(crate) const SEND_BLOCKING_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes encrypted ahead of the socket for one connection.
 pub(crate) const ENCRYPT_BYTES_MAX: usize = 64 << 10;
 /// Send budget per turn. Connections with small output are exempt.
 pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 512 << 10;
 /// Output up to this size is small, and goes out in one send unless the peer is slow.
-pub(crate) const SEND_LITTLE_BYTES_MAX: usize = 128 << 10;
+pub(crate) const SEND_SMALL_BYTES_MAX: usize = 128 << 10;
 /// A send of up to this size is written in full, whatever the peer's window, provided that the peer
 /// keeps up.
-pub(crate) const SEND_SURE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const SEND_TINY_BYTES_MAX: usize = 16 << 10;
 /// Maximum io_uring sleep after sends that may have been partial.
-pub(crate) const UNSURE_SEND_SLEEP_US_MAX: u64 = 1_000;
+pub(crate) const SEND_SLEEP_US_MAX: u64 = 1_000;
 /// Maximum sleep after sends that fit into the first block of the socket buffer, and so are partial
 /// only if the peer is slow.
-pub(crate) const SURE_SEND_SLEEP_US_MAX: u64 = 50_000;
+pub(crate) const TINY_SEND_SLEEP_US_MAX: u64 = 50_000;
 /// Maximum bytes per io_uring receive on a throttled connection.
 ///
 /// While 200 clients flood a node, throttling cuts another client's slowest SET from 100-370 ms to
 /// 20-70 ms.
 pub(crate) const RECEIVE_PIECE_BYTES: usize = 64 << 10;
 /// Approximate receive budget per turn while received data must also be copied.
-pub(crate) const RECEIVE_BYTES_NARROW_MAX: usize = 256 << 10;
+pub(crate) const RECEIVE_BYTES_THROTTLED_MAX: usize = 256 << 10;
 /// Maximum receives that a batching wait targets.
 pub(crate) const BATCH_COMPLETIONS_MAX: u32 = 25;
 /// A batching wait targets at most one receive per this many connections.
-pub(crate) const BATCH_CONNECTIONS_EACH: usize = 4;
+pub(crate) const BATCH_CONNECTIONS_PER_RECEIVE: usize = 4;
 /// Maximum latency that a batching wait may add.
 ///
 /// Batching raises unpipelined throughput over 50 connections from 0.94 to 1.06 times that of
@@ -61,9 +61,9 @@ pub(crate) const BATCH_WAIT_US_MAX: u32 = 50;
 /// Maximum time that output stays corked. A reply from another core arrives sooner.
 ///
 /// With corking, the replies to 16 requests over two shards take 2.5 TCP segments instead of 3.0.
-pub(crate) const OUTPUT_HOLD_US_MAX: u64 = 200;
+pub(crate) const OUTPUT_CORK_US_MAX: u64 = 200;
 /// Output longer than this is not corked.
-pub(crate) const OUTPUT_HOLD_BYTES_MAX: usize = 32 << 10;
+pub(crate) const OUTPUT_CORK_BYTES_MAX: usize = 32 << 10;
 /// Pause before accepting again after descriptors ran out.
 pub(crate) const ACCEPT_PAUSE_MS: u64 = 100;
 /// Idle time before the first TCP keepalive probe.

@@ -63,17 +63,18 @@ pub fn bind_tcp(addr: SocketAddr, backlog: u32, flag: &str) -> Result<OwnedFd, B
 /// Listens on a Unix socket with mode 0600. Replaces a stale socket file, but never the socket of a
 /// running server.
 pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindError> {
-    let place = path.display();
-    let failed = |error| BindError::Failed(format!("cannot listen on {place} ({flag}): {error}"));
+    let shown_path = path.display();
+    let failed =
+        |error| BindError::Failed(format!("cannot listen on {shown_path} ({flag}): {error}"));
     let in_use = || {
         BindError::Failed(format!(
-            "Unix socket {place} is in use: stop the other server or choose another with {flag}"
+            "Unix socket {shown_path} is in use: stop the other server or choose another with {flag}"
         ))
     };
     if let Ok(metadata) = fs::symlink_metadata(path) {
         if !metadata.file_type().is_socket() {
             return Err(BindError::Failed(format!(
-                "{place} exists and is not a socket: remove it or choose another with {flag}"
+                "{shown_path} exists and is not a socket: remove it or choose another with {flag}"
             )));
         }
         match UnixStream::connect(path) {
@@ -103,7 +104,7 @@ pub fn bind_unix(path: &Path, backlog: u32, flag: &str) -> Result<OwnedFd, BindE
 pub(crate) struct Listener {
     pub(crate) socket: OwnedFd,
     /// The id that the server assigned.
-    pub(crate) number: u16,
+    pub(crate) id: u16,
     /// Whether an accept is armed in the kernel.
     pub(crate) armed: bool,
     /// Whether to drop it once the kernel no longer uses it.
@@ -114,19 +115,19 @@ pub(crate) struct Listener {
 pub(crate) struct Listeners {
     slots: Vec<Option<Listener>>,
     reserve: Option<OwnedFd>,
-    shed_answer: Vec<u8>,
+    shed_reply: Vec<u8>,
 }
 
 impl Listeners {
-    pub(crate) fn new(shed_answer: Vec<u8>) -> Listeners {
-        Listeners { slots: Vec::new(), reserve: spare(), shed_answer }
+    pub(crate) fn new(shed_reply: Vec<u8>) -> Listeners {
+        Listeners { slots: Vec::new(), reserve: reserve_descriptor(), shed_reply }
     }
 
-    pub(crate) fn insert(&mut self, socket: OwnedFd, number: u16) -> io::Result<usize> {
+    pub(crate) fn insert(&mut self, socket: OwnedFd, id: u16) -> io::Result<usize> {
         if self.slots.len() >= LISTENERS_MAX {
             return Err(io::Error::other(format!("at most {LISTENERS_MAX} listening sockets")));
         }
-        self.slots.push(Some(Listener { socket, number, armed: false, stopping: false }));
+        self.slots.push(Some(Listener { socket, id, armed: false, stopping: false }));
         Ok(self.slots.len() - 1)
     }
 
@@ -147,7 +148,7 @@ impl Listeners {
         for _ in 0..SHED_PER_TURN_MAX {
             self.reserve = None;
             let dropped = self.shed_one(slot);
-            self.reserve = spare();
+            self.reserve = reserve_descriptor();
             if !dropped {
                 return;
             }
@@ -158,7 +159,7 @@ impl Listeners {
         let Some(Some(listener)) = self.slots.get(slot) else {
             return false;
         };
-        if !has_waiting(&listener.socket) {
+        if !has_pending(&listener.socket) {
             return false;
         }
         // The peer may disconnect between the check and the accept, so the accept must not block.
@@ -171,17 +172,17 @@ impl Listeners {
             return false;
         };
         // Ignore errors: the peer may be gone or its buffer full, and it is dropped anyway.
-        let _ = send(&socket, &self.shed_answer, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
+        let _ = send(&socket, &self.shed_reply, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
         true
     }
 }
 
-fn has_waiting(listener: &OwnedFd) -> bool {
+fn has_pending(listener: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(listener, PollFlags::IN)];
     matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(1))
 }
 
-fn spare() -> Option<OwnedFd> {
+fn reserve_descriptor() -> Option<OwnedFd> {
     eventfd(0, EventfdFlags::CLOEXEC).ok()
 }
 

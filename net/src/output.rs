@@ -45,7 +45,7 @@ struct Pieces {
     copied_bytes: usize,
     shared_bytes: usize,
     /// Capacity of the copied pieces. Each counts in full until its last byte is sent.
-    held_bytes: usize,
+    capacity_bytes: usize,
 }
 
 /// What to send next.
@@ -95,7 +95,7 @@ impl Output {
         if len == 0 {
             return;
         }
-        self.end_queued();
+        self.queued_to_piece();
         let pieces = self.pieces.get_or_insert_default();
         pieces.shared_bytes += len;
         pieces.queue.push_back(Piece::Shared(bytes));
@@ -103,20 +103,20 @@ impl Output {
 
     /// Appends owned bytes to the queue.
     pub(crate) fn push_bytes(&mut self, bytes: Vec<u8>) {
-        self.end_queued();
+        self.queued_to_piece();
         self.queued = bytes;
-        self.end_queued();
+        self.queued_to_piece();
     }
 
     /// Turns the queued bytes into a piece, because another piece follows.
-    fn end_queued(&mut self) {
+    fn queued_to_piece(&mut self) {
         if self.queued.is_empty() {
             return;
         }
         let copied = mem::take(&mut self.queued);
         let pieces = self.pieces.get_or_insert_default();
         pieces.copied_bytes += copied.len();
-        pieces.held_bytes += copied.capacity();
+        pieces.capacity_bytes += copied.capacity();
         pieces.queue.push_back(Piece::Copied(copied));
     }
 
@@ -151,19 +151,19 @@ impl Output {
         if !tls.is_handshaking() {
             if self.queued.len() > ENCRYPT_BYTES_MAX {
                 // Only pieces can be consumed partially.
-                self.end_queued();
+                self.queued_to_piece();
             }
             if let Some(pieces) = &self.pieces {
                 let staged = StagedPieces(pieces, ENCRYPT_BYTES_MAX);
-                tls.seal(staged.slices());
+                tls.encrypt(staged.slices());
                 self.advance_pieces(staged.slices().map(<[u8]>::len).sum());
             }
             if self.pieces.is_none() && !self.queued.is_empty() {
-                tls.seal(std::iter::once(&self.queued[..]));
+                tls.encrypt(std::iter::once(&self.queued[..]));
                 recycle(&mut self.queued);
             }
         }
-        tls.take_sealed(self.pieces.is_none() && self.queued.is_empty(), &mut self.in_flight);
+        tls.take_ciphertext(self.pieces.is_none() && self.queued.is_empty(), &mut self.in_flight);
         self.tls = Some(tls);
     }
 
@@ -196,7 +196,7 @@ impl Output {
             pieces.front_sent += taken;
             if taken == left {
                 if let Some(Piece::Copied(sent)) = pieces.queue.pop_front() {
-                    pieces.held_bytes -= sent.capacity();
+                    pieces.capacity_bytes -= sent.capacity();
                 }
                 pieces.front_sent = 0;
             }
@@ -230,7 +230,7 @@ impl Output {
         self.queued.is_empty()
             && self.in_flight.is_empty()
             && self.pieces.is_none()
-            && self.tls.as_ref().is_none_or(|tls| !tls.has_more())
+            && self.tls.as_ref().is_none_or(|tls| !tls.has_pending_output())
     }
 
     /// Unsent bytes, including shared ones.
@@ -248,8 +248,9 @@ impl Output {
 
     /// Memory used by this queue, excluding shared pieces.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let places = |queue: &VecDeque<Piece>| queue.capacity() * size_of::<Piece>();
-        let pieces = self.pieces.as_ref().map_or(0, |it| it.held_bytes + places(&it.queue));
+        let queue_bytes = |queue: &VecDeque<Piece>| queue.capacity() * size_of::<Piece>();
+        let pieces =
+            self.pieces.as_ref().map_or(0, |it| it.capacity_bytes + queue_bytes(&it.queue));
         self.queued.capacity() + self.in_flight.capacity() + pieces
     }
 

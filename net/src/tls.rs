@@ -25,7 +25,7 @@ pub(crate) struct Tls {
     session: Session,
     hello: Hello,
     /// Whether the peer has sent `close_notify` or invalid TLS data.
-    over: bool,
+    eof: bool,
     /// Whether to send `close_notify` after the last output.
     closing: bool,
 }
@@ -43,9 +43,9 @@ impl Tls {
     pub(crate) fn new(mut session: Session) -> Tls {
         // `Output` decides how much to encrypt at a time.
         session.set_buffer_limit(None);
-        let is_greeted = session.is_handshaking() && matches!(session, Session::Server(_));
-        let hello = if is_greeted { Hello::Awaited } else { Hello::Answered };
-        Tls { session, hello, over: false, closing: false }
+        let expects_hello = session.is_handshaking() && matches!(session, Session::Server(_));
+        let hello = if expects_hello { Hello::Awaited } else { Hello::Answered };
+        Tls { session, hello, eof: false, closing: false }
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
@@ -53,8 +53,8 @@ impl Tls {
     }
 
     /// Whether the peer's stream has ended.
-    pub(crate) fn is_over(&self) -> bool {
-        self.over
+    pub(crate) fn is_eof(&self) -> bool {
+        self.eof
     }
 
     pub(crate) fn has_answered_hello(&self) -> bool {
@@ -63,29 +63,29 @@ impl Tls {
 
     /// Buffers ClientHello bytes until `answer_hello`. Returns whether the connection must be
     /// queued.
-    pub(crate) fn keep_hello(&mut self, mut bytes: &[u8]) -> bool {
+    pub(crate) fn buffer_hello(&mut self, mut bytes: &[u8]) -> bool {
         // A well-behaved client sends nothing more before the ServerHello, and `Session` buffers at
         // most one record.
-        while !bytes.is_empty() && !self.over {
-            self.over = !matches!(self.session.read_tls(&mut bytes), Ok(1..));
+        while !bytes.is_empty() && !self.eof {
+            self.eof = !matches!(self.session.read_tls(&mut bytes), Ok(1..));
         }
         std::mem::replace(&mut self.hello, Hello::Queued) == Hello::Awaited
     }
 
     /// Answers the ClientHello, unless it is incomplete.
     pub(crate) fn answer_hello(&mut self) {
-        self.over |= self.session.process_new_packets().is_err();
-        let is_complete = self.over || self.session.wants_write();
+        self.eof |= self.session.process_new_packets().is_err();
+        let is_complete = self.eof || self.session.wants_write();
         self.hello = if is_complete { Hello::Answered } else { Hello::Awaited };
     }
 
     /// Decrypts `bytes` into `plain` until either is exhausted. Returns the number of plaintext
     /// bytes; if `plain` is full, there may be more.
-    pub(crate) fn open(&mut self, bytes: &mut &[u8], plain: &mut [u8]) -> usize {
+    pub(crate) fn decrypt(&mut self, bytes: &mut &[u8], plain: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < plain.len() {
             match self.session.reader().read(&mut plain[filled..]) {
-                Ok(0) => self.over = true,
+                Ok(0) => self.eof = true,
                 Ok(count) => {
                     filled += count;
                     continue;
@@ -93,18 +93,18 @@ impl Tls {
                 // No plaintext is buffered.
                 Err(_) => {}
             }
-            if self.over || bytes.is_empty() {
+            if self.eof || bytes.is_empty() {
                 break;
             }
             // Data received before an error is authentic, so it is delivered first.
-            self.over = !matches!(self.session.read_tls(bytes), Ok(1..))
+            self.eof = !matches!(self.session.read_tls(bytes), Ok(1..))
                 || self.session.process_new_packets().is_err();
         }
         filled
     }
 
     /// Encrypts output. Call only after the handshake.
-    pub(crate) fn seal<'a>(&mut self, slices: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn encrypt<'a>(&mut self, slices: impl Iterator<Item = &'a [u8]>) {
         let mut vectors = [IoSlice::new(&[]); SEND_PIECES_MAX];
         let mut count = 0;
         for (vector, slice) in vectors.iter_mut().zip(slices) {
@@ -113,7 +113,7 @@ impl Tls {
         }
         // After an error, or once a TLS 1.2 key has reached its record limit, the session sends
         // only its closing alert.
-        self.over |= self.session.writer().write_vectored(&vectors[..count]).is_err();
+        self.eof |= self.session.writer().write_vectored(&vectors[..count]).is_err();
     }
 
     /// Sends `close_notify` after the last output, unless the handshake is incomplete.
@@ -122,12 +122,12 @@ impl Tls {
     }
 
     /// Whether TLS has records of its own to send.
-    pub(crate) fn has_more(&self) -> bool {
+    pub(crate) fn has_pending_output(&self) -> bool {
         self.session.wants_write() || self.closing
     }
 
     /// Moves all ciphertext to `out`. `last` means that all output has been encrypted.
-    pub(crate) fn take_sealed(&mut self, last: bool, out: &mut Vec<u8>) {
+    pub(crate) fn take_ciphertext(&mut self, last: bool, out: &mut Vec<u8>) {
         if last && std::mem::take(&mut self.closing) {
             self.session.send_close_notify();
         }
@@ -141,17 +141,17 @@ impl Tls {
 #[derive(Default)]
 pub(crate) struct Handshakes {
     /// Handshake deadlines, earliest first. Some of these handshakes have since finished.
-    pub(crate) under_way: VecDeque<(u64, ConnId)>,
+    pub(crate) deadlines: VecDeque<(u64, ConnId)>,
     /// Connections whose ClientHello has not been answered.
     pub(crate) hellos: VecDeque<ConnId>,
     /// While there is other work, no ClientHello is answered before this time.
-    pub(crate) rests_until_ns: u64,
+    pub(crate) paused_until_ns: u64,
 }
 
 impl Handshakes {
     /// When the driver must next process handshakes; 0 means immediately.
     pub(crate) fn next_at(&self) -> Option<u64> {
-        let cut_ns = self.under_way.front().map(|(until_ns, _)| *until_ns);
-        if self.hellos.is_empty() { cut_ns } else { Some(0) }
+        let deadline_ns = self.deadlines.front().map(|(until_ns, _)| *until_ns);
+        if self.hellos.is_empty() { deadline_ns } else { Some(0) }
     }
 }

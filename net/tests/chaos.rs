@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use rig::{both, driver, local_addr};
+use rig::{driver, for_each_backend, local_addr};
 use socket2::{Domain, SockRef, Socket, Type};
 use velodrome_net::{
     CloseReason, ConnId, Driver, DriverChoice, Event, Limits, Wait, bind_tcp, mono_ns,
@@ -25,7 +25,7 @@ const STEPS: usize = 3000;
 
 #[test]
 fn nothing_is_lost_duplicated_or_leaked() {
-    both(|choice| (0..6).for_each(|seed| Chaos::new(choice, 0xc4a0_5000 + seed).run()));
+    for_each_backend(|choice| (0..6).for_each(|seed| Chaos::new(choice, 0xc4a0_5000 + seed).run()));
 }
 
 /// The byte at position `at` of every stream.
@@ -42,7 +42,7 @@ fn check(from: usize, got: &[u8]) {
 }
 
 /// Shrinks the socket buffers to provoke stalled and partial sends.
-fn make_small<'a, S>(socket: &'a S)
+fn shrink_buffers<'a, S>(socket: &'a S)
 where
     SockRef<'a>: From<&'a S>,
 {
@@ -61,7 +61,7 @@ struct Peer {
 
 /// The driver's end of a connection.
 #[derive(Default)]
-struct End {
+struct LocalEnd {
     received: usize,
     queued: usize,
     peer_closed: bool,
@@ -74,7 +74,7 @@ struct Chaos {
     addr: SocketAddr,
     idle_bytes: usize,
     peers: HashMap<SocketAddr, Peer>,
-    ends: HashMap<ConnId, (End, SocketAddr)>,
+    ends: HashMap<ConnId, (LocalEnd, SocketAddr)>,
     closed: usize,
     accepted: usize,
 }
@@ -108,8 +108,8 @@ impl Chaos {
         for _ in 0..STEPS {
             match self.rng.random_range(0..10) {
                 0 => self.add_peer(),
-                1..4 => self.move_peer(),
-                4..8 => self.move_end(),
+                1..4 => self.step_peer(),
+                4..8 => self.step_local_end(),
                 _ => self.turn(Wait::Now),
             }
         }
@@ -132,7 +132,7 @@ impl Chaos {
         let live = self.peers.values().filter(|peer| peer.stream.is_some()).count();
         if live < PEERS_MAX {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-            make_small(&socket);
+            shrink_buffers(&socket);
             socket.connect(&self.addr.into()).unwrap();
             let stream = TcpStream::from(socket);
             stream.set_nonblocking(true).unwrap();
@@ -143,7 +143,7 @@ impl Chaos {
     }
 
     /// Lets a random connected peer write, read, stop writing, or leave.
-    fn move_peer(&mut self) {
+    fn step_peer(&mut self) {
         let mut live: Vec<_> =
             self.peers.iter_mut().filter(|(_, peer)| peer.stream.is_some()).collect();
         live.sort_by_key(|(addr, _)| **addr);
@@ -182,7 +182,7 @@ impl Chaos {
     }
 
     /// Sends on, pauses, resumes, closes or aborts a random connection on our side.
-    fn move_end(&mut self) {
+    fn step_local_end(&mut self) {
         let mut open: Vec<_> = self.ends.keys().copied().collect();
         open.sort();
         if open.is_empty() {
@@ -244,9 +244,9 @@ impl Chaos {
         self.accepted += 1;
         // A peer that has already reset the connection has no address.
         let addr = socket.peer_addr().unwrap_or(self.addr);
-        make_small(&socket);
+        shrink_buffers(&socket);
         let conn = self.driver.adopt(socket.into()).unwrap();
-        self.ends.insert(conn, (End::default(), addr));
+        self.ends.insert(conn, (LocalEnd::default(), addr));
     }
 
     fn peer_closed(&mut self, conn: ConnId, reason: CloseReason) {

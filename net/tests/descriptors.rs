@@ -10,14 +10,14 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use rig::{Rig, both, open_descriptors};
+use rig::{Rig, for_each_backend, open_descriptors};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use velodrome_net::{Event, Limits, Wait, mono_ns};
 
 fn main() {
-    both(survives_running_out);
-    both(leaks_nothing_over_many_connections);
-    both(serves_two_thousand);
+    for_each_backend(survives_descriptor_exhaustion);
+    for_each_backend(leaks_nothing_over_many_connections);
+    for_each_backend(serves_two_thousand);
     println!("descriptors: 3 tests passed");
 }
 
@@ -29,29 +29,29 @@ fn set_limit(current: u64) -> u64 {
 }
 
 /// Opens files until no descriptor is left.
-fn take_all() -> Vec<File> {
+fn exhaust_descriptors() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
 /// When descriptors are exhausted, pending peers get an error and are dropped. Later ones are
 /// served normally.
-fn survives_running_out(choice: velodrome_net::DriverChoice) {
+fn survives_descriptor_exhaustion(choice: velodrome_net::DriverChoice) {
     // This must precede the driver, because io_uring captures the limit when the accept is
     // submitted.
     let before = set_limit(200);
     let mut rig = Rig::new(choice);
     let mut kept: Vec<_> = (0..4).map(|_| rig.pair().0).collect();
     let clients: Vec<TcpStream> = (0..3).map(|_| rig.client()).collect();
-    let fillers = take_all();
-    let mut told = 0;
+    let fillers = exhaust_descriptors();
+    let mut failures = 0;
     let deadline = mono_ns() + 20_000_000_000;
-    while told == 0 {
+    while failures == 0 {
         assert!(mono_ns() < deadline, "the failure is never reported");
         for event in rig.turn(Wait::Until(Some(mono_ns() + 20_000_000))) {
             match event {
                 Event::AcceptFailed { error } => {
                     assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
-                    told += 1;
+                    failures += 1;
                 }
                 other => panic!("{other:?}"),
             }
@@ -60,9 +60,9 @@ fn survives_running_out(choice: velodrome_net::DriverChoice) {
     drop(fillers);
     for mut client in clients {
         client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).unwrap();
-        assert_eq!(answer, "-ERR max number of clients reached\r\n");
+        let mut reply = String::new();
+        client.read_to_string(&mut reply).unwrap();
+        assert_eq!(reply, "-ERR max number of clients reached\r\n");
     }
     let (client, _) = rig.pair();
     kept.push(client);

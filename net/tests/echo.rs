@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use rig::{Rig, both, client, pattern};
+use rig::{Rig, client, for_each_backend, pattern};
 use velodrome_net::{Driver, DriverChoice, DriverConfig, Event, Limits, Wait, mono_ns};
 
 fn echo(choice: DriverChoice, clients: usize, len: usize, piece: usize) {
@@ -43,9 +43,9 @@ fn echo_with(mut rig: Rig, clients: usize, len: usize, piece: usize) {
 
 #[test]
 fn echo_works_with_busy_polling() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
-        match rig.driver.poll_busily(50) {
+        match rig.driver.enable_busy_poll(50) {
             Ok(()) => assert_eq!(choice, DriverChoice::IoUring),
             Err(error) if choice == DriverChoice::Epoll => {
                 assert!(error.to_string().contains("net.core.busy_poll"), "{error}");
@@ -58,27 +58,27 @@ fn echo_works_with_busy_polling() {
 
 #[test]
 fn one_small_message() {
-    both(|choice| echo(choice, 1, 5, 5));
+    for_each_backend(|choice| echo(choice, 1, 5, 5));
 }
 
 #[test]
 fn byte_by_byte() {
-    both(|choice| echo(choice, 3, 2000, 1));
+    for_each_backend(|choice| echo(choice, 3, 2000, 1));
 }
 
 #[test]
 fn pipelines_of_many_clients() {
-    both(|choice| echo(choice, 50, 100_000, 1460));
+    for_each_backend(|choice| echo(choice, 50, 100_000, 1460));
 }
 
 #[test]
 fn eight_mebibytes_both_ways() {
-    both(|choice| echo(choice, 2, 8 << 20, 1 << 20));
+    for_each_backend(|choice| echo(choice, 2, 8 << 20, 1 << 20));
 }
 
 #[test]
 fn request_response_without_pipelining() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let addr = rig.addr;
         let pinging = thread::spawn(move || {
@@ -97,7 +97,7 @@ fn request_response_without_pipelining() {
 
 #[test]
 fn few_receive_blocks_serve_many_senders() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let limits = Limits { receive_blocks: 2, receive_block_bytes: 4096, ..Limits::default() };
         echo_with(Rig::with_limits(choice, limits), 64, 60_000, 60_000);
     });
@@ -105,7 +105,7 @@ fn few_receive_blocks_serve_many_senders() {
 
 #[test]
 fn echo_works_without_incremental_buffers() {
-    both(|choice| {
+    for_each_backend(|choice| {
         for (receive_blocks, receive_block_bytes) in [(32, 128 << 10), (2, 4096)] {
             let limits = Limits { receive_blocks, receive_block_bytes, ..Limits::default() };
             let config = DriverConfig {
@@ -115,14 +115,14 @@ fn echo_works_without_incremental_buffers() {
                 whole_blocks: true,
                 ..Default::default()
             };
-            echo_with(Rig::around(Driver::new(config).unwrap()), 20, 500_000, 5000);
+            echo_with(Rig::with_driver(Driver::new(config).unwrap()), 20, 500_000, 5000);
         }
     });
 }
 
 #[test]
 fn a_busy_driver_sleeps_when_the_load_ends() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let mut clients: Vec<_> = (0..40).map(|_| rig.client()).collect();
         rig.until("all are adopted", |rig| rig.conns.len() == 40);
@@ -149,7 +149,7 @@ fn a_busy_driver_sleeps_when_the_load_ends() {
 
 #[test]
 fn shared_pieces_stay_in_order() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         let value: Arc<Vec<u8>> = Arc::new(pattern(300_000, 1));
@@ -180,7 +180,7 @@ fn shared_pieces_stay_in_order() {
 
 #[test]
 fn an_idle_driver_stays_asleep() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (_client, _conn) = rig.pair();
         rig.turn(Wait::Now);
@@ -196,22 +196,22 @@ fn an_idle_driver_stays_asleep() {
 
 #[test]
 fn corked_output_is_sent_on_uncork_or_timeout() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         let start_ns = mono_ns();
         rig.driver.output(conn).unwrap().extend_from_slice(b"first ");
-        rig.driver.hold(conn);
+        rig.driver.cork(conn);
         rig.turn(Wait::Now);
         let unsent = rig.driver.unsent_bytes(conn);
         // On a loaded machine the cork may already have timed out.
         assert!(unsent == 6 || mono_ns() - start_ns > 50_000, "{unsent} bytes kept");
         rig.driver.output(conn).unwrap().extend_from_slice(b"second ");
-        rig.driver.release(conn);
+        rig.driver.uncork(conn);
         rig.turn(Wait::Now);
         assert_eq!(rig.driver.unsent_bytes(conn), 0, "uncorked");
         rig.driver.output(conn).unwrap().extend_from_slice(b"third");
-        rig.driver.hold(conn);
+        rig.driver.cork(conn);
         // Nothing else happens, so the driver must wake by itself.
         rig.until("it is sent", |rig| rig.driver.unsent_bytes(conn) == 0);
         let mut got = [0; 18];

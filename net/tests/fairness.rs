@@ -10,17 +10,17 @@ use std::io::{Read, Write};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use rig::{Rig, both, pattern};
+use rig::{Rig, for_each_backend, pattern};
 use velodrome_net::{DriverChoice, Wait, mono_ns};
 
 /// Maximum bytes per turn. Receiving may exceed it by up to a block.
-const SHARE_BYTES: usize = 512 << 10;
+const TURN_BUDGET_BYTES: usize = 512 << 10;
 /// Additional bytes per socket from a send that waited for it to become writable.
-const AWAITED_BYTES: usize = 256 << 10;
+const BLOCKING_SEND_BYTES: usize = 256 << 10;
 
 #[test]
 fn a_turn_limits_bulk_output_and_sends_all_small_output() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let value = Arc::new(pattern(4 << 20, 7));
         let pairs: Vec<_> = (0..5).map(|_| rig.pair()).collect();
@@ -43,10 +43,10 @@ fn a_turn_limits_bulk_output_and_sends_all_small_output() {
         let mut before = sent(&rig);
         while before.iter().sum::<usize>() < long.len() * value.len() {
             rig.driver.output(short.1).unwrap().extend_from_slice(b"short");
-            turn_in_time(&mut rig);
+            turn_without_timeout(&mut rig);
             let now = sent(&rig);
             let moved = now.iter().sum::<usize>() - before.iter().sum::<usize>();
-            let bound = SHARE_BYTES + long.len() * AWAITED_BYTES;
+            let bound = TURN_BUDGET_BYTES + long.len() * BLOCKING_SEND_BYTES;
             assert!(moved <= bound, "{moved} bytes in one turn");
             assert_eq!(rig.driver.unsent_bytes(short.1), 0, "small output is not delayed");
             before = now;
@@ -57,7 +57,7 @@ fn a_turn_limits_bulk_output_and_sends_all_small_output() {
 
 #[test]
 fn the_rest_of_a_partial_send_follows_once_the_socket_is_writable() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let value = pattern(100 << 10, 3);
         let (mut client, conn) = rig.pair_with_window(4 << 10);
@@ -79,13 +79,13 @@ fn the_rest_of_a_partial_send_follows_once_the_socket_is_writable() {
                 match choice {
                     // io_uring cannot know in advance whether a send will be partial, so it wakes
                     // up to check.
-                    DriverChoice::IoUring => turn_in_time(&mut rig),
+                    DriverChoice::IoUring => turn_without_timeout(&mut rig),
                     _ => rig.turn(Wait::Now).clear(),
                 }
             }
             full.send(values).unwrap();
             while rig.driver.unsent_bytes(conn) > 0 {
-                turn_in_time(&mut rig);
+                turn_without_timeout(&mut rig);
             }
         }
         drop(full);
@@ -94,7 +94,7 @@ fn the_rest_of_a_partial_send_follows_once_the_socket_is_writable() {
 }
 
 /// Runs a turn that must return before its timeout.
-fn turn_in_time(rig: &mut Rig) {
+fn turn_without_timeout(rig: &mut Rig) {
     let until = mono_ns() + 30_000_000_000;
     rig.turn(Wait::Until(Some(until)));
     assert!(mono_ns() < until, "the driver makes progress without other events");
@@ -102,10 +102,10 @@ fn turn_in_time(rig: &mut Rig) {
 
 #[test]
 fn a_throttled_turn_receives_within_its_budget() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         rig.echo = false;
-        rig.driver.receive_narrowly(true);
+        rig.driver.throttle_receives(true);
         let sent = pattern(4 << 20, 9);
         let writers: Vec<_> = (0..3)
             .map(|_| {
@@ -121,7 +121,7 @@ fn a_throttled_turn_receives_within_its_budget() {
         while before < writers.len() * sent.len() {
             rig.turn(Wait::Until(Some(mono_ns() + 20_000_000)));
             let now = received(&rig);
-            assert!(now - before <= SHARE_BYTES, "{} bytes in one turn", now - before);
+            assert!(now - before <= TURN_BUDGET_BYTES, "{} bytes in one turn", now - before);
             before = now;
         }
         writers.into_iter().for_each(|writer| drop(writer.join().unwrap()));
@@ -130,21 +130,21 @@ fn a_throttled_turn_receives_within_its_budget() {
 
 #[test]
 fn bulk_senders_do_not_starve_other_connections() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         rig.echo = false;
-        rig.driver.receive_narrowly(true);
+        rig.driver.throttle_receives(true);
         let mut long: Vec<_> = (0..3).map(|_| rig.pair().0).collect();
         let (mut short, conn) = rig.pair();
         long.iter().for_each(|client| client.set_nonblocking(true).unwrap());
-        let much = pattern(1 << 20, 5);
-        for heard in 1..=100 {
+        let bulk = pattern(1 << 20, 5);
+        for expected_bytes in 1..=100 {
             short.write_all(b"x").unwrap();
             let turns = (1..=100).find(|_| {
                 // Their sockets are always full.
-                long.iter_mut().for_each(|client| while client.write(&much).is_ok() {});
+                long.iter_mut().for_each(|client| while client.write(&bulk).is_ok() {});
                 rig.turn(Wait::Until(Some(mono_ns() + 20_000_000)));
-                rig.seen[&conn].received == heard
+                rig.seen[&conn].received == expected_bytes
             });
             assert!(turns.is_some_and(|turns| turns <= 4), "received after {turns:?} turns");
         }

@@ -38,8 +38,8 @@ fn parent() {
     println!("fallback: 4 cases passed");
 }
 
-fn child(refused: &[libc::c_long]) {
-    refuse(refused);
+fn child(denied: &[libc::c_long]) {
+    deny_syscalls(denied);
     let Err(DriverError::IoUringRefused(reason)) = driver(DriverChoice::IoUring, Limits::default())
     else {
         panic!("io_uring ran although it is refused");
@@ -52,7 +52,7 @@ fn child(refused: &[libc::c_long]) {
     assert_eq!(auto.fallback_reason(), Some(&*reason));
     let mut rig = Rig::new(DriverChoice::Auto);
     let addr = rig.addr;
-    let talking = thread::spawn(move || {
+    let client_thread = thread::spawn(move || {
         let mut client = client(addr);
         client.write_all(b"still here").unwrap();
         let mut got = [0; 10];
@@ -60,24 +60,24 @@ fn child(refused: &[libc::c_long]) {
         assert_eq!(&got, b"still here");
     });
     rig.until("the client disconnects", |rig| rig.closed == 1);
-    talking.join().unwrap();
+    client_thread.join().unwrap();
 }
 
 /// Installs a seccomp filter that fails these system calls with `EPERM`, as container runtimes do.
-fn refuse(calls: &[libc::c_long]) {
+fn deny_syscalls(calls: &[libc::c_long]) {
     const NUMBER_OFFSET: u32 = 0;
     let instruction =
         |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
     let load = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     let mut program = vec![instruction(load, 0, 0, NUMBER_OFFSET)];
     for (at, call) in calls.iter().enumerate() {
-        let to_refusal = (calls.len() - at) as u8;
+        let jump_to_deny = (calls.len() - at) as u8;
         let equal = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
-        program.push(instruction(equal, to_refusal, 0, *call as u32));
+        program.push(instruction(equal, jump_to_deny, 0, *call as u32));
     }
-    let answer = libc::BPF_RET | libc::BPF_K;
-    program.push(instruction(answer, 0, 0, libc::SECCOMP_RET_ALLOW));
-    program.push(instruction(answer, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32));
+    let ret = libc::BPF_RET | libc::BPF_K;
+    program.push(instruction(ret, 0, 0, libc::SECCOMP_RET_ALLOW));
+    program.push(instruction(ret, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32));
     let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
     // SAFETY: plain system calls; the filter program lives until they return.
     unsafe {

@@ -7,13 +7,13 @@ use std::net::{Shutdown, TcpListener};
 use std::thread;
 use std::time::Duration;
 
-use rig::{Rig, both, driver, pattern};
+use rig::{Rig, driver, for_each_backend, pattern};
 use socket2::SockRef;
 use velodrome_net::{Address, CloseReason, DriverChoice, Event, Limits, Wait, mono_ns};
 
 #[test]
 fn connects_and_exchanges_data() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let conn = rig.driver.connect(&Address::Tcp(rig.addr)).unwrap();
         rig.driver.output(conn).expect("output is accepted before the connect").extend(b"hello");
@@ -45,10 +45,10 @@ fn connects_and_exchanges_data() {
 
 #[test]
 fn a_refused_connect_is_reported_and_invalidates_its_id() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
-        let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let conn = rig.driver.connect(&Address::Tcp(nobody)).unwrap();
+        let unbound_addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let conn = rig.driver.connect(&Address::Tcp(unbound_addr)).unwrap();
         let mut events = Vec::new();
         while events.is_empty() {
             events = rig.turn(Wait::Until(Some(mono_ns() + 1_000_000_000)));
@@ -67,7 +67,7 @@ fn a_refused_connect_is_reported_and_invalidates_its_id() {
 
 #[test]
 fn a_missing_unix_socket_fails_to_connect() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         rig.driver.connect(&Address::Unix("/nonexistent/socket".into())).unwrap();
         let mut events = Vec::new();
@@ -80,7 +80,7 @@ fn a_missing_unix_socket_fails_to_connect() {
 
 #[test]
 fn a_half_closed_peer_still_gets_its_reply() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         client.write_all(b"last words").unwrap();
@@ -95,7 +95,7 @@ fn a_half_closed_peer_still_gets_its_reply() {
 
 #[test]
 fn a_reset_is_reported_once_whatever_is_in_flight() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (client, conn) = rig.pair();
         rig.driver.output(conn).unwrap().resize(8 << 20, 1);
@@ -111,7 +111,7 @@ fn a_reset_is_reported_once_whatever_is_in_flight() {
 
 #[test]
 fn a_peer_that_never_reads_is_bounded_and_can_be_aborted() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         let before = rig.driver.output_bytes();
@@ -140,7 +140,7 @@ fn a_peer_that_never_reads_is_bounded_and_can_be_aborted() {
 
 #[test]
 fn close_sends_everything_first() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         let bytes = pattern(6 << 20, 3);
@@ -159,7 +159,7 @@ fn close_sends_everything_first() {
 
 #[test]
 fn close_waits_no_longer_than_the_linger_timeout() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let limits = Limits { linger_ms: 50, ..Limits::default() };
         let mut rig = Rig::with_limits(choice, limits);
         let (_client, conn) = rig.pair();
@@ -173,7 +173,7 @@ fn close_waits_no_longer_than_the_linger_timeout() {
 
 #[test]
 fn a_connection_aborted_while_connecting_reports_closed() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         // Addresses reserved for documentation never respond.
         let conn = rig.driver.connect(&Address::Tcp("192.0.2.1:9".parse().unwrap())).unwrap();
@@ -189,7 +189,7 @@ fn a_connection_aborted_while_connecting_reports_closed() {
 
 #[test]
 fn a_paused_connection_is_not_read() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         rig.driver.pause(conn);
@@ -225,7 +225,7 @@ fn a_paused_connection_is_not_read() {
 
 #[test]
 fn connections_beyond_the_limit_are_rejected() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let limits = Limits { connections_max: 1, ..Limits::default() };
         let mut rig = Rig::with_limits(choice, limits);
         let (_client, _conn) = rig.pair();
@@ -236,7 +236,7 @@ fn connections_beyond_the_limit_are_rejected() {
 
 #[test]
 fn notify_when_sent_always_reports() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (_client, conn) = rig.pair();
         rig.driver.notify_when_sent(conn);
@@ -249,7 +249,7 @@ fn notify_when_sent_always_reports() {
 
 #[test]
 fn stops_listening() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut rig = Rig::new(choice);
         let (_client, conn) = rig.pair();
         rig.driver.stop_listening();
@@ -263,7 +263,7 @@ fn stops_listening() {
 
 #[test]
 fn dropping_a_busy_driver_releases_everything() {
-    both(|choice: DriverChoice| {
+    for_each_backend(|choice: DriverChoice| {
         let mut rig = Rig::new(choice);
         let (mut client, conn) = rig.pair();
         rig.driver.output(conn).unwrap().resize(32 << 20, 1);

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
-use rig::{both, driver, local_addr};
+use rig::{driver, for_each_backend, local_addr};
 use velodrome_net::{BindError, Event, Limits, Wait, bind_tcp, bind_unix};
 
 #[test]
@@ -33,39 +33,39 @@ fn a_non_local_address_gives_a_clear_error() {
 
 #[test]
 fn ipv4_and_ipv6_can_share_a_port() {
-    let Ok(six) = bind_tcp("[::1]:0".parse().unwrap(), 16, "--bind") else {
+    let Ok(ipv6) = bind_tcp("[::1]:0".parse().unwrap(), 16, "--bind") else {
         return println!("skipped: no IPv6 on this host");
     };
-    drop(six);
+    drop(ipv6);
     // Another program may be using one port, but hardly five. Our own IPv6 socket must not
     // conflict.
     let shared = (0..5).any(|_| {
-        let six = bind_tcp("[::]:0".parse().unwrap(), 16, "--bind").unwrap();
-        let four = ([0, 0, 0, 0], local_addr(&six).port()).into();
-        bind_tcp(four, 16, "--bind").is_ok()
+        let ipv6 = bind_tcp("[::]:0".parse().unwrap(), 16, "--bind").unwrap();
+        let ipv4 = ([0, 0, 0, 0], local_addr(&ipv6).port()).into();
+        bind_tcp(ipv4, 16, "--bind").is_ok()
     });
     assert!(shared);
 }
 
 #[test]
 fn a_unix_socket_serves_its_owner_only() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let mut driver = driver(choice, Limits::default()).unwrap();
         driver.listen(bind_unix(&path, 16, "--unix").unwrap(), 3).unwrap();
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let there = path.clone();
+        let client_path = path.clone();
         let client = thread::spawn(move || {
-            let mut client = UnixStream::connect(there).unwrap();
+            let mut client = UnixStream::connect(client_path).unwrap();
             client.write_all(b"ping").unwrap();
             let mut got = [0; 4];
             client.read_exact(&mut got).unwrap();
             assert_eq!(&got, b"ping");
         });
-        let mut over = false;
-        while !over {
+        let mut closed = false;
+        while !closed {
             driver.poll(Wait::Until(None)).unwrap();
             while let Some(event) = driver.next_event() {
                 match event {
@@ -76,7 +76,7 @@ fn a_unix_socket_serves_its_owner_only() {
                         driver.output(conn).unwrap().extend_from_slice(&bytes);
                     }
                     Event::PeerClosed { conn, .. } => driver.close(conn),
-                    Event::Closed { .. } => over = true,
+                    Event::Closed { .. } => closed = true,
                     other => panic!("{other:?}"),
                 }
             }

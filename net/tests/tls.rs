@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread;
 
-use rig::{Rig, both, client, pattern};
+use rig::{Rig, client, for_each_backend, pattern};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use velodrome_net::{CloseReason, Limits, Wait, mono_ns};
@@ -21,9 +21,9 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// A server configuration, and a client configuration that trusts it.
 fn configs() -> (Arc<ServerConfig>, Arc<ClientConfig>) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let certificate = made.cert.der().clone();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let certificate = generated.cert.der().clone();
+    let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
     let provider = provider();
     let server = ServerConfig::builder_with_provider(provider.clone());
     let server = server.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
@@ -55,7 +55,7 @@ fn rig(
 
 #[test]
 fn echoes_for_many_clients() {
-    both(|choice| {
+    for_each_backend(|choice| {
         for (clients, len, piece) in
             [(1, 5, 5), (3, 2000, 1), (30, 300_000, 5000), (2, 8 << 20, 1 << 20)]
         {
@@ -81,10 +81,10 @@ fn echoes_for_many_clients() {
 
 #[test]
 fn few_receive_blocks_are_enough() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let limits = Limits { receive_blocks: 2, receive_block_bytes: 4096, ..Limits::default() };
         let (mut rig, connect) = rig(choice, limits);
-        let talking = thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             let (mut client, sent) = (connect(), pattern(1 << 20, 1));
             client.write_all(&sent).unwrap();
             let mut got = vec![0; sent.len()];
@@ -92,21 +92,21 @@ fn few_receive_blocks_are_enough() {
             assert!(got == sent);
         });
         rig.until("the client is done", |rig| rig.closed == 1);
-        talking.join().unwrap();
+        client_thread.join().unwrap();
     });
 }
 
 #[test]
 fn large_values_are_encrypted_incrementally_and_in_order() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
-        let (come, hear) = std::sync::mpsc::channel();
-        let (go, wait) = std::sync::mpsc::channel::<Vec<u8>>();
+        let (sent_tx, sent_rx) = std::sync::mpsc::channel();
+        let (expected_tx, expected_rx) = std::sync::mpsc::channel::<Vec<u8>>();
         let reading = thread::spawn(move || {
             let mut client = connect();
             client.write_all(b"hello").unwrap();
-            come.send(()).unwrap();
-            let expected = wait.recv().unwrap();
+            sent_tx.send(()).unwrap();
+            let expected = expected_rx.recv().unwrap();
             let mut got = Vec::new();
             // This fails without a `close_notify`.
             client.read_to_end(&mut got).unwrap();
@@ -116,7 +116,7 @@ fn large_values_are_encrypted_incrementally_and_in_order() {
         rig.until("the greeting is received", |rig| {
             rig.seen.values().any(|seen| seen.received == 5)
         });
-        hear.recv().unwrap();
+        sent_rx.recv().unwrap();
         let conn = rig.conns[0];
         let value: Arc<Vec<u8>> = Arc::new(pattern(3 << 20, 2));
         let mut expected = Vec::new();
@@ -142,7 +142,7 @@ fn large_values_are_encrypted_incrementally_and_in_order() {
             );
         }
         rig.driver.close(conn);
-        go.send(expected).unwrap();
+        expected_tx.send(expected).unwrap();
         rig.until("it is closed", |rig| rig.closed == 1);
         reading.join().unwrap();
         assert_eq!(Arc::strong_count(&value), 1);
@@ -151,9 +151,9 @@ fn large_values_are_encrypted_incrementally_and_in_order() {
 
 #[test]
 fn both_sides_send_close_notify() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
-        let talking = thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             let mut client = connect();
             client.write_all(b"last words").unwrap();
             client.conn.send_close_notify();
@@ -163,16 +163,16 @@ fn both_sides_send_close_notify() {
             assert_eq!(got, b"last words");
         });
         rig.until("it is closed", |rig| rig.closed == 1);
-        talking.join().unwrap();
+        client_thread.join().unwrap();
         assert_eq!(rig.seen[&rig.conns[0]].peer_closed, [CloseReason::End]);
     });
 }
 
 #[test]
 fn a_stream_may_end_without_close_notify() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
-        let talking = thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             let mut client = connect();
             client.write_all(b"last words").unwrap();
             client.sock.shutdown(std::net::Shutdown::Write).unwrap();
@@ -181,16 +181,16 @@ fn a_stream_may_end_without_close_notify() {
             assert_eq!(&got, b"last words");
         });
         rig.until("it is closed", |rig| rig.closed == 1);
-        talking.join().unwrap();
+        client_thread.join().unwrap();
         assert_eq!(rig.seen[&rig.conns[0]].received, 10);
     });
 }
 
 #[test]
 fn forged_bytes_end_the_stream() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
-        let talking = thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             let mut client = connect();
             let mut got = [0; 9];
             client.write_all(b"authentic").unwrap();
@@ -204,7 +204,7 @@ fn forged_bytes_end_the_stream() {
             assert_eq!(alert.kind(), ErrorKind::InvalidData, "{alert}");
         });
         rig.until("it is closed", |rig| rig.closed == 1);
-        talking.join().unwrap();
+        client_thread.join().unwrap();
         let seen = &rig.seen[&rig.conns[0]];
         assert_eq!((seen.received, &seen.peer_closed[..]), (9, &[CloseReason::End][..]));
     });
@@ -212,14 +212,14 @@ fn forged_bytes_end_the_stream() {
 
 #[test]
 fn plaintext_is_rejected_and_never_sent() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, _) = rig(choice, Limits::default());
         for plain in [&b"PING\r\n"[..], &[b'x'; 100_000]] {
             let (mut client, conn) = rig.pair();
             rig.driver.output(conn).unwrap().extend_from_slice(b"secret");
             rig.driver.send_bytes(conn, b"secret".to_vec());
             let plain = plain.to_vec();
-            let talking = thread::spawn(move || {
+            let client_thread = thread::spawn(move || {
                 // The driver may close before it has everything.
                 let _ = client.write_all(&plain);
                 let mut got = Vec::new();
@@ -227,7 +227,7 @@ fn plaintext_is_rejected_and_never_sent() {
                 got
             });
             rig.until("it is closed", |rig| rig.seen[&conn].closed == 1);
-            let got = talking.join().unwrap();
+            let got = client_thread.join().unwrap();
             assert!(got.len() < 10, "an alert at most, not {got:?}");
             assert_eq!(rig.seen[&conn].received, 0);
         }
@@ -236,7 +236,7 @@ fn plaintext_is_rejected_and_never_sent() {
 
 #[test]
 fn a_stalled_handshake_times_out() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let limits = Limits { handshake_ms: 50, ..Limits::default() };
         let (mut rig, _) = rig(choice, limits);
         let mut hello = Vec::new();
@@ -253,7 +253,7 @@ fn a_stalled_handshake_times_out() {
 
 #[test]
 fn a_burst_of_handshakes_is_answered_one_per_turn() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let (mut rig, connect) = rig(choice, Limits::default());
         let mut clients: Vec<_> = (0..50).map(|_| connect()).collect();
         for client in &mut clients {
@@ -268,13 +268,13 @@ fn a_burst_of_handshakes_is_answered_one_per_turn() {
             assert!(now <= before + 1, "{} at once", now - before);
             before = now;
         }
-        let talking = thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             for client in &mut clients {
                 client.write_all(b"x").unwrap();
                 client.read_exact(&mut [0]).unwrap();
             }
         });
         rig.until("all were served", |rig| rig.closed == 50);
-        talking.join().unwrap();
+        client_thread.join().unwrap();
     });
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use rig::{both, driver};
+use rig::{driver, for_each_backend};
 use velodrome_net::{Driver, DriverChoice, Event, Limits, Wait, mono_ns};
 
 fn next(driver: &mut Driver) -> Event {
@@ -20,7 +20,7 @@ fn next(driver: &mut Driver) -> Event {
 
 #[test]
 fn timers_fire_in_time_and_in_order() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut driver = driver(choice, Limits::default()).unwrap();
         let start = mono_ns();
         for (after_ms, token) in [(30, 3), (10, 1), (20, 2), (30, 4)] {
@@ -41,7 +41,7 @@ fn timers_fire_in_time_and_in_order() {
 
 #[test]
 fn no_wake_from_a_thread_is_lost() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut driver = driver(choice, Limits::default()).unwrap();
         let (waker, mailbox) = (driver.waker(), Arc::new(AtomicU64::new(0)));
         let written = mailbox.clone();
@@ -65,7 +65,7 @@ fn no_wake_from_a_thread_is_lost() {
 
 #[test]
 fn a_wake_before_the_wait_is_seen_at_once() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let mut driver = driver(choice, Limits::default()).unwrap();
         driver.waker().wake();
         driver.poll(Wait::Until(None)).unwrap();
@@ -120,17 +120,17 @@ fn ping_pong(one: DriverChoice, other: DriverChoice) {
 
 #[test]
 fn drivers_wake_each_other() {
-    both(|choice| ping_pong(choice, choice));
+    for_each_backend(|choice| ping_pong(choice, choice));
 }
 
 #[test]
 fn different_drivers_wake_each_other() {
-    both(|choice| ping_pong(choice, DriverChoice::Epoll));
+    for_each_backend(|choice| ping_pong(choice, DriverChoice::Epoll));
 }
 
 #[test]
 fn waking_a_dropped_driver_is_harmless() {
-    both(|choice| {
+    for_each_backend(|choice| {
         let gone = driver(choice, Limits::default()).unwrap();
         let waker = gone.waker();
         drop(gone);

@@ -15,19 +15,19 @@ const CLASS_BYTES_PER_STEP: usize = 32;
 /// Whether `text` matches `pattern`.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    run(pattern, text, false)
+    match_pattern(pattern, text, false)
 }
 
 /// Whether `text` matches `pattern`, ignoring ASCII case.
 #[must_use]
-pub fn matches_any_case(pattern: &[u8], text: &[u8]) -> bool {
-    run(pattern, text, true)
+pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
+    match_pattern(pattern, text, true)
 }
 
-fn run(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
-    let (mut at, mut read) = (0, 0);
+fn match_pattern(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
+    let (mut at, mut text_pos) = (0, 0);
     // On a mismatch, resume just after the last star, one byte further into the text.
-    let mut retry = None;
+    let mut backtrack = None;
     let mut steps_left = STEPS_MAX + 4 * text.len();
     while steps_left > 0 {
         steps_left -= 1;
@@ -36,48 +36,48 @@ fn run(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
             if at == pattern.len() {
                 return true;
             }
-            retry = Some((at, read));
+            backtrack = Some((at, text_pos));
             continue;
         }
-        match text.get(read) {
+        match text.get(text_pos) {
             None => return at == pattern.len(),
             Some(byte) => {
                 // A class is scanned in full for each byte, so a long one costs several steps.
                 let end = pattern.len().min(at + (steps_left + 1) * CLASS_BYTES_PER_STEP);
-                let (is_match, len) = one(&pattern[at..end], *byte, any_case);
+                let (is_match, len) = match_element(&pattern[at..end], *byte, ignore_case);
                 let Some(left) = steps_left.checked_sub(len / CLASS_BYTES_PER_STEP) else {
                     return false;
                 };
                 steps_left = left;
                 if is_match {
-                    (at, read) = (at + len, read + 1);
+                    (at, text_pos) = (at + len, text_pos + 1);
                     continue;
                 }
             }
         }
-        let Some((star, from)) = retry else { return false };
-        retry = Some((star, from + 1));
-        (at, read) = (star, from + 1);
+        let Some((star, from)) = backtrack else { return false };
+        backtrack = Some((star, from + 1));
+        (at, text_pos) = (star, from + 1);
     }
     false
 }
 
 /// Matches `byte` against the pattern's first element, which is not `*`. Also returns the element's
 /// length.
-fn one(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
-    let same = |other: u8| fold(other, any_case) == fold(byte, any_case);
+fn match_element(pattern: &[u8], byte: u8, ignore_case: bool) -> (bool, usize) {
+    let same = |other: u8| fold(other, ignore_case) == fold(byte, ignore_case);
     match pattern {
         [] => (false, 0),
         [b'?', ..] => (true, 1),
-        [b'[', ..] => class(pattern, byte, any_case),
+        [b'[', ..] => match_class(pattern, byte, ignore_case),
         [b'\\', escaped, ..] => (same(*escaped), 2),
         [plain, ..] => (same(*plain), 1),
     }
 }
 
 /// Matches `byte` against the class at the start of the pattern. Also returns the class's length.
-fn class(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
-    let byte = fold(byte, any_case);
+fn match_class(pattern: &[u8], byte: u8, ignore_case: bool) -> (bool, usize) {
+    let byte = fold(byte, ignore_case);
     let negated = pattern.get(1) == Some(&b'^');
     let mut at = 1 + usize::from(negated);
     let mut found = false;
@@ -85,7 +85,7 @@ fn class(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
         match &pattern[at..] {
             [] => break,
             [b'\\', escaped, ..] => {
-                found |= fold(*escaped, any_case) == byte;
+                found |= fold(*escaped, ignore_case) == byte;
                 at += 2;
             }
             [b']', ..] => {
@@ -93,12 +93,12 @@ fn class(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
                 break;
             }
             [first, b'-', last, ..] => {
-                let (first, last) = (fold(*first, any_case), fold(*last, any_case));
+                let (first, last) = (fold(*first, ignore_case), fold(*last, ignore_case));
                 found |= (first.min(last)..=first.max(last)).contains(&byte);
                 at += 3;
             }
             [single, ..] => {
-                found |= fold(*single, any_case) == byte;
+                found |= fold(*single, ignore_case) == byte;
                 at += 1;
             }
         }
@@ -106,8 +106,8 @@ fn class(pattern: &[u8], byte: u8, any_case: bool) -> (bool, usize) {
     (found != negated, at)
 }
 
-fn fold(byte: u8, any_case: bool) -> u8 {
-    if any_case { byte.to_ascii_lowercase() } else { byte }
+fn fold(byte: u8, ignore_case: bool) -> u8 {
+    if ignore_case { byte.to_ascii_lowercase() } else { byte }
 }
 
 #[cfg(test)]
@@ -160,8 +160,8 @@ mod tests {
             let found = matches(pattern.as_bytes(), text.as_bytes());
             assert_eq!(found, expected, "{pattern} on {text}");
         }
-        assert!(matches_any_case(b"Max*[A-C]", b"maxmemoryb"));
-        assert!(!matches_any_case(b"Max*[A-C]", b"maxmemoryd"));
+        assert!(matches_ignore_case(b"Max*[A-C]", b"maxmemoryb"));
+        assert!(!matches_ignore_case(b"Max*[A-C]", b"maxmemoryd"));
     }
 
     #[test]

@@ -7,9 +7,9 @@ use rand::{Rng, SeedableRng};
 use velodrome_protocol::command::flags::{BLOCKING, NO_AUTH, READONLY, WRITE};
 use velodrome_protocol::command::{
     BitAction, BitField, BitOp, BitRange, BitUnit, COMMANDS, ClientCommand, ClientKind,
-    ClusterCommand, Command, ExpireCondition, Expiry, HashChange, HashCommand, HashRead, KeyTree,
-    Keys, Lcs, LcsReply, MemberScan, Overflow, Program, Refused, Route, Scan, Set, SetCondition,
-    SetReply, Spec, TimeUnit, keys_of,
+    ClusterCommand, Command, CommandError, ExpireCondition, Expiry, HashCommand, HashRead,
+    HashWrite, KeyTree, Keys, Lcs, LcsReply, MemberScan, Overflow, Route, Scan, ScriptRef, Set,
+    SetCondition, SetReply, Spec, TimeUnit, keys_of,
 };
 use velodrome_protocol::resp::{
     ArgBuf, Args, Parsed, Proto, RequestLimits, RequestParser, encode_command,
@@ -94,9 +94,9 @@ fn strings() {
 fn hashes() {
     let check = |line, command| check(line, Command::Hash { key: b"k", command });
     check("HGET k f", HashCommand::Read(HashRead::Get { field: b"f" }));
-    check("HSETNX k f v", HashCommand::Change(HashChange::SetNx { field: b"f", value: b"v" }));
-    check("HINCRBY k f -7", HashCommand::Change(HashChange::IncrBy { field: b"f", delta: -7 }));
-    let scan = |scan, names_only| HashCommand::Read(HashRead::Scan { scan, names_only });
+    check("HSETNX k f v", HashCommand::Write(HashWrite::SetNx { field: b"f", value: b"v" }));
+    check("HINCRBY k f -7", HashCommand::Write(HashWrite::IncrBy { field: b"f", delta: -7 }));
+    let scan = |scan, names_only| HashCommand::Read(HashRead::Scan { scan, no_values: names_only });
     check(
         "HSCAN k 5 COUNT 10 MATCH f*",
         scan(MemberScan { cursor: 5, pattern: Some(b"f*"), count: 10 }, false),
@@ -107,7 +107,7 @@ fn hashes() {
     );
     with_args(&words("HMSET k a 1 b 2"), |args| {
         let pairs = Keys::with_values(args.slice(2));
-        let command = HashCommand::Change(HashChange::MSet { pairs });
+        let command = HashCommand::Write(HashWrite::MSet { pairs });
         assert_eq!(Command::decode(args), Ok(Command::Hash { key: b"k", command }));
     });
 }
@@ -235,12 +235,12 @@ fn connections() {
 fn multi_key_commands() {
     with_args(&words("MSET a 1 b 2"), |args| {
         let Ok(Command::MSet { pairs }) = Command::decode(args) else { panic!("no MSET") };
-        let rows: Vec<_> = pairs.iter().collect();
-        assert_eq!(rows, [(&b"a"[..], Some(&b"1"[..])), (b"b", Some(b"2"))]);
+        let specs: Vec<_> = pairs.iter().collect();
+        assert_eq!(specs, [(&b"a"[..], Some(&b"1"[..])), (b"b", Some(b"2"))]);
         assert_eq!(Command::MSet { pairs }.route(), Route::Keys(pairs));
     });
     with_args(&words("EVAL s 2 a b x y"), |args| match Command::decode(args) {
-        Ok(Command::Evaluate { program: Program::Text(b"s"), keys, args, only_reads: false }) => {
+        Ok(Command::Eval { script: ScriptRef::Text(b"s"), keys, args, read_only: false }) => {
             assert_eq!((keys.len(), keys.key(1)), (2, &b"b"[..]));
             assert_eq!(args.iter().collect::<Vec<_>>(), [b"x", b"y"]);
         }
@@ -283,7 +283,7 @@ fn routes() {
 }
 
 /// Every executable command and subcommand, which excludes pure containers.
-fn rows() -> impl Iterator<Item = &'static Spec> {
+fn specs() -> impl Iterator<Item = &'static Spec> {
     let with_body = |spec: &&Spec| spec.subcommands.is_empty() || spec.name == "command";
     COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)).filter(with_body)
 }
@@ -297,17 +297,20 @@ fn request_of(spec: &Spec, len: usize) -> Vec<&'static [u8]> {
 
 #[test]
 fn the_table_and_the_decoders_agree_on_arity() {
-    for spec in rows() {
+    for spec in specs() {
         let len = spec.arity.unsigned_abs() as usize;
         with_args(&request_of(spec, len), |args| {
             assert_eq!(Spec::of(args).map(|spec| spec.full_name), Ok(spec.full_name));
             // The options may be invalid, but the name and arity must be accepted.
             match Command::decode(args) {
-                Ok(_) | Err(Refused::Syntax | Refused::Text(_) | Refused::Quoting(_)) => {}
+                Ok(_)
+                | Err(
+                    CommandError::Syntax | CommandError::Static(_) | CommandError::Formatted(_),
+                ) => {}
                 Err(other) => panic!("{}: {other:?}", spec.full_name),
             }
         });
-        let wrong = Err(Refused::WrongArity { command: spec.full_name });
+        let wrong = Err(CommandError::WrongArity { command: spec.full_name });
         let least = spec.full_name.split('|').count();
         if len > least {
             with_args(&request_of(spec, len - 1), |args| {
@@ -324,9 +327,9 @@ fn the_table_and_the_decoders_agree_on_arity() {
 
 #[test]
 fn the_table_is_complete() {
-    let count = rows().count();
+    let count = specs().count();
     assert!(count > 100, "{count} commands and subcommands");
-    for spec in rows() {
+    for spec in specs() {
         let name = spec.full_name;
         assert!(!spec.summary.is_empty() && !spec.since.is_empty(), "{name}");
         assert!(!spec.group.is_empty() && !spec.complexity.is_empty(), "{name}");
@@ -335,14 +338,14 @@ fn the_table_is_complete() {
         assert!(!changes || spec.flags.contains(WRITE), "{name}");
     }
     let open: Vec<_> =
-        rows().filter(|spec| spec.flags.contains(NO_AUTH)).map(|spec| spec.name).collect();
+        specs().filter(|spec| spec.flags.contains(NO_AUTH)).map(|spec| spec.name).collect();
     assert_eq!(open, ["quit", "reset", "hello", "auth", "mcauth"]);
 }
 
 /// The table's key specifications and the decoders must find the same keys.
 #[test]
 fn routes_follow_the_tables_keys() {
-    for spec in rows() {
+    for spec in specs() {
         let len = spec.arity.unsigned_abs() as usize;
         with_args(&request_of(spec, len), |args| {
             let (Some(keys), Ok(command)) = (spec.keys.first(), Command::decode(args)) else {
@@ -352,17 +355,21 @@ fn routes_follow_the_tables_keys() {
             if keys.flags.contains(&"not_key") || spec.name == "pfmerge" {
                 return;
             }
-            let at_its_key = matches!(command.route(), Route::Key(_));
+            let routed_by_key = matches!(command.route(), Route::Key(_));
             // Blocking commands are handled on the connection's shard first.
-            let waits = spec.flags.contains(BLOCKING);
-            let expected = spec.runs_at_its_key && spec.only_key(args).is_some();
-            assert_eq!(expected, at_its_key && !waits, "{}", spec.full_name);
+            let is_blocking = spec.flags.contains(BLOCKING);
+            let expected = spec.routes_by_key && spec.only_key(args).is_some();
+            assert_eq!(expected, routed_by_key && !is_blocking, "{}", spec.full_name);
             if command.route() != Route::Transaction {
                 match command.route() {
                     Route::Key(found) => {
                         let (key, _) = keys_of(args).expect(spec.full_name).next().expect("a key");
                         assert_eq!(found.as_ptr(), key.as_ptr(), "{}", spec.full_name);
-                        assert!(waits || spec.only_key(args) == Some(found), "{}", spec.full_name);
+                        assert!(
+                            is_blocking || spec.only_key(args) == Some(found),
+                            "{}",
+                            spec.full_name
+                        );
                     }
                     Route::Keys(found) => {
                         let found = found.iter().map(|(key, _)| key.as_ptr());
@@ -446,9 +453,9 @@ fn no_arguments_make_decoding_panic() {
     );
     println!("seed {seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut accepted, mut refused) = (0, 0);
+    let (mut accepted, mut rejected) = (0, 0);
     for round in 0..1000 {
-        for spec in rows() {
+        for spec in specs() {
             let mut request = request_of(spec, 0);
             for _ in 0..rng.random_range(0..8) {
                 request.push(WORDS[rng.random_range(0..WORDS.len())].as_bytes());
@@ -461,20 +468,20 @@ fn no_arguments_make_decoding_panic() {
                 Err(error) => {
                     let text = error.to_string();
                     let code = text.split(' ').next().unwrap_or("");
-                    let shouted =
+                    let is_uppercase =
                         code.len() > 2 && code.bytes().all(|b| b.is_ascii_uppercase() || b == b'_');
-                    assert!(shouted, "seed {seed} round {round}: {text}");
-                    refused += 1;
+                    assert!(is_uppercase, "seed {seed} round {round}: {text}");
+                    rejected += 1;
                 }
             });
             with_args(&request, |args| keys_of(args).map_or(0, Iterator::count));
         }
     }
-    assert!(accepted > 10_000 && refused > 10_000, "{accepted} accepted, {refused} refused");
+    assert!(accepted > 10_000 && rejected > 10_000, "{accepted} accepted, {rejected} refused");
 }
 
 #[test]
 fn commands_stay_small() {
-    let size = size_of::<Result<Command<'_>, Refused>>();
+    let size = size_of::<Result<Command<'_>, CommandError>>();
     assert!(size <= 160, "{size} bytes are moved for every request");
 }

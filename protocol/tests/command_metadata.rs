@@ -1,7 +1,9 @@
 //! Tests the replies to COMMAND in RESP2 and RESP3. They must have the shapes that redis-cli,
 //! redis-py and go-redis expect.
 
-use velodrome_protocol::command::{COMMANDS, Command, Refused, find_full, help, keys_of, metadata};
+use velodrome_protocol::command::{
+    COMMANDS, Command, CommandError, find_full, help, keys_of, metadata,
+};
 use velodrome_protocol::resp::{
     ArgBuf, Encoder, Parsed, Proto, ReplyParser, RequestLimits, RequestParser, Value,
 };
@@ -18,7 +20,7 @@ fn with_reply<T>(line: &str, proto: Proto, test: impl FnOnce(Value<'_>) -> T) ->
     })
 }
 
-fn with_request<T>(line: &str, test: impl FnOnce(Result<Command<'_>, Refused>) -> T) -> T {
+fn with_request<T>(line: &str, test: impl FnOnce(Result<Command<'_>, CommandError>) -> T) -> T {
     let bytes = format!("{line}\r\n").into_bytes();
     let mut args = ArgBuf::new();
     let parsed = RequestParser::new().next(&bytes, &mut args, &RequestLimits::default());
@@ -107,9 +109,9 @@ fn info_of_commands_on_two_keys() {
 fn every_info_entry_has_ten_fields() {
     for line in ["COMMAND", "COMMAND INFO"] {
         with_reply(line, Proto::Resp2, |value| {
-            let Value::Array(rows) = value else { panic!("no array") };
-            assert_eq!(rows.len(), COMMANDS.len());
-            for row in &rows {
+            let Value::Array(specs) = value else { panic!("no array") };
+            assert_eq!(specs.len(), COMMANDS.len());
+            for row in &specs {
                 let Value::Array(columns) = row else { panic!("no row") };
                 assert_eq!(columns.len(), 10);
                 assert!(matches!(
@@ -157,9 +159,9 @@ fn docs() {
     );
     check("COMMAND DOCS nosuch", "[]", "{}");
     with_reply("COMMAND DOCS", Proto::Resp3, |value| {
-        let Value::Map(rows) = value else { panic!("no map") };
-        assert_eq!(rows.len(), COMMANDS.len());
-        for (name, docs) in rows {
+        let Value::Map(specs) = value else { panic!("no map") };
+        assert_eq!(specs.len(), COMMANDS.len());
+        for (name, docs) in specs {
             let Value::Map(fields) = docs else { panic!("no map") };
             let has = |field: &[u8]| fields.iter().any(|(name, _)| name.as_bytes() == Some(field));
             assert!(has(b"summary") && has(b"since") && has(b"group"), "{}", show(&name));
@@ -235,19 +237,23 @@ fn keys_of_command_lines() {
         "[[k [+RO +access]]]",
         "[[k ~(+RO +access)]]",
     );
-    let refused = [
+    let rejected = [
         ("nosuch a", "ERR Invalid command specified"),
         ("object nosuch k", "ERR Invalid command specified"),
         ("ping a", "ERR The command has no key arguments"),
         ("object help", "ERR The command has no key arguments"),
         ("get a b", "ERR Invalid number of arguments specified for command"),
     ];
-    for (line, want) in refused {
+    for (line, want) in rejected {
         with_request(&format!("COMMAND GETKEYS {line}"), |command| {
             let Ok(Command::Command(command)) = command else { panic!("{line}: {command:?}") };
             let mut out = Vec::new();
-            let refused = metadata::encode(&mut Encoder::new(&mut out, Proto::Resp2), command);
-            assert_eq!(refused.map_err(|refused| refused.to_string()), Err(want.into()), "{line}");
+            let rejected = metadata::encode(&mut Encoder::new(&mut out, Proto::Resp2), command);
+            assert_eq!(
+                rejected.map_err(|rejected| rejected.to_string()),
+                Err(want.into()),
+                "{line}"
+            );
             assert!(out.is_empty());
         });
     }

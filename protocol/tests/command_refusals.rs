@@ -2,13 +2,13 @@
 //!
 //! Requests are written in the inline syntax.
 
-use velodrome_protocol::command::{Command, Refused};
+use velodrome_protocol::command::{Command, CommandError};
 use velodrome_protocol::resp::{
     ArgBuf, CLIENT_NAME_LEN_MAX_BYTES, COMMAND_NAMES_MAX, Encoder, Parsed, Proto, RequestLimits,
     RequestParser,
 };
 
-fn decode(line: &str) -> Result<String, Refused> {
+fn decode(line: &str) -> Result<String, CommandError> {
     let bytes = format!("{line}\r\n").into_bytes();
     let mut args = ArgBuf::new();
     let parsed = RequestParser::new().next(&bytes, &mut args, &RequestLimits::default());
@@ -20,7 +20,7 @@ const BAD_BITFIELD: &str = "ERR Invalid bitfield type. Use something like i16 u8
                             not supported but i64 is.";
 
 /// Pairs of a request and its expected error.
-const REFUSED: &[(&str, &str)] = &[
+const REJECTED: &[(&str, &str)] = &[
     ("GET", "ERR wrong number of arguments for 'get' command"),
     ("get a b", "ERR wrong number of arguments for 'get' command"),
     ("SET a b EX", "ERR syntax error"),
@@ -349,11 +349,11 @@ const ACCEPTED: &[&str] = &[
 
 #[test]
 fn error_messages_match_redis() {
-    for (line, want) in REFUSED {
+    for (line, want) in REJECTED {
         match decode(line) {
-            Err(refused) => {
+            Err(error) => {
                 let mut out = Vec::new();
-                Encoder::new(&mut out, Proto::Resp2).error(&refused.to_string());
+                Encoder::new(&mut out, Proto::Resp2).error(&error.to_string());
                 assert_eq!(String::from_utf8_lossy(&out), format!("-{want}\r\n"), "{line}");
             }
             Ok(command) => panic!("{line} is accepted as {command}"),
@@ -364,8 +364,8 @@ fn error_messages_match_redis() {
 #[test]
 fn valid_syntax_is_accepted() {
     for line in ACCEPTED {
-        if let Err(refused) = decode(line) {
-            panic!("{line}: {refused}");
+        if let Err(error) = decode(line) {
+            panic!("{line}: {error}");
         }
     }
 }
@@ -398,6 +398,6 @@ fn errors_truncate_quoted_arguments() {
 #[test]
 fn http_requests_are_rejected() {
     for line in ["POST / HTTP/1.1", "Host: localhost:6379", "post x"] {
-        assert_eq!(decode(line), Err(Refused::CrossProtocol), "{line}");
+        assert_eq!(decode(line), Err(CommandError::CrossProtocol), "{line}");
     }
 }

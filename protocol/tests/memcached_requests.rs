@@ -1,12 +1,12 @@
 //! Tests how memcached requests translate to commands, at every split point of the input.
 
 use velodrome_protocol::command::Command;
-use velodrome_protocol::memcached::{Form, RequestParser};
+use velodrome_protocol::memcached::{ReplyFormat, RequestParser};
 use velodrome_protocol::resp::{ArgBuf, Encoder, Parsed, Proto, RequestLimits};
 
 /// Parses a stream that arrives in two fragments. Returns each request's arguments, reply format
 /// and `noreply` flag.
-fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, Form, bool)> {
+fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, ReplyFormat, bool)> {
     let (mut parser, mut args, mut found) = (RequestParser::default(), ArgBuf::new(), Vec::new());
     let (mut at, mut arrived) = (0, cut);
     loop {
@@ -17,7 +17,7 @@ fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, F
                 let args = args.args(bytes);
                 let words: Vec<_> =
                     args.iter().map(|word| word.escape_ascii().to_string()).collect();
-                found.push((words.join(" "), parser.framing().form, parser.framing().silent));
+                found.push((words.join(" "), parser.framing().format, parser.framing().noreply));
                 // Decoding may fail, but must not panic.
                 let _ = Command::decode(args);
                 at += consumed;
@@ -27,8 +27,8 @@ fn requests(stream: &[u8], cut: usize, limits: &RequestLimits) -> Vec<(String, F
             Parsed::Empty { consumed } => at += consumed,
             Parsed::Incomplete { .. } if arrived < stream.len() => arrived = stream.len(),
             Parsed::Incomplete { .. } => return found,
-            Parsed::Refused(error) => {
-                found.push((error.to_string(), parser.framing().form, false));
+            Parsed::Invalid(error) => {
+                found.push((error.to_string(), parser.framing().format, false));
                 return found;
             }
         }
@@ -83,20 +83,20 @@ fn lines_become_commands() {
 #[test]
 fn an_error_never_interrupts_a_multi_key_reply() {
     let found = requests(b"get a b\r\n", 0, &RequestLimits::default());
-    let answers = found.into_iter().map(|(_, form, _)| {
-        let mut answer = Vec::new();
-        Encoder::new(&mut answer, Proto::Memcached(form)).error("TRYAGAIN later");
-        String::from_utf8(answer).unwrap()
+    let replies = found.into_iter().map(|(_, format, _)| {
+        let mut reply = Vec::new();
+        Encoder::new(&mut reply, Proto::Memcached(format)).error("TRYAGAIN later");
+        String::from_utf8(reply).unwrap()
     });
-    assert_eq!(answers.collect::<Vec<_>>(), ["", "SERVER_ERROR TRYAGAIN later\r\n"]);
+    assert_eq!(replies.collect::<Vec<_>>(), ["", "SERVER_ERROR TRYAGAIN later\r\n"]);
 }
 
 #[test]
 fn a_rejected_request_is_consumed_in_full() {
     let long = "x".repeat(200);
     let too_large = "mcself refuse SERVER_ERROR object too large for cache";
-    let outgrown = "mcdelete k outgrown";
-    check(format!("set k 0 0 200\r\n{long}\r\nmn\r\n").as_bytes(), &[outgrown, "mcself mn"]);
+    let oversized = "mcdelete k outgrown";
+    check(format!("set k 0 0 200\r\n{long}\r\nmn\r\n").as_bytes(), &[oversized, "mcself mn"]);
     check(format!("add k 0 0 200\r\n{long}\r\nmn\r\n").as_bytes(), &[too_large, "mcself mn"]);
     let malformed = "mcself refuse CLIENT_ERROR bad command line format";
     let key = "x".repeat(251);
@@ -141,7 +141,7 @@ fn frames_become_commands() {
         ],
     );
     let found = requests(&get, 0, &RequestLimits::default());
-    assert_eq!(found[0].1, Form::Binary { opcode: 0, opaque: 7 });
+    assert_eq!(found[0].1, ReplyFormat::Binary { opcode: 0, opaque: 7 });
     let unknown = frame(0x70, b"ex", b"key", b"value");
     check(
         &[unknown.clone(), b"mn\r\n".to_vec()].concat(),

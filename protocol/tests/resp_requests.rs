@@ -49,7 +49,7 @@ fn feed(stream: &[u8], limits: &RequestLimits, mut cuts: impl FnMut() -> usize) 
                 }
                 arrived = stream.len().min(arrived + cuts().max(1));
             }
-            Parsed::Refused(error) => {
+            Parsed::Invalid(error) => {
                 assert!(args.is_empty());
                 outcome.error = Some(error.to_string());
                 return outcome;
@@ -168,11 +168,11 @@ fn batches_share_a_buffer() {
 
 #[test]
 fn limits_are_stricter_before_authentication() {
-    let friend = RequestLimits::default();
-    let stranger = RequestLimits::unauthenticated();
+    let authenticated = RequestLimits::default();
+    let unauthenticated = RequestLimits::unauthenticated();
     let check = |stream: &[u8], error: Option<&str>| {
-        assert_eq!(whole(stream, &friend).error, None);
-        let got = whole(stream, &stranger).error;
+        assert_eq!(whole(stream, &authenticated).error, None);
+        let got = whole(stream, &unauthenticated).error;
         assert_eq!(got.as_deref(), error.map(|text| format!("Protocol error: {text}")).as_deref());
     };
     check(b"*10\r\n", None);
@@ -183,7 +183,11 @@ fn limits_are_stricter_before_authentication() {
     let mut most = Vec::new();
     let arg = vec![b'a'; 16 * 1024];
     encode_command(&mut most, &[&arg[..]; 10]);
-    assert_eq!(whole(&most, &stranger).requests.len(), 1, "ten arguments of 16 KiB are allowed");
+    assert_eq!(
+        whole(&most, &unauthenticated).requests.len(),
+        1,
+        "ten arguments of 16 KiB are allowed"
+    );
 }
 
 /// An unterminated line is rejected once it exceeds the limit, regardless of fragmentation.

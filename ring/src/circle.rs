@@ -77,8 +77,8 @@ impl Circle {
             return Err(RingError::TooManyNodes);
         }
         self.members.insert(node, zone);
-        let home = mix(node.0);
-        let point = |index| (mix(home ^ mix(u64::from(index))), node);
+        let node_hash = mix(node.0);
+        let point = |index| (mix(node_hash ^ mix(u64::from(index))), node);
         self.points.extend((0..self.virtual_nodes).map(point));
         self.points.sort_unstable();
         Ok(())

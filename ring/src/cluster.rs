@@ -199,7 +199,9 @@ impl Cluster {
             Change::Begin { id, layout } => self.begin(id, layout),
             Change::Join(info) => self.join(info),
             Change::Down { member, is_down } => {
-                let Some(state) = self.life(member).filter(|state| state.is_down != is_down) else {
+                let Some(state) =
+                    self.current_state_mut(member).filter(|state| state.is_down != is_down)
+                else {
                     return false;
                 };
                 state.is_down = is_down;
@@ -210,11 +212,14 @@ impl Cluster {
                 true
             }
             Change::Replace(member) => {
-                let state = self.life(member).filter(|state| state.is_down && !state.is_replaced);
+                let state = self
+                    .current_state_mut(member)
+                    .filter(|state| state.is_down && !state.is_replaced);
                 state.map(|state| state.is_replaced = true).is_some_and(|()| self.place())
             }
             Change::Yield { member, is_yielding } => {
-                let state = self.life(member).filter(|state| state.is_yielding != is_yielding);
+                let state =
+                    self.current_state_mut(member).filter(|state| state.is_yielding != is_yielding);
                 state.map(|state| state.is_yielding = is_yielding).is_some()
             }
             Change::Leave(node) => {
@@ -250,9 +255,9 @@ impl Cluster {
                 fits
             }
             Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
-            Change::Lead(wishes) => {
+            Change::Lead(assignments) => {
                 let lead = |(group, node)| self.placement.lead(group, node);
-                wishes.into_iter().map(lead).fold(false, |any, changed| any | changed)
+                assignments.into_iter().map(lead).fold(false, |any, changed| any | changed)
             }
         }
     }
@@ -272,15 +277,15 @@ impl Cluster {
     /// The replicas of a group, excluding those whose node has restarted since.
     pub fn holders(&self, group: u16) -> impl Iterator<Item = Member> + '_ {
         let copies = self.groups[usize::from(group)].configuration.copies.iter();
-        copies.copied().filter(|&copy| self.is_member(copy))
+        copies.copied().filter(|&replica| self.is_member(replica))
     }
 
     /// The member that has this replica's data now: the replica itself, or the next incarnation of
     /// its node if the node persists its data.
     #[must_use]
-    pub fn heir(&self, copy: Member) -> Option<Member> {
-        let info = &self.nodes.get(&copy.node)?.info;
-        let inherits = info.member == copy || info.is_durable && info.member.follows(copy);
+    pub fn heir(&self, replica: Member) -> Option<Member> {
+        let info = &self.nodes.get(&replica.node)?.info;
+        let inherits = info.member == replica || info.is_durable && info.member.follows(replica);
         inherits.then_some(info.member)
     }
 
@@ -305,18 +310,18 @@ impl Cluster {
     /// order. Slots for which it returns `None` are omitted.
     pub fn ranges_by<P: PartialEq>(
         &self,
-        place: impl Fn(&Group) -> Option<P>,
+        key_of: impl Fn(&Group) -> Option<P>,
     ) -> Vec<(RangeInclusive<u16>, P)> {
         let mut ranges: Vec<(RangeInclusive<u16>, P)> = Vec::new();
         for (index, group) in self.groups.iter().enumerate() {
-            let Some(place) = place(group) else { continue };
+            let Some(key_of) = key_of(group) else { continue };
             let first = (index * SLOTS_PER_GROUP) as u16;
             let last = first + (SLOTS_PER_GROUP as u16 - 1);
             match ranges.last_mut() {
-                Some((range, known)) if *known == place && range.end() + 1 == first => {
+                Some((range, known)) if *known == key_of && range.end() + 1 == first => {
                     *range = *range.start()..=last;
                 }
-                _ => ranges.push((first..=last, place)),
+                _ => ranges.push((first..=last, key_of)),
             }
         }
         ranges
@@ -358,7 +363,7 @@ impl Cluster {
         self.place()
     }
 
-    fn life(&mut self, member: Member) -> Option<&mut NodeState> {
+    fn current_state_mut(&mut self, member: Member) -> Option<&mut NodeState> {
         self.nodes.get_mut(&member.node).filter(|state| state.info.member == member)
     }
 
@@ -384,13 +389,13 @@ impl Cluster {
     }
 
     fn clear_cores(&mut self, node: NodeId) {
-        self.groups.iter_mut().for_each(|group| group.cores.retain(|(holder, _)| *holder != node));
+        self.groups.iter_mut().for_each(|group| group.cores.retain(|(owner, _)| *owner != node));
     }
 
     /// Assigns a core to each replica and learner of these groups that has none. A node's primary
     /// groups are divided evenly and in order over its cores, and so are its other groups.
     fn assign_cores(&mut self, changed: &[u16]) {
-        let mut shares = None;
+        let mut allocator = None;
         for &group in changed {
             let configuration = &self.groups[usize::from(group)].configuration;
             let learner = configuration.learner.map(|learner| learner.member);
@@ -404,8 +409,9 @@ impl Cluster {
                     let core = match info.is_durable {
                         true => core_in_order(group, info.cores),
                         false => {
-                            let shares = shares.get_or_insert_with(|| Shares::new(self));
-                            shares.take(group, node, info.cores)
+                            let allocator =
+                                allocator.get_or_insert_with(|| CoreAllocator::new(self));
+                            allocator.take(group, node, info.cores)
                         }
                     };
                     self.groups[usize::from(group)].cores.push((node, core));
@@ -423,51 +429,54 @@ pub fn core_in_order(group: u16, cores: u16) -> u16 {
 
 /// Each node's target groups and the current load of its cores. Primary groups are balanced
 /// separately from the others, because they cause most of the work.
-struct Shares {
-    wanted: BTreeMap<(NodeId, bool), Vec<u16>>,
-    taken: BTreeMap<(NodeId, bool), Vec<usize>>,
+struct CoreAllocator {
+    target_groups: BTreeMap<(NodeId, bool), Vec<u16>>,
+    core_loads: BTreeMap<(NodeId, bool), Vec<usize>>,
 }
 
-impl Shares {
-    fn new(cluster: &Cluster) -> Shares {
-        let mut shares = Shares { wanted: BTreeMap::new(), taken: BTreeMap::new() };
+impl CoreAllocator {
+    fn new(cluster: &Cluster) -> CoreAllocator {
+        let mut allocator =
+            CoreAllocator { target_groups: BTreeMap::new(), core_loads: BTreeMap::new() };
         for (group, state) in (0..).zip(&cluster.groups) {
             let owners = cluster.placement.group_owners(group);
             for &node in owners {
                 let is_primary = owners.first() == Some(&node);
-                shares.wanted.entry((node, is_primary)).or_default().push(group);
+                allocator.target_groups.entry((node, is_primary)).or_default().push(group);
             }
             for &(node, core) in &state.cores {
-                shares.count((node, owners.first() == Some(&node)), core);
+                allocator.count((node, owners.first() == Some(&node)), core);
             }
         }
-        shares
+        allocator
     }
 
     /// Assigns `group` to the core that an even, ordered division gives it, or to the least loaded
     /// core if that one already has its share.
     fn take(&mut self, group: u16, node: NodeId, cores: u16) -> u16 {
         let is_primary = |groups: &Vec<u16>| groups.binary_search(&group).is_ok();
-        let share = (node, self.wanted.get(&(node, true)).is_some_and(is_primary));
-        let wanted = self.wanted.get(&share).map_or(&[][..], Vec::as_slice);
-        let taken = |core: u16| {
-            let taken = self.taken.get(&share).and_then(|taken| taken.get(usize::from(core)));
-            taken.copied().unwrap_or_default()
+        let key = (node, self.target_groups.get(&(node, true)).is_some_and(is_primary));
+        let target_groups = self.target_groups.get(&key).map_or(&[][..], Vec::as_slice);
+        let core_loads = |core: u16| {
+            let core_loads =
+                self.core_loads.get(&key).and_then(|core_loads| core_loads.get(usize::from(core)));
+            core_loads.copied().unwrap_or_default()
         };
-        let in_order = wanted
+        let in_order = target_groups
             .binary_search(&group)
-            .map(|index| (index * usize::from(cores) / wanted.len()) as u16)
+            .map(|index| (index * usize::from(cores) / target_groups.len()) as u16)
             .ok()
-            .filter(|&core| taken(core) < wanted.len().div_ceil(usize::from(cores)));
-        let core = in_order.or_else(|| (0..cores).min_by_key(|&core| taken(core))).unwrap_or(0);
-        self.count(share, core);
+            .filter(|&core| core_loads(core) < target_groups.len().div_ceil(usize::from(cores)));
+        let core =
+            in_order.or_else(|| (0..cores).min_by_key(|&core| core_loads(core))).unwrap_or(0);
+        self.count(key, core);
         core
     }
 
-    fn count(&mut self, share: (NodeId, bool), core: u16) {
-        let taken = self.taken.entry(share).or_default();
-        taken.resize(taken.len().max(usize::from(core) + 1), 0);
-        taken[usize::from(core)] += 1;
+    fn count(&mut self, key: (NodeId, bool), core: u16) {
+        let core_loads = self.core_loads.entry(key).or_default();
+        core_loads.resize(core_loads.len().max(usize::from(core) + 1), 0);
+        core_loads[usize::from(core)] += 1;
     }
 }
 
@@ -475,6 +484,6 @@ impl Group {
     /// The core that hosts the group on `node`, if it is a replica or learner.
     #[must_use]
     pub fn core(&self, node: NodeId) -> Option<u16> {
-        self.cores.iter().find(|(holder, _)| *holder == node).map(|&(_, core)| core)
+        self.cores.iter().find(|(owner, _)| *owner == node).map(|&(_, core)| core)
     }
 }

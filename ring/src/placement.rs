@@ -42,16 +42,16 @@ impl Placement {
     /// The placement after nodes joined or left. Each group gets `replicas` distinct owners,
     /// including the primary, or all nodes if there are fewer. Returns `Empty` for an empty ring
     /// and `Copies` for an invalid replication factor.
-    pub fn rebalance(&self, circle: &Circle, copies: usize) -> Result<Placement, RingError> {
-        if !(1..=COPIES_MAX).contains(&copies) {
-            return Err(RingError::Copies(copies));
+    pub fn rebalance(&self, circle: &Circle, replicas: usize) -> Result<Placement, RingError> {
+        if !(1..=COPIES_MAX).contains(&replicas) {
+            return Err(RingError::Copies(replicas));
         }
         if circle.is_empty() {
             return Err(RingError::Empty);
         }
         let mut draft = Draft::new(circle, self);
         draft.fill(1);
-        draft.fill(copies.min(circle.len()));
+        draft.fill(replicas.min(circle.len()));
         Ok(Placement { members: draft.zones.into_keys().collect(), owners: draft.owners })
     }
 
@@ -91,12 +91,12 @@ struct Draft<'a> {
 impl<'a> Draft<'a> {
     fn new(circle: &'a Circle, previous: &'a Placement) -> Draft<'a> {
         let zones: BTreeMap<_, _> = circle.members().collect();
-        let alone = zones.values().filter(|zone| zone.is_none()).count();
+        let zoneless = zones.values().filter(|zone| zone.is_none()).count();
         let shared: BTreeSet<u16> = zones.values().flatten().copied().collect();
         Draft {
             circle,
             previous,
-            zone_count: alone + shared.len(),
+            zone_count: zoneless + shared.len(),
             owners: vec![Vec::new(); GROUP_COUNT],
             loads: zones.keys().map(|&node| (node, 0)).collect(),
             zones,
@@ -104,28 +104,29 @@ impl<'a> Draft<'a> {
     }
 
     /// Adds owners to every group until it has `replicas`.
-    fn fill(&mut self, copies: usize) {
+    fn fill(&mut self, replicas: usize) {
         let (circle, previous) = (self.circle, self.previous);
-        let (all, nodes) = (GROUP_COUNT * copies, circle.len());
+        let (all, nodes) = (GROUP_COUNT * replicas, circle.len());
         let load_max = (all * LOAD_PERCENT_MAX / 100 / nodes).max(all.div_ceil(nodes));
 
         // A joining node takes the groups that the ring assigns to it, but only from nodes above
         // the mean. Otherwise more than 1/N of the groups would move. All other groups keep their
         // owners.
         let mut remaining: BTreeMap<NodeId, usize> = self.zones.keys().map(|&n| (n, 0)).collect();
-        for node in previous.owners.iter().flat_map(|owners| owners.iter().take(copies)) {
+        for node in previous.owners.iter().flat_map(|owners| owners.iter().take(replicas)) {
             remaining.entry(*node).and_modify(|count| *count += 1);
         }
         for group in 0..GROUP_COUNT as u16 {
-            let before = previous.group_owners(group).iter().copied().take(copies);
-            let mut joined = circle.owners(group_point(group), copies).expect("the ring has nodes");
+            let before = previous.group_owners(group).iter().copied().take(replicas);
+            let mut joined =
+                circle.owners(group_point(group), replicas).expect("the ring has nodes");
             joined.retain(|node| !previous.members.contains(node));
             match before.clone().next_back().and_then(|loser| remaining.get_mut(&loser)) {
                 Some(count) if *count <= all / nodes => joined.clear(),
                 Some(count) if !joined.is_empty() => *count -= 1,
                 _ => {}
             }
-            self.offer(group, copies, load_max, joined.into_iter().chain(before));
+            self.offer(group, replicas, load_max, joined.into_iter().chain(before));
         }
 
         // The remaining groups go to a node that already has a replica, or else clockwise to the
@@ -134,13 +135,13 @@ impl<'a> Draft<'a> {
         for group in 0..GROUP_COUNT as u16 {
             let before = previous.group_owners(group);
             let neighbour = group.checked_sub(1).map(|left| self.owners[usize::from(left)][0]);
-            let holders = neighbour.filter(|node| before.contains(node)).into_iter();
-            let holders = holders.chain(before.iter().copied());
-            self.offer(group, copies, load_max, holders.chain(circle.walk(group_point(group))));
-            while self.owners[usize::from(group)].len() < copies {
-                let able = self.loads.iter().filter(|(node, _)| self.may_own(group, **node));
-                let idlest = able.min_by_key(|(_, load)| **load).map(|(node, _)| *node);
-                self.give(group, idlest.expect("there are enough nodes"));
+            let existing = neighbour.filter(|node| before.contains(node)).into_iter();
+            let existing = existing.chain(before.iter().copied());
+            self.offer(group, replicas, load_max, existing.chain(circle.walk(group_point(group))));
+            while self.owners[usize::from(group)].len() < replicas {
+                let eligible = self.loads.iter().filter(|(node, _)| self.may_own(group, **node));
+                let least_loaded = eligible.min_by_key(|(_, load)| **load).map(|(node, _)| *node);
+                self.assign(group, least_loaded.expect("there are enough nodes"));
             }
         }
     }
@@ -150,17 +151,17 @@ impl<'a> Draft<'a> {
     fn offer(
         &mut self,
         group: u16,
-        copies: usize,
+        replicas: usize,
         load_max: usize,
         nodes: impl Iterator<Item = NodeId>,
     ) {
         for node in nodes {
-            if self.owners[usize::from(group)].len() == copies {
+            if self.owners[usize::from(group)].len() == replicas {
                 return;
             }
-            let has_room = self.loads.get(&node).is_some_and(|&load| load < load_max);
-            if has_room && self.may_own(group, node) {
-                self.give(group, node);
+            let has_capacity = self.loads.get(&node).is_some_and(|&load| load < load_max);
+            if has_capacity && self.may_own(group, node) {
+                self.assign(group, node);
             }
         }
     }
@@ -170,11 +171,12 @@ impl<'a> Draft<'a> {
     fn may_own(&self, group: u16, node: NodeId) -> bool {
         let owners = &self.owners[usize::from(group)];
         let zone = self.zones[&node];
-        let is_near = |owner| zone.is_some() && self.zones[owner] == zone;
-        !owners.contains(&node) && (owners.len() >= self.zone_count || !owners.iter().any(is_near))
+        let in_same_zone = |owner| zone.is_some() && self.zones[owner] == zone;
+        !owners.contains(&node)
+            && (owners.len() >= self.zone_count || !owners.iter().any(in_same_zone))
     }
 
-    fn give(&mut self, group: u16, node: NodeId) {
+    fn assign(&mut self, group: u16, node: NodeId) {
         self.owners[usize::from(group)].push(node);
         *self.loads.get_mut(&node).expect("a member") += 1;
     }

@@ -35,7 +35,7 @@ pub const YIELD_MS_MAX: u64 = 60_000;
 pub struct Planner {
     nodes_expected: usize,
     replace_after_ms: u64,
-    begun_ms: Option<u64>,
+    started_ms: Option<u64>,
     down_since_ms: BTreeMap<Member, u64>,
     yields_since_ms: BTreeMap<Member, u64>,
     /// By group: the revision in which it waits for the designated primary's report, and since
@@ -75,7 +75,7 @@ impl Planner {
         Planner {
             nodes_expected,
             replace_after_ms,
-            begun_ms: None,
+            started_ms: None,
             down_since_ms: BTreeMap::new(),
             yields_since_ms: BTreeMap::new(),
             sealed_since_ms: BTreeMap::new(),
@@ -88,18 +88,20 @@ impl Planner {
         if cluster.id == 0 {
             return plan;
         }
-        let begun_ms = *self.begun_ms.get_or_insert(now_ms);
+        let started_ms = *self.started_ms.get_or_insert(now_ms);
         let is_complete =
-            cluster.nodes.len() >= self.nodes_expected || now_ms >= begun_ms + JOIN_MS_MAX;
+            cluster.nodes.len() >= self.nodes_expected || now_ms >= started_ms + JOIN_MS_MAX;
         self.plan_nodes(now_ms, cluster, &mut plan.changes);
         let mut proposals = Vec::new();
-        let mut traffic = Traffic::new(cluster);
+        let mut limiter = MigrationLimiter::new(cluster);
         for group in 0..GROUP_COUNT as u16 {
-            let view = View::new(cluster, group);
+            let view = GroupView::new(cluster, group);
             let proposal = match view.configuration.primary {
-                _ if view.configuration.copies.is_empty() => view.begin().filter(|_| is_complete),
+                _ if view.configuration.copies.is_empty() => {
+                    view.initial_proposal().filter(|_| is_complete)
+                }
                 None => self.elect(now_ms, &view, &mut plan.lost),
-                Some(primary) => view.improve(primary, &mut traffic),
+                Some(primary) => view.next_proposal(primary, &mut limiter),
             };
             proposals.extend(proposal.map(|proposal| (group, proposal)));
         }
@@ -112,7 +114,8 @@ impl Planner {
     fn plan_nodes(&mut self, now_ms: u64, cluster: &Cluster, changes: &mut Vec<Change>) {
         let states = || cluster.nodes.values();
         let down = states().filter(|state| state.is_down && !state.is_replaced);
-        let overdue = since(&mut self.down_since_ms, now_ms, down.map(|state| state.info.member));
+        let overdue =
+            track_durations(&mut self.down_since_ms, now_ms, down.map(|state| state.info.member));
         for (member, down_ms) in overdue {
             if down_ms >= self.replace_after_ms {
                 changes.push(Change::Replace(member));
@@ -120,7 +123,7 @@ impl Planner {
         }
         let yielding = states().filter(|state| state.is_yielding && !state.is_down);
         let yielding = yielding.map(|state| state.info.member);
-        for (member, yielding_ms) in since(&mut self.yields_since_ms, now_ms, yielding) {
+        for (member, yielding_ms) in track_durations(&mut self.yields_since_ms, now_ms, yielding) {
             if yielding_ms >= YIELD_MS_MAX {
                 changes.push(Change::Yield { member, is_yielding: false });
             }
@@ -128,7 +131,7 @@ impl Planner {
         for state in states().filter(|state| state.is_leaving) {
             let node = state.info.member.node;
             let uses = |configuration: &Configuration| {
-                configuration.copies.iter().any(|copy| copy.node == node)
+                configuration.copies.iter().any(|replica| replica.node == node)
                     || configuration.learner.is_some_and(|learner| learner.member.node == node)
             };
             if !cluster.groups.iter().any(|group| uses(&group.configuration)) {
@@ -139,35 +142,35 @@ impl Planner {
 
     /// A sealed group normally elects its primary from its replicas' reports. This intervenes when
     /// that cannot succeed.
-    fn elect(&mut self, now_ms: u64, view: &View, lost: &mut Vec<u16>) -> Option<Proposal> {
-        let &View { group, configuration, .. } = view;
+    fn elect(&mut self, now_ms: u64, view: &GroupView, lost: &mut Vec<u16>) -> Option<Proposal> {
+        let &GroupView { group, configuration, .. } = view;
         let Configuration { revision, ref copies, wanted, .. } = *configuration;
-        let left: Vec<Member> =
-            copies.iter().copied().filter(|&copy| !view.is_lost(copy)).collect();
-        if left.len() >= configuration.reports_needed() {
+        let surviving: Vec<Member> =
+            copies.iter().copied().filter(|&replica| !view.is_lost(replica)).collect();
+        if surviving.len() >= configuration.reports_needed() {
             let wanted = wanted?;
             let since = self.sealed_since_ms.entry(group).or_insert((revision, now_ms));
             if since.0 != revision {
                 *since = (revision, now_ms);
             }
-            let is_late = !view.answers(wanted) || now_ms >= since.1 + SEALED_MS_MAX;
+            let is_late = !view.is_up(wanted) || now_ms >= since.1 + SEALED_MS_MAX;
             return is_late.then_some(Proposal::Seal { revision });
         }
         // Last resort, also used after a full cluster restart. Wait for every replica that may
         // still return with its data.
         let mut reports = Vec::new();
-        for heir in copies.iter().filter_map(|&copy| view.heir(copy)) {
-            let position = configuration.reported(heir).filter(|_| view.answers(heir))?;
+        for successor in copies.iter().filter_map(|&replica| view.successor(replica)) {
+            let position = configuration.reported(successor).filter(|_| view.is_up(successor))?;
             if position > Version::default() {
-                reports.push((position, view.targets.first() == Some(&heir), heir));
+                reports.push((position, view.targets.first() == Some(&successor), successor));
             }
         }
         reports.sort_unstable();
         // Two replicas may be earlier incarnations of the same node.
         reports.dedup();
         let is_complete = reports.len() >= configuration.reports_needed();
-        let copies: Vec<Member> = reports.into_iter().rev().map(|(.., copy)| copy).collect();
-        let copies = if copies.is_empty() { view.living_targets() } else { copies };
+        let copies: Vec<Member> = reports.into_iter().rev().map(|(.., replica)| replica).collect();
+        let copies = if copies.is_empty() { view.live_targets() } else { copies };
         if copies.is_empty() {
             return None;
         }
@@ -179,7 +182,7 @@ impl Planner {
 }
 
 /// Updates `known` to exactly `members`, and returns how long each has been in it continuously.
-fn since(
+fn track_durations(
     known: &mut BTreeMap<Member, u64>,
     now_ms: u64,
     members: impl Iterator<Item = Member>,
@@ -191,7 +194,7 @@ fn since(
 }
 
 /// The current and target state of one group.
-struct View<'a> {
+struct GroupView<'a> {
     cluster: &'a Cluster,
     group: u16,
     configuration: &'a Configuration,
@@ -199,16 +202,16 @@ struct View<'a> {
     targets: Vec<Member>,
 }
 
-impl<'a> View<'a> {
-    fn new(cluster: &'a Cluster, group: u16) -> View<'a> {
+impl<'a> GroupView<'a> {
+    fn new(cluster: &'a Cluster, group: u16) -> GroupView<'a> {
         let configuration = &cluster.groups[usize::from(group)].configuration;
         let owners = cluster.placement.group_owners(group).iter();
         let targets =
             owners.filter_map(|node| Some(cluster.nodes.get(node)?.info.member)).collect();
-        View { cluster, group, configuration, targets }
+        GroupView { cluster, group, configuration, targets }
     }
 
-    fn answers(&self, member: Member) -> bool {
+    fn is_up(&self, member: Member) -> bool {
         self.cluster.is_member(member) && !self.cluster.nodes[&member.node].is_down
     }
 
@@ -218,30 +221,33 @@ impl<'a> View<'a> {
     }
 
     /// The member that may have this replica's data.
-    fn heir(&self, copy: Member) -> Option<Member> {
-        self.cluster.heir(copy).filter(|heir| !self.cluster.nodes[&heir.node].is_replaced)
+    fn successor(&self, replica: Member) -> Option<Member> {
+        self.cluster
+            .heir(replica)
+            .filter(|successor| !self.cluster.nodes[&successor.node].is_replaced)
     }
 
-    fn may_lead(&self, member: Member) -> bool {
-        self.answers(member) && !self.cluster.nodes[&member.node].is_yielding
+    fn may_be_primary(&self, member: Member) -> bool {
+        self.is_up(member) && !self.cluster.nodes[&member.node].is_yielding
     }
 
-    fn living_targets(&self) -> Vec<Member> {
-        self.targets.iter().copied().filter(|&target| self.answers(target)).collect()
+    fn live_targets(&self) -> Vec<Member> {
+        self.targets.iter().copied().filter(|&target| self.is_up(target)).collect()
     }
 
-    fn begin(&self) -> Option<Proposal> {
-        let (revision, copies) = (self.configuration.revision, self.living_targets());
+    fn initial_proposal(&self) -> Option<Proposal> {
+        let (revision, copies) = (self.configuration.revision, self.live_targets());
         (!copies.is_empty()).then_some(Proposal::Appoint { revision, copies })
     }
 
     /// The next step of a group that has a primary.
-    fn improve(&self, primary: Member, traffic: &mut Traffic) -> Option<Proposal> {
+    fn next_proposal(&self, primary: Member, limiter: &mut MigrationLimiter) -> Option<Proposal> {
         let Configuration { revision, wanted, learner, .. } = *self.configuration;
         // With this many replicas permanently lost there is no quorum, even if the primary is
         // alive.
-        let left = self.configuration.copies.iter().filter(|copy| !self.is_lost(**copy)).count();
-        if !self.answers(primary) || left < self.configuration.reports_needed() {
+        let surviving =
+            self.configuration.copies.iter().filter(|replica| !self.is_lost(**replica)).count();
+        if !self.is_up(primary) || surviving < self.configuration.reports_needed() {
             // Cancel a pending handover first. Otherwise replicas would mistake the seal for one
             // that the primary proposed, and would not wait for its lease to expire.
             return Some(match wanted {
@@ -249,15 +255,19 @@ impl<'a> View<'a> {
                 None => Proposal::Seal { revision },
             });
         }
-        let leader = self.leader(primary);
-        let yields = !self.may_lead(primary);
+        let desired_primary = self.desired_primary(primary);
+        let yields = !self.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
-        if leader != primary && wanted != Some(leader) && (yields || learner.is_none()) {
-            let admitted = yields || wanted.is_some() || traffic.admit_move(primary.node);
-            return admitted.then_some(Proposal::Move { revision, to: leader });
+        if desired_primary != primary
+            && wanted != Some(desired_primary)
+            && (yields || learner.is_none())
+        {
+            let admitted = yields || wanted.is_some() || limiter.admit_move(primary.node);
+            return admitted.then_some(Proposal::Move { revision, to: desired_primary });
         }
         if wanted.is_some() {
-            return (leader == primary).then_some(Proposal::Move { revision, to: primary });
+            return (desired_primary == primary)
+                .then_some(Proposal::Move { revision, to: primary });
         }
         let next = self.learner(primary);
         if learner == next || learner.is_some_and(|learner| self.is_useful(learner)) {
@@ -265,61 +275,62 @@ impl<'a> View<'a> {
         }
         // Naming the primary as learner is a no-op that cancels the current learner.
         let learner = next.unwrap_or(Learner { member: primary, replaces: None });
-        let copied = !self.configuration.copies.contains(&learner.member);
-        let admitted = !copied || traffic.admit_learner(primary.node, learner.member.node);
+        let needs_sync = !self.configuration.copies.contains(&learner.member);
+        let admitted = !needs_sync || limiter.admit_learner(primary.node, learner.member.node);
         admitted.then_some(Proposal::Learn { revision, learner })
     }
 
     /// The replica that should be primary now.
-    fn leader(&self, primary: Member) -> Member {
-        let able =
-            |&copy: &Member| self.configuration.copies.contains(&copy) && self.may_lead(copy);
-        let first = self.targets.first().copied().filter(able);
-        let stays = Some(primary).filter(able);
-        let target = || self.targets.iter().copied().find(able);
-        let any = || self.configuration.copies.iter().copied().find(able);
+    fn desired_primary(&self, primary: Member) -> Member {
+        let eligible = |&replica: &Member| {
+            self.configuration.copies.contains(&replica) && self.may_be_primary(replica)
+        };
+        let first = self.targets.first().copied().filter(eligible);
+        let stays = Some(primary).filter(eligible);
+        let target = || self.targets.iter().copied().find(eligible);
+        let any = || self.configuration.copies.iter().copied().find(eligible);
         first.or(stays).or_else(target).or_else(any).unwrap_or(primary)
     }
 
     /// The next change to the replica set.
     fn learner(&self, primary: Member) -> Option<Learner> {
         let copies = &self.configuration.copies;
-        let is_copy = |target: &Member| copies.contains(target);
-        let spare = || {
-            let spare = |copy: &Member| *copy != primary && !self.targets.contains(copy);
-            copies.iter().copied().filter(spare)
+        let is_replica = |target: &Member| copies.contains(target);
+        let surplus = || {
+            let surplus = |replica: &Member| *replica != primary && !self.targets.contains(replica);
+            copies.iter().copied().filter(surplus)
         };
-        let lost = spare().find(|&copy| self.is_lost(copy));
-        let missing = self.targets.iter().copied().find(|&to| !is_copy(&to) && self.answers(to));
+        let lost = surplus().find(|&replica| self.is_lost(replica));
+        let missing = self.targets.iter().copied().find(|&to| !is_replica(&to) && self.is_up(to));
         if let Some(member) = missing {
             let is_full = copies.len() >= self.targets.len();
-            let replaces = lost.or_else(|| spare().next().filter(|_| is_full));
+            let replaces = lost.or_else(|| surplus().next().filter(|_| is_full));
             return Some(Learner { member, replaces });
         }
-        let is_complete = !self.targets.is_empty() && self.targets.iter().all(is_copy);
-        let leaver = lost.or_else(|| spare().next()).filter(|_| is_complete)?;
+        let is_complete = !self.targets.is_empty() && self.targets.iter().all(is_replica);
+        let leaver = lost.or_else(|| surplus().next()).filter(|_| is_complete)?;
         Some(Learner { member: primary, replaces: Some(leaver) })
     }
 
     /// Whether the current learner still moves the group towards its target.
     fn is_useful(&self, learner: Learner) -> bool {
         let Learner { member, replaces } = learner;
-        self.answers(member)
+        self.is_up(member)
             && self.targets.contains(&member)
-            && replaces.is_none_or(|copy| !self.targets.contains(&copy))
+            && replaces.is_none_or(|replica| !self.targets.contains(&replica))
             && self.configuration.next_copies().is_some()
     }
 }
 
 /// Limits concurrent migrations per node, so that clients barely notice them.
-struct Traffic {
+struct MigrationLimiter {
     learners: BTreeMap<NodeId, usize>,
     moves: BTreeMap<NodeId, usize>,
 }
 
-impl Traffic {
-    fn new(cluster: &Cluster) -> Traffic {
-        let mut traffic = Traffic { learners: BTreeMap::new(), moves: BTreeMap::new() };
+impl MigrationLimiter {
+    fn new(cluster: &Cluster) -> MigrationLimiter {
+        let mut limiter = MigrationLimiter { learners: BTreeMap::new(), moves: BTreeMap::new() };
         for group in &cluster.groups {
             let Some(primary) = group.configuration.primary else { continue };
             // A learner whose node has restarted no longer synchronises, and must not use up the
@@ -327,14 +338,14 @@ impl Traffic {
             if let Some(member) =
                 group.configuration.new_member().filter(|it| cluster.is_member(*it))
             {
-                *traffic.learners.entry(member.node).or_default() += 1;
-                *traffic.learners.entry(primary.node).or_default() += 1;
+                *limiter.learners.entry(member.node).or_default() += 1;
+                *limiter.learners.entry(primary.node).or_default() += 1;
             }
             if group.configuration.wanted.is_some() {
-                *traffic.moves.entry(primary.node).or_default() += 1;
+                *limiter.moves.entry(primary.node).or_default() += 1;
             }
         }
-        traffic
+        limiter
     }
 
     fn admit_learner(&mut self, from: NodeId, to: NodeId) -> bool {
@@ -359,11 +370,11 @@ impl Traffic {
 /// placement assigns to it.
 #[must_use]
 pub fn is_settled(cluster: &Cluster, member: Member) -> bool {
-    let has_its_copy = |group| {
-        let View { configuration, targets, .. } = View::new(cluster, group);
+    let has_replica = |group| {
+        let GroupView { configuration, targets, .. } = GroupView::new(cluster, group);
         !targets.contains(&member) || configuration.copies.contains(&member)
     };
-    cluster.is_member(member) && cluster.is_served() && (0..GROUP_COUNT as u16).all(has_its_copy)
+    cluster.is_member(member) && cluster.is_served() && (0..GROUP_COUNT as u16).all(has_replica)
 }
 
 impl Progress {
@@ -372,7 +383,7 @@ impl Progress {
     pub fn of(cluster: &Cluster) -> Progress {
         let mut progress = Progress::default();
         for group in 0..GROUP_COUNT as u16 {
-            let View { configuration, targets, .. } = View::new(cluster, group);
+            let GroupView { configuration, targets, .. } = GroupView::new(cluster, group);
             let Configuration { primary, ref copies, learner, wanted, .. } = *configuration;
             let is_complete = copies.len() == targets.len()
                 && targets.iter().all(|target| copies.contains(target));

@@ -62,16 +62,16 @@ impl Programs {
     ///
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
-    pub fn learn(&mut self, lesson: Lesson) -> Result<(), String> {
+    pub fn learn(&mut self, change: Lesson) -> Result<(), String> {
         let mut next = self.clone();
-        match lesson {
+        match change {
             Lesson::Load { libraries, before } => {
                 if before == Before::Go {
                     next.libraries.clear();
                 }
-                let is_there = |name: &&String| next.libraries.contains_key(*name);
+                let exists = |name: &&String| next.libraries.contains_key(*name);
                 if before == Before::Stay
-                    && let Some(name) = libraries.keys().find(is_there)
+                    && let Some(name) = libraries.keys().find(exists)
                 {
                     return Err(format!("Library '{name}' already exists"));
                 }
@@ -96,8 +96,8 @@ impl Programs {
 
     /// Whether a change is already in effect. Cluster clients send the same change to every node.
     #[must_use]
-    pub fn know(&self, lesson: &Lesson) -> bool {
-        match lesson {
+    pub fn know(&self, change: &Lesson) -> bool {
+        match change {
             Lesson::Load { libraries, before: Before::Go } => self.libraries == *libraries,
             Lesson::Load { libraries, .. } => {
                 libraries.iter().all(|(name, text)| self.libraries.get(name) == Some(text))
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn changes_apply_atomically() {
         let mut programs = Programs::default();
-        for (lesson, outcome) in [
+        for (change, outcome) in [
             (load(&["a", "b"], "1", Before::Stay), Ok(())),
             (load(&["b", "c"], "2", Before::Stay), Err("Library 'b' already exists")),
             (load(&["b", "c"], "2", Before::Replaced), Ok(())),
@@ -152,19 +152,19 @@ mod tests {
             ),
         ] {
             let before = programs.clone();
-            assert_eq!(programs.learn(lesson.clone()), outcome.map_err(str::to_owned));
-            assert!(if outcome.is_ok() { programs.know(&lesson) } else { programs == before });
+            assert_eq!(programs.learn(change.clone()), outcome.map_err(str::to_owned));
+            assert!(if outcome.is_ok() { programs.know(&change) } else { programs == before });
         }
         let mut others = Programs::default();
-        programs.lessons().for_each(|lesson| others.learn(lesson).unwrap());
+        programs.lessons().for_each(|change| others.learn(change).unwrap());
         assert_eq!(others, programs);
         let texts: Vec<_> =
             programs.libraries.iter().map(|(name, text)| (&name[..], &text[..])).collect();
         assert_eq!(texts, [("a", &b"1"[..]), ("b", b"2")]);
-        for lesson in [load(&["z"], "9", Before::Go), Lesson::DeleteAll, Lesson::Forget] {
-            assert!(!programs.know(&lesson));
-            programs.learn(lesson.clone()).unwrap();
-            assert!(programs.know(&lesson));
+        for change in [load(&["z"], "9", Before::Go), Lesson::DeleteAll, Lesson::Forget] {
+            assert!(!programs.know(&change));
+            programs.learn(change.clone()).unwrap();
+            assert!(programs.know(&change));
         }
         assert_eq!(programs, Programs::default());
     }

@@ -31,7 +31,7 @@ static TABLES: [[u16; 256]; SLICE_LEN] = tables();
 #[inline]
 #[must_use]
 pub fn slot(key: &[u8]) -> u16 {
-    let hashed = if holds_brace(key) { hash_tag(key) } else { key };
+    let hashed = if contains_brace(key) { hash_tag(key) } else { key };
     crc16(hashed) & (SLOT_COUNT as u16 - 1)
 }
 
@@ -87,7 +87,7 @@ fn at(table: usize, byte: u8) -> u16 {
 /// eight bytes at a time: a byte of `word` is zero exactly where the key has a brace, and the
 /// expression below is non-zero exactly if some byte of `word` is zero.
 #[inline]
-fn holds_brace(key: &[u8]) -> bool {
+fn contains_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([0x01; 8]);
     const HIGHS: u64 = u64::from_ne_bytes([0x80; 8]);
     const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
@@ -185,7 +185,7 @@ mod tests {
                     *byte = if rng.random() { b'{' } else { b'}' };
                 }
             }
-            assert_eq!(holds_brace(&key), key.contains(&b'{'), "{key:?}");
+            assert_eq!(contains_brace(&key), key.contains(&b'{'), "{key:?}");
             assert_eq!(slot(&key), crc16_bitwise(hash_tag(&key)) % 16384, "{key:?}");
         }
     }

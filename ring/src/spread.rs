@@ -16,28 +16,29 @@ use crate::slot::GROUP_COUNT;
 #[must_use]
 pub fn spread(placement: &Placement, costs_us: &[u64; GROUP_COUNT]) -> Vec<(u16, NodeId)> {
     let groups = || 0..GROUP_COUNT as u16;
-    let mut led: BTreeMap<NodeId, Vec<u16>> =
+    let mut primaries: BTreeMap<NodeId, Vec<u16>> =
         placement.members().iter().map(|&node| (node, Vec::new())).collect();
     for group in groups() {
         let Some(primary) = placement.group_owners(group).first() else { return Vec::new() };
-        led.entry(*primary).or_default().push(group);
+        primaries.entry(*primary).or_default().push(group);
     }
     let cost_us = |group: &u16| costs_us[usize::from(*group)];
     let busy_us = |groups: &Vec<u16>| groups.iter().map(cost_us).sum::<u64>();
-    let most_us = |led: &BTreeMap<_, _>| led.values().map(busy_us).max().unwrap_or(0);
-    let (mean_us, before_us) = (costs_us.iter().sum::<u64>() / led.len() as u64, most_us(&led));
+    let most_us = |primaries: &BTreeMap<_, _>| primaries.values().map(busy_us).max().unwrap_or(0);
+    let (mean_us, before_us) =
+        (costs_us.iter().sum::<u64>() / primaries.len() as u64, most_us(&primaries));
     for _ in 0..EXCHANGES_MAX {
-        let busiest = led.iter().map(|(&node, groups)| (busy_us(groups), node)).max();
+        let busiest = primaries.iter().map(|(&node, groups)| (busy_us(groups), node)).max();
         let Some((most_us, busiest)) = busiest else { break };
         if most_us < BUSY_US_MIN || most_us * 100 <= mean_us * BUSY_PERCENT_MAX {
             break;
         }
         let mut best = (most_us, busiest, 0, 0);
-        for (&other, groups) in led.iter().filter(|(node, _)| **node != busiest) {
+        for (&other, groups) in primaries.iter().filter(|(node, _)| **node != busiest) {
             let other_us = busy_us(groups);
             let owns = |node, group| placement.group_owners(group).contains(&node);
             let taken: Vec<u16> = groups.iter().copied().filter(|it| owns(busiest, *it)).collect();
-            for &given in led[&busiest].iter().filter(|given| owns(other, **given)) {
+            for &given in primaries[&busiest].iter().filter(|given| owns(other, **given)) {
                 for &taken in &taken {
                     // The load of the busier node after the swap.
                     let relief_us = cost_us(&given).saturating_sub(cost_us(&taken));
@@ -51,13 +52,16 @@ pub fn spread(placement: &Placement, costs_us: &[u64; GROUP_COUNT]) -> Vec<(u16,
             break;
         }
         for (node, from, to) in [(busiest, given, taken), (other, taken, given)] {
-            let groups = led.entry(node).or_default().iter_mut();
+            let groups = primaries.entry(node).or_default().iter_mut();
             groups.filter(|group| **group == from).for_each(|group| *group = to);
         }
     }
-    if (before_us - most_us(&led)) * 100 < mean_us * RELIEF_PERCENT_MIN {
+    if (before_us - most_us(&primaries)) * 100 < mean_us * RELIEF_PERCENT_MIN {
         return Vec::new();
     }
-    let wishes = led.into_iter().flat_map(|(node, it)| it.into_iter().map(move |it| (it, node)));
-    wishes.filter(|(group, node)| placement.group_owners(*group).first() != Some(node)).collect()
+    let assignments =
+        primaries.into_iter().flat_map(|(node, it)| it.into_iter().map(move |it| (it, node)));
+    assignments
+        .filter(|(group, node)| placement.group_owners(*group).first() != Some(node))
+        .collect()
 }

@@ -26,8 +26,8 @@ fn primary(placement: &Placement, slot: u16) -> NodeId {
     owners(placement, slot)[0]
 }
 
-fn place(circle: &Circle, copies: usize) -> Result<Placement, RingError> {
-    Placement::default().rebalance(circle, copies)
+fn place(circle: &Circle, replicas: usize) -> Result<Placement, RingError> {
+    Placement::default().rebalance(circle, replicas)
 }
 
 /// The same ring after a node has left.
@@ -67,11 +67,15 @@ fn rows(placement: &Placement) -> usize {
         .count()
 }
 
-fn assert_distinct(placement: &Placement, copies: usize) {
+fn assert_distinct(placement: &Placement, replicas: usize) {
     for slot in slots() {
         let owners = owners(placement, slot);
         let different: BTreeSet<&NodeId> = owners.iter().collect();
-        assert_eq!((owners.len(), different.len()), (copies, copies), "slot {slot}: {owners:?}");
+        assert_eq!(
+            (owners.len(), different.len()),
+            (replicas, replicas),
+            "slot {slot}: {owners:?}"
+        );
     }
 }
 
@@ -82,9 +86,9 @@ fn joins_and_leaves_keep_the_bounds() {
     for seed in 0..8 {
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
-        let copies = 1 + seed as usize % 3;
+        let replicas = 1 + seed as usize % 3;
         let mut circle = circle_of(&mut rng, 1);
-        let mut placement = place(&circle, copies).expect("a node");
+        let mut placement = place(&circle, replicas).expect("a node");
         for step in 2..=63 {
             if step <= 32 {
                 circle.add(NodeId(rng.random()), None).expect("a new node");
@@ -93,8 +97,8 @@ fn joins_and_leaves_keep_the_bounds() {
                 let (leaver, _) = circle.members().nth(leaver).expect("a member");
                 circle = without(&circle, leaver);
             }
-            let next = placement.rebalance(&circle, copies).expect("a node");
-            assert_distinct(&next, copies.min(circle.len()));
+            let next = placement.rebalance(&circle, replicas).expect("a node");
+            assert_distinct(&next, replicas.min(circle.len()));
             let nodes = placement.members().len().max(circle.len());
             let (load, excess) = (busiest(&next), moved(&placement, &next) - 1.0 / nodes as f64);
             let load_max = 1.05f64.max(1.0 + GROUP * circle.len() as f64 / SLOTS);
@@ -187,8 +191,8 @@ fn rejects_an_empty_ring_and_invalid_replication_factors() {
     circle.add(NodeId(1), None).expect("a new node");
     assert_eq!(place(&circle, 0), Err(RingError::Copies(0)));
     assert_eq!(place(&circle, 8), Err(RingError::Copies(8)));
-    let alone = place(&circle, 3).expect("fewer nodes than replicas is not an error");
-    assert_eq!(owners(&alone, 0), [NodeId(1)]);
+    let single = place(&circle, 3).expect("fewer nodes than replicas is not an error");
+    assert_eq!(owners(&single, 0), [NodeId(1)]);
 }
 
 /// A checksum of the whole placement, so that every moved slot is noticed.

@@ -34,7 +34,7 @@ impl Weight for Number {
 
 struct Node {
     info: NodeInfo,
-    state: Life,
+    state: Status,
     revision: u64,
     replicas: Vec<Replica<Number>>,
     items: Vec<Option<(Version, Number)>>,
@@ -43,15 +43,15 @@ struct Node {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Life {
+enum Status {
     Up,
     /// The node has been unreachable since this time, but keeps its state.
-    CutOff(u64),
+    Partitioned(u64),
     Dead(u64),
 }
 
 /// Sender, receiver, group and message.
-type Letter = (Member, Member, u16, Message<Number>);
+type Envelope = (Member, Member, u16, Message<Number>);
 
 struct World {
     rng: SmallRng,
@@ -61,13 +61,13 @@ struct World {
     nodes: Vec<Node>,
     /// Changes that will be committed, by time.
     changes: BTreeMap<(u64, u64), Change>,
-    mail: BTreeMap<(u64, u64), Letter>,
+    in_flight: BTreeMap<(u64, u64), Envelope>,
     order: u64,
     /// The last confirmed value in each group.
     confirmed: Vec<u64>,
     waiting: BTreeMap<u64, (u16, u64)>,
     commits: usize,
-    useless: usize,
+    no_ops: usize,
     trace: bool,
 }
 
@@ -83,21 +83,21 @@ impl World {
             planner: Planner::new(node_count, REPLACE_MS),
             nodes: Vec::new(),
             changes: BTreeMap::new(),
-            mail: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             order: 0,
             confirmed: vec![0; GROUP_COUNT],
             waiting: BTreeMap::new(),
             commits: 0,
-            useless: 0,
+            no_ops: 0,
             trace,
         };
-        world.note(format!("{node_count} nodes, {layout:?}"));
+        world.log_event(format!("{node_count} nodes, {layout:?}"));
         world.propose(Change::Begin { id: 1, layout });
         (0..node_count).for_each(|_| world.join());
         world
     }
 
-    fn note(&self, text: String) {
+    fn log_event(&self, text: String) {
         if self.trace {
             println!("{:6} {text}", self.now_ms);
         }
@@ -120,7 +120,7 @@ impl World {
             ..NodeInfo::default()
         };
         self.nodes.push(Node::new(info.clone()));
-        self.nodes[node].state = Life::Dead(self.now_ms);
+        self.nodes[node].state = Status::Dead(self.now_ms);
         self.start(node);
     }
 
@@ -140,26 +140,27 @@ impl World {
             let change = entry.remove();
             let name = format!("{change:?}").chars().take(150).collect::<String>();
             let effect = Rc::make_mut(&mut self.cluster).apply(change);
-            self.note(format!("{} {name}", if effect { "commit" } else { "no effect" }));
+            self.log_event(format!("{} {name}", if effect { "commit" } else { "no effect" }));
             self.commits += 1;
-            self.useless += usize::from(!effect);
+            self.no_ops += usize::from(!effect);
             changed |= effect;
         }
         if changed || now_ms.is_multiple_of(100) {
-            self.lead();
+            self.run_leader();
         }
-        while let Some(entry) = self.mail.first_entry().filter(|entry| entry.key().0 <= now_ms) {
+        while let Some(entry) = self.in_flight.first_entry().filter(|entry| entry.key().0 <= now_ms)
+        {
             let (from, to, group, message) = entry.remove();
             let node = to.node.0 as usize;
-            if self.nodes[node].info.member == to && self.nodes[node].state == Life::Up {
+            if self.nodes[node].info.member == to && self.nodes[node].state == Status::Up {
                 self.step(node, group, |replica, out| replica.receive(now_ms, from, message, out));
             }
         }
         for node in 0..self.nodes.len() {
-            if let Life::Dead(_) = self.nodes[node].state {
+            if let Status::Dead(_) = self.nodes[node].state {
                 continue;
             }
-            self.inform(node);
+            self.deliver_configuration(node);
             for group in 0..GROUP_COUNT as u16 {
                 if !self.nodes[node].replicas[usize::from(group)].is_quiet()
                     || now_ms.is_multiple_of(500)
@@ -173,21 +174,23 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             let proposed = std::mem::take(&mut self.nodes[node].proposed);
-            if !proposed.is_empty() && self.nodes[node].state == Life::Up {
+            if !proposed.is_empty() && self.nodes[node].state == Status::Up {
                 self.propose(Change::Groups(proposed));
             }
         }
     }
 
     /// Plays the leader: marks nodes down or up and proposes the planner's changes.
-    fn lead(&mut self) {
+    fn run_leader(&mut self) {
         let (now_ms, cluster) = (self.now_ms, self.cluster.clone());
         for state in cluster.nodes.values() {
             let member = state.info.member;
             let node = &self.nodes[member.node.0 as usize];
             let is_down = match node.state {
-                Life::Up => false,
-                Life::CutOff(since_ms) | Life::Dead(since_ms) => now_ms >= since_ms + DOWN_MS,
+                Status::Up => false,
+                Status::Partitioned(since_ms) | Status::Dead(since_ms) => {
+                    now_ms >= since_ms + DOWN_MS
+                }
             };
             if node.info.member == member && is_down != state.is_down {
                 self.propose(Change::Down { member, is_down });
@@ -195,7 +198,7 @@ impl World {
         }
         let plan = self.planner.plan(now_ms, &cluster);
         if !plan.lost.is_empty() {
-            self.note(format!("{} groups lost a majority", plan.lost.len()));
+            self.log_event(format!("{} groups lost a majority", plan.lost.len()));
         }
         for group in plan.lost {
             self.confirmed[usize::from(group)] = 0;
@@ -204,16 +207,16 @@ impl World {
     }
 
     /// Delivers the latest cluster state and peer liveness to the node.
-    fn inform(&mut self, node: usize) {
+    fn deliver_configuration(&mut self, node: usize) {
         let (now_ms, cluster) = (self.now_ms, self.cluster.clone());
         let up: Vec<Member> = self
             .nodes
             .iter()
-            .filter(|other| other.state == Life::Up)
+            .filter(|other| other.state == Status::Up)
             .map(|other| other.info.member)
             .collect();
         let Node { state, revision, .. } = self.nodes[node];
-        if state != Life::Up || !cluster.is_member(self.nodes[node].info.member) {
+        if state != Status::Up || !cluster.is_member(self.nodes[node].info.member) {
             return;
         }
         if now_ms.is_multiple_of(200) {
@@ -267,9 +270,9 @@ impl World {
     }
 
     fn send(&mut self, from: Member, to: Member, group: u16, message: Message<Number>) {
-        if self.nodes[from.node.0 as usize].state == Life::Up {
+        if self.nodes[from.node.0 as usize].state == Status::Up {
             self.order += 1;
-            self.mail.insert((self.now_ms + TICK_MS, self.order), (from, to, group, message));
+            self.in_flight.insert((self.now_ms + TICK_MS, self.order), (from, to, group, message));
         }
     }
 
@@ -280,7 +283,7 @@ impl World {
         let (now_ms, node) = (self.now_ms, primary.node.0 as usize);
         let Node { state, replicas, items, .. } = &mut self.nodes[node];
         let Ok(version) = replicas[at].prepare(now_ms, Level::Quorum) else { return };
-        if *state != Life::Up {
+        if *state != Status::Up {
             return;
         }
         self.order += 1;
@@ -300,31 +303,31 @@ impl World {
             for _ in 0..20 {
                 self.tick();
             }
-            match self.verdict() {
+            match self.check_converged() {
                 Ok(()) => break,
-                Err(trouble) if self.now_ms > begun_ms + SETTLE_MS_MAX => {
+                Err(problem) if self.now_ms > begun_ms + SETTLE_MS_MAX => {
                     panic!(
-                        "after {SETTLE_MS_MAX} ms: {trouble}, {:?}",
+                        "after {SETTLE_MS_MAX} ms: {problem}, {:?}",
                         Progress::of(&self.cluster)
                     );
                 }
                 Err(_) => {}
             }
         }
-        self.note(format!("settled after {} ms", self.now_ms - begun_ms));
+        self.log_event(format!("settled after {} ms", self.now_ms - begun_ms));
         // No further change may take effect, though a late report may still be committed.
-        let effects = self.commits - self.useless;
+        let effects = self.commits - self.no_ops;
         (0..100).for_each(|_| self.tick());
-        assert_eq!(self.commits - self.useless, effects, "changes without a reason");
+        assert_eq!(self.commits - self.no_ops, effects, "changes without a reason");
         self.assert_nothing_is_lost();
     }
 
-    fn verdict(&self) -> Result<(), String> {
+    fn check_converged(&self) -> Result<(), String> {
         let cluster = &self.cluster;
         let up = self
             .nodes
             .iter()
-            .filter(|node| node.state == Life::Up && cluster.is_member(node.info.member));
+            .filter(|node| node.state == Status::Up && cluster.is_member(node.info.member));
         if up.clone().count() != cluster.nodes.values().filter(|state| !state.is_down).count() {
             return Err("the leader does not know who is up".into());
         }
@@ -346,10 +349,10 @@ impl World {
             };
             let wanted = cluster.layout.copies.min(up.clone().count());
             let replica = &self.nodes[primary.node.0 as usize].replicas[at];
-            let in_step = replica.lags().filter(|(_, lag)| lag.is_some_and(|lag| lag < 5)).count();
-            if !replica.is_primary() || in_step + 1 != wanted {
+            let in_sync = replica.lags().filter(|(_, lag)| lag.is_some_and(|lag| lag < 5)).count();
+            if !replica.is_primary() || in_sync + 1 != wanted {
                 return Err(format!(
-                    "group {at} has {in_step} replicas in sync: {:?}",
+                    "group {at} has {in_sync} replicas in sync: {:?}",
                     group.configuration
                 ));
             }
@@ -386,31 +389,31 @@ impl World {
     fn members(&self, is_up: bool) -> Vec<usize> {
         let member = |node: &usize| {
             self.cluster.nodes.contains_key(&NodeId(*node as u64))
-                && (self.nodes[*node].state == Life::Up) == is_up
+                && (self.nodes[*node].state == Status::Up) == is_up
         };
         (0..self.nodes.len()).filter(member).collect()
     }
 
-    fn trouble(&mut self) {
+    fn inject_fault(&mut self) {
         let (up, down) = (self.members(true), self.members(false));
         let node = up[self.rng.random_range(0..up.len())];
         let member = self.nodes[node].info.member;
         let kind = self.rng.random_range(0..9);
-        self.note(format!("fault {kind} on {member:?}"));
+        self.log_event(format!("fault {kind} on {member:?}"));
         match kind {
             // Crash and restart, possibly before the failure is detected.
             0 | 1 => {
-                self.nodes[node].state = Life::Dead(self.now_ms);
+                self.nodes[node].state = Status::Dead(self.now_ms);
                 let ticks = [2, 150, 600][self.rng.random_range(0..3)];
                 (0..ticks).for_each(|_| self.tick());
                 self.start(node);
             }
             // A partition that heals, with the node's state intact.
             2 | 3 => {
-                self.nodes[node].state = Life::CutOff(self.now_ms);
+                self.nodes[node].state = Status::Partitioned(self.now_ms);
                 let ticks = [2, 150, 600][self.rng.random_range(0..3)];
                 (0..ticks).for_each(|_| self.tick());
-                self.nodes[node].state = Life::Up;
+                self.nodes[node].state = Status::Up;
                 for other in 0..self.nodes.len() {
                     let from = self.nodes[other].info.member;
                     self.nodes[node]
@@ -423,7 +426,7 @@ impl World {
                         .for_each(|replica| replica.reconnected(member));
                 }
             }
-            4 if up.len() > 2 => self.nodes[node].state = Life::Dead(self.now_ms),
+            4 if up.len() > 2 => self.nodes[node].state = Status::Dead(self.now_ms),
             5 if up.len() < 5 => self.join(),
             6 if up.len() > 1 => {
                 self.propose(Change::Leave(member.node));
@@ -445,7 +448,7 @@ impl World {
                     self.tick();
                     assert!(self.now_ms < yielded_ms + 3000, "it did not hand over in time");
                 }
-                self.note(format!("handed over in {} ms", self.now_ms - yielded_ms));
+                self.log_event(format!("handed over in {} ms", self.now_ms - yielded_ms));
                 if self.rng.random() {
                     self.start(node);
                 } else {
@@ -457,7 +460,7 @@ impl World {
             8 if up.len() > 2 => {
                 let other = up[(up.iter().position(|&at| at == node).unwrap_or(0) + 1) % up.len()];
                 for node in [node, other] {
-                    self.nodes[node].state = Life::Dead(self.now_ms);
+                    self.nodes[node].state = Status::Dead(self.now_ms);
                 }
                 (0..50).for_each(|_| self.tick());
                 self.start(other);
@@ -478,7 +481,7 @@ impl Node {
         let replicas = (0..GROUP_COUNT).map(|_| Replica::new(info.member)).collect();
         Node {
             info,
-            state: Life::Up,
+            state: Status::Up,
             revision: 0,
             replicas,
             items: vec![None; GROUP_COUNT],
@@ -501,7 +504,7 @@ fn every_group_regains_its_replicas_after_any_fault() {
         let mut world = World::new(seed, count == 1);
         world.settle();
         for _ in 0..5 {
-            world.trouble();
+            world.inject_fault();
             world.settle();
             let loads = world.loads();
             let mean = GROUP_COUNT as f64 / loads.len() as f64;
@@ -510,7 +513,7 @@ fn every_group_regains_its_replicas_after_any_fault() {
         }
         println!(
             "  {} ms, {} commits, {} without effect",
-            world.now_ms, world.commits, world.useless
+            world.now_ms, world.commits, world.no_ops
         );
     }
 }
@@ -545,11 +548,11 @@ fn node_that_restarts_while_synchronising_starts_over() {
         }
     };
     settle(&mut cluster);
-    let has_its_copies = |cluster: &Cluster, incarnation| {
+    let has_its_replicas = |cluster: &Cluster, incarnation| {
         is_settled(cluster, Member { node: NodeId(3), incarnation })
     };
-    assert!(has_its_copies(&cluster, 1));
-    let lives_that_learn = |cluster: &Cluster| {
+    assert!(has_its_replicas(&cluster, 1));
+    let learner_incarnations = |cluster: &Cluster| {
         let learners = cluster.groups.iter().filter_map(|group| group.configuration.new_member());
         learners.map(|member| member.incarnation).collect::<Vec<u64>>()
     };
@@ -557,9 +560,9 @@ fn node_that_restarts_while_synchronising_starts_over() {
         join(&mut cluster, 3, incarnation);
         // The groups that it was the primary of are sealed, and get no reports in this test.
         settle(&mut cluster);
-        let learners = lives_that_learn(&cluster);
+        let learners = learner_incarnations(&cluster);
         assert!(learners.contains(&incarnation), "incarnation {incarnation}: {learners:?}");
-        assert!(!has_its_copies(&cluster, incarnation) && !has_its_copies(&cluster, 1));
+        assert!(!has_its_replicas(&cluster, incarnation) && !has_its_replicas(&cluster, 1));
     }
 }
 
@@ -572,8 +575,8 @@ fn two_incarnations_of_a_node_have_one_successor() {
     let mut cluster = Cluster::new(layout);
     cluster.apply(Change::Begin { id: 1, layout });
     (1..=3).for_each(|node| join(&mut cluster, node, 1));
-    let life = |node, incarnation| Member { node: NodeId(node), incarnation };
-    let copies = vec![life(1, 1), life(3, 1), life(3, 2)];
+    let member_of = |node, incarnation| Member { node: NodeId(node), incarnation };
+    let copies = vec![member_of(1, 1), member_of(3, 1), member_of(3, 2)];
     cluster.apply(Change::Groups(vec![(0, Proposal::Appoint { revision: 1, copies })]));
     (1..=3).for_each(|node| join(&mut cluster, node, 5));
     let mut planner = Planner::new(3, REPLACE_MS);
@@ -583,9 +586,11 @@ fn two_incarnations_of_a_node_have_one_successor() {
     };
     step(&mut cluster, 0);
     let epoch = cluster.groups[0].configuration.epoch;
-    for (copy, position) in [(life(1, 5), Version::new(2, 4)), (life(3, 5), Version::new(2, 5))] {
+    for (copy, position) in
+        [(member_of(1, 5), Version::new(2, 4)), (member_of(3, 5), Version::new(2, 5))]
+    {
         cluster.apply(Change::Groups(vec![(0, Proposal::Report { epoch, copy, position })]));
     }
     step(&mut cluster, 100);
-    assert_eq!(cluster.groups[0].configuration.copies, [life(3, 5), life(1, 5)]);
+    assert_eq!(cluster.groups[0].configuration.copies, [member_of(3, 5), member_of(1, 5)]);
 }

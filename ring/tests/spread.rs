@@ -24,14 +24,14 @@ fn cluster_of(nodes: u64) -> Cluster {
 }
 
 /// Each node's load and its number of primary groups.
-fn shares(cluster: &Cluster, costs_us: &[u64; GROUP_COUNT]) -> BTreeMap<NodeId, (u64, usize)> {
-    let mut shares = BTreeMap::new();
+fn loads(cluster: &Cluster, costs_us: &[u64; GROUP_COUNT]) -> BTreeMap<NodeId, (u64, usize)> {
+    let mut loads = BTreeMap::new();
     for (group, cost_us) in (0..).zip(costs_us) {
         let node = cluster.placement.group_owners(group)[0];
-        let (busy_us, groups) = shares.entry(node).or_insert((0, 0));
+        let (busy_us, groups) = loads.entry(node).or_insert((0, 0));
         (*busy_us, *groups) = (*busy_us + cost_us, *groups + 1);
     }
-    shares
+    loads
 }
 
 #[test]
@@ -43,21 +43,21 @@ fn nodes_swap_primaries_until_the_load_is_balanced() {
         let mut cost_us =
             |_| if rng.random_ratio(1, 40) { rng.random_range(0..100_000) } else { 1000 };
         let costs_us: [u64; GROUP_COUNT] = std::array::from_fn(&mut cost_us);
-        let before = shares(&cluster, &costs_us);
-        let most = |shares: &BTreeMap<_, (u64, usize)>| shares.values().map(|it| it.0).max();
+        let before = loads(&cluster, &costs_us);
+        let most = |loads: &BTreeMap<_, (u64, usize)>| loads.values().map(|it| it.0).max();
         for _ in 0..20 {
-            let wishes = spread(&cluster.placement, &costs_us);
-            assert_eq!(cluster.apply(Change::Lead(wishes.clone())), !wishes.is_empty());
+            let assignments = spread(&cluster.placement, &costs_us);
+            assert_eq!(cluster.apply(Change::Lead(assignments.clone())), !assignments.is_empty());
         }
         assert!(spread(&cluster.placement, &costs_us).is_empty(), "balancing converges");
-        let after = shares(&cluster, &costs_us);
+        let after = loads(&cluster, &costs_us);
         // A busy group can only move to one of its replicas, which may also be busy.
         let mean = costs_us.iter().sum::<u64>() / after.len() as u64;
         assert!(
             most(&after) <= most(&before) && most(&after) < Some(mean * 3 / 2),
             "{round}: {after:?}, mean {mean}"
         );
-        let groups = |shares: &BTreeMap<_, (u64, usize)>| shares.values().map(|it| it.1).collect();
+        let groups = |loads: &BTreeMap<_, (u64, usize)>| loads.values().map(|it| it.1).collect();
         let (before, after): (Vec<_>, Vec<_>) = (groups(&before), groups(&after));
         assert_eq!(before, after, "each node keeps its number of primaries");
     }
@@ -78,7 +78,7 @@ fn hottest_group_gets_a_node_almost_to_itself() {
     for _ in 0..20 {
         cluster.apply(Change::Lead(spread(&cluster.placement, &costs_us)));
     }
-    let busiest = shares(&cluster, &costs_us)[&cluster.placement.group_owners(7)[0]].0;
+    let busiest = loads(&cluster, &costs_us)[&cluster.placement.group_owners(7)[0]].0;
     assert!(busiest < 920_000, "{busiest}");
 }
 
@@ -89,8 +89,8 @@ fn idle_nodes_swap_nothing() {
     assert!(spread(&cluster.placement, &costs_us).is_empty());
     costs_us[0] = 40_000;
     assert!(spread(&cluster.placement, &costs_us).is_empty());
-    let nowhere = Cluster::new(cluster.layout);
-    assert!(spread(&nowhere.placement, &[1_000_000; GROUP_COUNT]).is_empty());
+    let empty = Cluster::new(cluster.layout);
+    assert!(spread(&empty.placement, &[1_000_000; GROUP_COUNT]).is_empty());
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn many_slightly_busy_groups_are_also_swapped() {
     let busy = cluster.placement.group_owners(0)[0];
     let is_busy = |group| cluster.placement.group_owners(group)[0] == busy;
     let costs_us = std::array::from_fn(|group| if is_busy(group as u16) { 550 } else { 0 });
-    let wishes = spread(&cluster.placement, &costs_us);
-    let given = wishes.iter().filter(|(group, _)| is_busy(*group)).count();
-    assert_eq!((given, wishes.len()), (32, 64));
+    let assignments = spread(&cluster.placement, &costs_us);
+    let given = assignments.iter().filter(|(group, _)| is_busy(*group)).count();
+    assert_eq!((given, assignments.len()), (32, 64));
 }

@@ -13,22 +13,22 @@ pub(crate) const COMMANDS_PER_CONNECTION_PER_TURN_MAX: usize = 1024;
 /// The time limit of each phase of a turn: message batches, client requests, transactions,
 /// maintenance. After it the phase starts no new work; a batch, command or step in progress is
 /// finished.
-pub(crate) const TURN_SHARE_NS_MAX: u64 = 200_000;
+pub(crate) const TURN_SLICE_NS_MAX: u64 = 200_000;
 
 /// For this long after a reply, maintenance gets a shorter time slice.
-pub(crate) const ANSWERED_LATELY_NS: u64 = 10_000_000;
+pub(crate) const RECENT_REPLY_NS: u64 = 10_000_000;
 
 /// Lower bound of that shorter slice, which is otherwise half of the turn's time so far.
-pub(crate) const BUSY_UPKEEP_NS_MIN: u64 = 15_000;
+pub(crate) const BUSY_MAINTENANCE_NS_MIN: u64 = 15_000;
 /// Upper bound of the shorter slice. Maintenance that has fallen behind may exceed it; see
 /// [`MAINTENANCE_BEHIND_NS`].
-pub(crate) const BUSY_UPKEEP_NS_MAX: u64 = 50_000;
+pub(crate) const BUSY_MAINTENANCE_NS_MAX: u64 = 50_000;
 
 /// Maintenance has fallen behind if it has had work pending for this long.
-pub(crate) const UPKEEP_BEHIND_NS: u64 = 100_000_000;
+pub(crate) const MAINTENANCE_BEHIND_NS: u64 = 100_000_000;
 
 /// How long maintenance may be postponed, turn by turn, so that replies are sent first.
-pub(crate) const UPKEEP_WAITS_NS_MAX: u64 = 100_000;
+pub(crate) const MAINTENANCE_DELAY_NS_MAX: u64 = 100_000;
 
 /// Commands that are parsed and prefetched before the first of them runs.
 pub(crate) const COMMANDS_PER_BATCH_MAX: usize = 64;
@@ -40,22 +40,22 @@ pub(crate) const ARGUMENTS_PER_BATCH_MAX: usize = 320;
 
 /// A shard gets the connections whose packets arrive on its CPU until it has 25% plus this many
 /// more than the least loaded shard.
-pub(crate) const NEAR_CONNECTIONS_MORE_MAX: usize = 4;
+pub(crate) const CPU_AFFINITY_SLACK_CONNECTIONS: usize = 4;
 
 /// Receives are throttled for this long after part of a large value arrives.
-pub(crate) const COLLECTING_MS: u64 = 1_000;
+pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
 
 /// Most keys of a command that one shard processes in one step.
 ///
 /// An MGET of 1,000 keys takes 0.5 of Valkey's time in such steps, and 1.46 key by key. Large
 /// values are still read key by key, to avoid copying them.
-pub(crate) const KEYS_IN_ONE_PIECE_MAX: usize = 256;
+pub(crate) const KEYS_PER_OP_MAX: usize = 256;
 
 /// Most value bytes that one step of an MGET reads, where their lengths are checked.
-pub(crate) const VALUES_IN_ONE_PIECE_BYTES_MAX: usize = 256 << 10;
+pub(crate) const VALUE_BYTES_PER_OP_MAX: usize = 256 << 10;
 
 /// Operations of locked transactions that a shard runs in one turn.
-pub(crate) const PIECES_PER_TURN_MAX: usize = 256;
+pub(crate) const OPS_PER_TURN_MAX: usize = 256;
 
 /// Replies of one connection that may wait for other shards before its input is paused.
 pub(crate) const REPLIES_WAITING_MAX: usize = 1024;
@@ -64,7 +64,7 @@ pub(crate) const REPLIES_WAITING_MAX: usize = 1024;
 pub(crate) const REPLIES_CAPACITY_KEPT_BYTES: usize = 512;
 
 /// Requests and transactions that may wait for locked slots on one shard.
-pub(crate) const HOLD_WAITERS_MAX: usize = 4096;
+pub(crate) const LOCK_WAITERS_MAX: usize = 4096;
 
 /// A separately assembled reply up to this length is copied into the output; a longer one is handed
 /// over without a copy.
@@ -83,7 +83,7 @@ pub(crate) const LOADED_SCRIPTS_MAX: usize = 10_000;
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 
 /// Up to this size, one request's changes to a group are replicated atomically.
-pub(crate) const JOINED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const COMPOUND_CHANGE_BYTES_MAX: usize = 64 << 20;
 
 /// Aborted transactions that a shard remembers.
 pub(crate) const ABANDONED_MAX: usize = 1000;
@@ -115,46 +115,46 @@ pub(crate) const CLIENT_SHARES: u64 = 8;
 pub(crate) const MULTI_QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Buffer capacity that a recycled message batch keeps.
-pub(crate) const PARCEL_CAPACITY_KEPT_BYTES: usize = 64 << 10;
+pub(crate) const BATCH_CAPACITY_KEPT_BYTES: usize = 64 << 10;
 
 /// Empty message batches that a shard keeps for its own use, per shard of the node.
-pub(crate) const OWN_EMPTIES_EACH_MAX: usize = 2;
+pub(crate) const FREE_BATCHES_PER_SHARD_MAX: usize = 2;
 /// Empty message batches that may wait to be returned to each other shard.
-pub(crate) const HOMEWARD_EMPTIES_MAX: usize = 4;
+pub(crate) const RETURN_BATCHES_MAX: usize = 4;
 
 /// Message batches that may wait in the mailbox between two shards, per direction.
-pub(crate) const PARCELS_PER_PAIR_MAX: usize = 64;
+pub(crate) const BATCHES_PER_MAILBOX_MAX: usize = 64;
 
 /// After a batch with this many reply bytes, further requests from its receiver wait while that
 /// shard lags.
-pub(crate) const LONG_PARCEL_BYTES_MIN: usize = 1 << 20;
+pub(crate) const LARGE_BATCH_BYTES_MIN: usize = 1 << 20;
 /// A shard lags while this many batches from one sender are waiting for it.
-pub(crate) const LAGGING_PARCELS_MIN: usize = 4;
+pub(crate) const LAGGING_BATCHES_MIN: usize = 4;
 /// A lagging shard's requests wait at most this long per large batch, so that shards waiting in a
 /// cycle still make progress.
 pub(crate) const LAGGING_WAIT_NS_MAX: u64 = 50_000_000;
 
 /// Events from other threads that may be queued for a shard.
-pub(crate) const NEWS_MAX: usize = 1024;
+pub(crate) const SHARD_EVENTS_MAX: usize = 1024;
 
 /// Steps of background work (expiry, eviction, compaction, freeing) in one turn.
-pub(crate) const UPKEEP_STEPS_PER_TURN_MAX: usize = 64;
+pub(crate) const BACKGROUND_STEPS_PER_TURN_MAX: usize = 64;
 /// Steps in one turn that free memory for a large value or for MEMORY PURGE.
-pub(crate) const MAINTENANCE_STEPS_PER_TURN_MAX: usize = 8;
+pub(crate) const RECLAIM_STEPS_PER_TURN_MAX: usize = 8;
 
 /// A large value waits at most this many turns for free memory; then the write proceeds regardless
 /// of latency.
-pub(crate) const ROOM_TURNS_MAX: u32 = 1024;
+pub(crate) const RECLAIM_TURNS_MAX: u32 = 1024;
 /// The longest that a write waits for other shards to grant more memory.
-pub(crate) const AWAITED_ROOM_MS_MAX: u64 = 500;
+pub(crate) const MEMORY_WAIT_MS_MAX: u64 = 500;
 /// A memory request that receives nothing for this long yields to other shards' requests.
-pub(crate) const CALL_MS_MAX: u64 = 20;
+pub(crate) const MEMORY_REQUEST_MS_MAX: u64 = 20;
 
 /// Steps of KEYS and KEYTREE in one turn.
 pub(crate) const SWEEP_STEPS_PER_TURN_MAX: usize = 8;
 
 /// Segments of a shard that MEMORY MAP lists individually.
-pub(crate) const SEGMENTS_TOLD_MAX: usize = 1024;
+pub(crate) const SEGMENTS_LISTED_MAX: usize = 1024;
 
 /// Items that one step of SCAN, KEYS or KEYTREE examines.
 pub(crate) const SCAN_STEP_ITEMS_MAX: usize = 256;
@@ -190,28 +190,29 @@ pub(crate) const FRAME_BYTES_MAX: usize = 1 << 30;
 
 /// A collection of at least this size is written to disk and sent to other nodes incrementally, or
 /// by a background thread.
-pub(crate) const LONG_COLLECTION_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+pub(crate) const LARGE_COLLECTION_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 
 /// A turn with at least this many changes replicates them together with those of the next turn.
-pub(crate) const GATHERED_CHANGES_MIN: u64 = 16;
+pub(crate) const COALESCE_CHANGES_MIN: u64 = 16;
 /// A change is delayed by at most this many further turns.
 ///
 /// Most of the cost of replication is per group and round, largely in cache misses, so batching
 /// turns cuts the primary's CPU time for a SET at `quorum` by 14 %.
-pub(crate) const GATHERED_TURNS_MAX: u32 = 3;
+pub(crate) const COALESCE_TURNS_MAX: u32 = 3;
 
 /// Payloads of at least this size are sent to other nodes in chunks of this size.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// A link that has been idle for this long sends an empty frame as a heartbeat.
-pub(crate) const LINK_BEAT_MS: u64 = 200;
-const _: () = assert!(LINK_BEAT_MS == IDLE_PUBLISH_MS, "an idle shard publishes at each heartbeat");
+pub(crate) const LINK_HEARTBEAT_MS: u64 = 200;
+const _: () =
+    assert!(LINK_HEARTBEAT_MS == IDLE_PUBLISH_MS, "an idle shard publishes at each heartbeat");
 
 /// A node that has sent nothing for this long is considered dead.
 pub(crate) const LINK_SILENCE_MS_MAX: u64 = 1_000;
 
 /// A frame of at least this size extends the receiving node's timeout.
-pub(crate) const LONG_FRAME_BYTES: usize = 1 << 20;
+pub(crate) const LARGE_FRAME_BYTES: usize = 1 << 20;
 
 /// A link accepts no more requests while its unsent bytes exceed this plus the maximum value size.
 pub(crate) const LINK_UNSENT_BYTES_MAX: usize = 64 << 20;
@@ -231,13 +232,13 @@ pub(crate) const REPLICA_EVICTION_STEPS_MAX: usize = 64;
 pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
 
 /// How long a request waits for its key to be served again.
-pub(crate) const DETOUR_MS_MAX: u64 = 5_000;
+pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;
 
 /// The same limit while too few nodes remain to commit a failover.
-pub(crate) const HOPELESS_MS_MAX: u64 = 300;
+pub(crate) const NO_QUORUM_WAIT_MS_MAX: u64 = 300;
 
 /// Requests that may wait on one shard for their keys to be served again.
-pub(crate) const DETOURS_MAX: usize = 16_384;
+pub(crate) const RETRIES_WAITING_MAX: usize = 16_384;
 
 /// How often a shard with connections checks for idle and slow ones.
 pub(crate) const TICK_MS: u64 = 100;
@@ -256,22 +257,22 @@ pub(crate) const OUTPUT_SLOW_MS_MAX: u64 = 30_000;
 
 /// A client whose next command has been stalled this long by unread replies is reported in the
 /// server log.
-pub(crate) const UNREAD_TOLD_MS: u64 = 1_000;
+pub(crate) const UNREAD_WARN_MS: u64 = 1_000;
 
 /// After this many bytes of replies a turn leaves the remaining commands to the next one.
 pub(crate) const OUTPUT_BYTES_PER_TURN_MAX: usize = 4 << 20;
 
 /// The maximum expected size of all outstanding replies from other shards.
-pub(crate) const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
+pub(crate) const REPLY_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 
 /// Requests to other shards that may always be in flight, however large their replies.
-pub(crate) const ANSWERS_IN_FLIGHT_MIN: usize = 64;
+pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;
 
 /// Most requests to other shards in flight, however small their replies.
-pub(crate) const ANSWERS_IN_FLIGHT_MAX: usize = 16_384;
+pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 
 /// The compression thread frees its codec contexts after being idle for this long.
-pub(crate) const PACKER_IDLE_MS_MAX: u64 = 1_000;
+pub(crate) const COMPRESSOR_IDLE_MS_MAX: u64 = 1_000;
 
 /// How long one large request may take to arrive while others wait for buffer memory.
 pub(crate) const ADMITTED_MS_MAX: u64 = 30_000;
@@ -281,7 +282,7 @@ pub(crate) const ADMITTED_MS_MAX: u64 = 30_000;
 pub(crate) const STUCK_MS_MIN: u64 = 500;
 
 /// Rounds in one turn in which a shard processes the batches that it sends to itself.
-pub(crate) const OWN_ROUNDS_MAX: usize = 64;
+pub(crate) const SELF_DELIVERY_ROUNDS_MAX: usize = 64;
 
 /// Connections that may wait to be accepted; the kernel limits this to net.core.somaxconn.
 pub(crate) const LISTEN_BACKLOG: u32 = 4096;
@@ -316,7 +317,7 @@ pub(crate) const PUBLISHED_BYTES_MAX: usize = 16 << 20;
 
 /// Invalidations that may be queued for one shard; beyond that, its clients flush their whole
 /// caches.
-pub(crate) const STALE_NOTES_MAX: usize = 8192;
+pub(crate) const INVALIDATIONS_WAITING_MAX: usize = 8192;
 
 /// BCAST prefixes that one client may register with CLIENT TRACKING, and the length of each.
 pub(crate) const PREFIXES_MAX: usize = 64;
@@ -326,26 +327,26 @@ pub(crate) const PREFIX_LEN_BYTES_MAX: usize = 256;
 pub(crate) const READERS_SWEPT_PER_TICK: usize = 2048;
 
 /// The maximum size of an append-only log file, unless a single frame needs more.
-pub(crate) const LOG_FILE_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const AOF_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Record bytes that are batched into one frame, if that many are waiting.
-pub(crate) const FRAME_BYTES_WANTED: usize = 4 << 20;
+pub(crate) const FRAME_BYTES_TARGET: usize = 4 << 20;
 
 /// Chunks of frames that may be queued for a shard during replay.
-pub(crate) const PIECES_WAITING_MAX: usize = 2;
+pub(crate) const REPLAY_CHUNKS_WAITING_MAX: usize = 2;
 
 /// A shard's buffers, one per turn, that may be queued for the append-only log. Beyond that, later
 /// turns share a buffer.
-pub(crate) const LOGGED_TURNS_WAITING_MAX: usize = 1024;
+pub(crate) const AOF_BUFFERS_WAITING_MAX: usize = 1024;
 
 /// Writes are delayed while this many bytes are queued for the append-only log.
-pub(crate) const UNLOGGED_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const AOF_WAITING_BYTES_MAX: u64 = 128 << 20;
 
 /// Without `--appendfsync always`, changes are batched for this long.
 ///
 /// Otherwise the AOF thread would wake up for every turn. SET at pipeline depth 16 reaches 0.80 of
 /// its throughput without an AOF at 1 ms, and 0.89 at 5 ms.
-pub(crate) const GATHER: Duration = Duration::from_millis(10);
+pub(crate) const AOF_BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// With `--appendfsync everysec`, the time between fsyncs.
 pub(crate) const SYNC_EVERY: Duration = Duration::from_secs(1);
@@ -354,10 +355,10 @@ pub(crate) const SYNC_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const SYNC_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// The retry interval of the append-only log while the disk is full.
-pub(crate) const FULL_RETRY: Duration = Duration::from_millis(200);
+pub(crate) const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// How often a starting node logs its replay progress.
-pub(crate) const REPLAY_TOLD_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const REPLAY_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Buffers of items that may wait for a snapshot, for each shard.
 pub(crate) const ITEM_BUFFERS_WAITING_MAX: usize = 8;
@@ -372,25 +373,25 @@ pub(crate) const SNAPSHOT_STEPS_PER_TURN_MAX: usize = 8;
 /// At 20 % of peak load, a snapshot then raises the CPU time per command by 19 % instead of 89 %.
 /// Pauses shrink while the AOF grows faster than the snapshot: under continuous writes, 0.7 GB of
 /// data need 3 GB of disk instead of 9 GB.
-pub(crate) const SNAPSHOT_REST: u64 = 24;
+pub(crate) const SNAPSHOT_PAUSE_FACTOR: u64 = 24;
 
 /// Bytes of a snapshot that may be written between fsyncs.
 pub(crate) const SNAPSHOT_UNSYNCED_BYTES_MAX: u64 = 32 << 20;
 
 /// Most replica acknowledgements that may wait on a shard for an fsync.
-pub(crate) const CONFIRMATIONS_WAITING_MAX: usize = 64 * 1024;
+pub(crate) const ACKS_WAITING_MAX: usize = 64 * 1024;
 
 /// While a shard waits for data to replay, it serves clients at this interval.
-pub(crate) const LOADING_LOOK: Duration = Duration::from_millis(10);
+pub(crate) const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node that loads within this time sends no LOADING errors; its clients just wait.
-pub(crate) const LOADING_UNTOLD_MS: u64 = 100;
+pub(crate) const LOADING_GRACE_MS: u64 = 100;
 
 /// How often a snapshot checks whether the append-only log has been synced.
-pub(crate) const SNAPSHOT_LOOK: Duration = Duration::from_millis(20);
+pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often the node checks whether a snapshot is due.
-pub(crate) const SAVE_LOOK: Duration = Duration::from_secs(1);
+pub(crate) const SAVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the node waits after a failed snapshot.
 pub(crate) const SAVE_RETRY: Duration = Duration::from_secs(5);
@@ -404,11 +405,11 @@ pub(crate) const SAVES_WAITING_MAX: usize = 64;
 ///
 /// At a fixed 64 MiB, a write-only node spends a third of its time on snapshots. Replaying 512 MiB
 /// takes about 3 s.
-pub(crate) const LOG_GROWTH_DISK_SHARE: u64 = 16;
-pub(crate) const LOG_GROWTH_BYTES_MIN: u64 = 64 << 20;
-pub(crate) const LOG_GROWTH_BYTES_MAX: u64 = 512 << 20;
+pub(crate) const AOF_GROWTH_DISK_SHARE: u64 = 16;
+pub(crate) const AOF_GROWTH_BYTES_MIN: u64 = 64 << 20;
+pub(crate) const AOF_GROWTH_BYTES_MAX: u64 = 512 << 20;
 
 /// How long a shard's changes may be delayed until a transaction ends.
-pub(crate) const SHARES_WAIT_MS_MAX: u64 = 10;
+pub(crate) const AOF_TRANSACTION_WAIT_MS_MAX: u64 = 10;
 /// They may always be delayed for this many turns, which can take longer on a busy machine.
-pub(crate) const SHARES_WAIT_TURNS: u32 = 16;
+pub(crate) const AOF_TRANSACTION_WAIT_TURNS: u32 = 16;

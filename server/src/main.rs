@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use velodrome_config::{Action, Config, INVITATION};
+use velodrome_config::{Action, Config, INVITATION_VAR};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::logging;
@@ -15,10 +15,10 @@ use velodrome_server::node::Node;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if let Some(code) = velodrome_cli::run_if_asked(std::env::args_os()) {
+    if let Some(code) = velodrome_cli::run_subcommand(std::env::args_os()) {
         return code;
     }
-    velodrome_cli::end_with_parent();
+    velodrome_cli::exit_with_parent();
     let (code, reason) = match start() {
         Ok(()) => (ExitCode::SUCCESS, String::new()),
         Err(stopped) if stopped.code == STOPPED => {
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
 }
 
 fn start() -> Result<(), Failure> {
-    let mut loaded = Config::load_here().map_err(|error| error.to_string())?;
+    let mut loaded = Config::load_from_process().map_err(|error| error.to_string())?;
     match &loaded.action {
         Action::Print(text) => {
             print!("{text}");
@@ -46,7 +46,7 @@ fn start() -> Result<(), Failure> {
         Action::Start => {}
     }
     logging::start(loaded.config.log_format, loaded.config.log_level)?;
-    loaded.notes.iter().for_each(|note| tracing::info!("{note}"));
+    loaded.notices.iter().for_each(|notice| tracing::info!("{notice}"));
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let maxclients = loaded.config.maxclients;
     if let Err(descriptors) = capacity::raise_descriptors(maxclients) {
@@ -55,15 +55,15 @@ fn start() -> Result<(), Failure> {
     let file = std::path::absolute(&loaded.file).map(|path| path.display().to_string());
     loaded.file = file.unwrap_or_default();
     match Node::start(loaded)?.run()? {
-        Some(nodes) => Err(start_again(&nodes)),
+        Some(nodes) => Err(restart_in_cluster(&nodes)),
         None => Ok(()),
     }
 }
 
 /// Re-executes this process as a member of the cluster of `nodes`. Returns only on failure.
-fn start_again(nodes: &str) -> Failure {
+fn restart_in_cluster(nodes: &str) -> Failure {
     logging::end("");
     let args = std::env::args_os().skip(1);
-    let error = Command::new("/proc/self/exe").args(args).env(INVITATION, nodes).exec();
+    let error = Command::new("/proc/self/exe").args(args).env(INVITATION_VAR, nodes).exec();
     format!("cannot restart the node to join its cluster: {error}").into()
 }

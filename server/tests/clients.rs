@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use redis::{Connection, ConnectionLike, ProtocolVersion, Value};
 use velodrome_launcher::{
-    DEADLINE, Node, Shape, connect, info_number, on_every_topology, say, text_of,
+    Node, TIMEOUT, Topology, connect, format_reply, info_number, on_every_topology, send_command,
 };
 
 const KEY_LEN_MAX: usize = 65_535;
@@ -33,8 +33,8 @@ on_every_topology! {
     write_pause_suspends_expiry,
 }
 
-fn thousands_of_keys_keep_their_order(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn thousands_of_keys_keep_their_order(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let (mut connection, mut rng) = (node.connect(), SmallRng::seed_from_u64(1));
     // Some values are so large that a shard reads its part of the request key by key.
     let len_of = |number: usize| if number % 1000 == 7 { 2 << 20 } else { number % 40 };
@@ -58,72 +58,78 @@ fn thousands_of_keys_keep_their_order(shape: Shape) {
     assert_eq!(redis::cmd("DEL").arg(twice).query(&mut connection), Ok(3001));
 }
 
-fn subscribers_receive_messages(shape: Shape) {
-    let node = Node::start(shape, &[]);
-    let (mut listener, mut publisher) = (node.connect(), node.connect());
-    let mut pubsub = listener.as_pubsub();
-    pubsub.set_read_timeout(Some(DEADLINE)).unwrap();
+fn subscribers_receive_messages(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut subscriber, mut publisher) = (node.connect(), node.connect());
+    let mut pubsub = subscriber.as_pubsub();
+    pubsub.set_read_timeout(Some(TIMEOUT)).unwrap();
     pubsub.subscribe("orders").unwrap();
     pubsub.psubscribe("log:*").unwrap();
     for number in 0..100 {
-        assert_eq!(say(&mut publisher, &format!("PUBLISH orders {number}")), ":1");
+        assert_eq!(send_command(&mut publisher, &format!("PUBLISH orders {number}")), ":1");
         let message = pubsub.get_message().unwrap();
         assert_eq!(message.get_payload::<i64>().unwrap(), number);
     }
-    assert_eq!(say(&mut publisher, "PUBLISH log:error bad"), ":1");
+    assert_eq!(send_command(&mut publisher, "PUBLISH log:error bad"), ":1");
     let message = pubsub.get_message().unwrap();
     assert_eq!(message.get_pattern::<String>().unwrap(), "log:*");
     pubsub.unsubscribe("orders").unwrap();
-    assert_eq!(say(&mut publisher, "PUBLISH orders 1"), ":0");
+    assert_eq!(send_command(&mut publisher, "PUBLISH orders 1"), ":0");
     drop(pubsub);
-    assert_eq!(say(&mut listener, "GET k"), "nil", "the connection is an ordinary one again");
+    assert_eq!(
+        send_command(&mut subscriber, "GET k"),
+        "nil",
+        "the connection is an ordinary one again"
+    );
 }
 
-fn slow_commands_are_logged(shape: Shape) {
-    let node = Node::start(shape, &["--slowlog-log-slower-than=0"]);
+fn slow_commands_are_logged(topology: Topology) {
+    let node = Node::start(topology, &["--slowlog-log-slower-than=0"]);
     let mut connection = node.connect();
     check(
         &mut connection,
         &[("CLIENT SETNAME bob", "+OK"), ("SET a 1", "+OK"), ("SET b 1", "+OK")],
     );
-    say(&mut connection, "KEYS *");
-    say(&mut connection, "MGET a b");
-    let entries = say(&mut connection, "SLOWLOG GET 100");
+    send_command(&mut connection, "KEYS *");
+    send_command(&mut connection, "MGET a b");
+    let entries = send_command(&mut connection, "SLOWLOG GET 100");
     let entry = entries.split(']').find(|entry| entry.contains("[\"KEYS\" \"*\""));
     assert!(entry.is_some(), "{entries}");
     assert!(entries.contains("\"*\"] \"127.0.0.1:"), "its client is named: {entries}");
     let fields = velodrome_launcher::info(&mut connection, "commandstats");
     for command in ["keys", "mget"] {
-        let figures = &fields[&format!("cmdstat_{command}")];
-        assert!(figures.starts_with("calls=1,usec=") && !figures.contains(",usec=0,"), "{figures}");
+        let stats = &fields[&format!("cmdstat_{command}")];
+        assert!(stats.starts_with("calls=1,usec=") && !stats.contains(",usec=0,"), "{stats}");
     }
 }
 
 /// Expired keys stay in memory until the pause ends, even if a client reads them.
-fn write_pause_suspends_expiry(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn write_pause_suspends_expiry(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect();
     let set = "SET one v PX 100|SET other v PX 100|CLIENT PAUSE 600000 WRITE";
     set.split('|').for_each(|request| check(&mut connection, &[(request, "+OK")]));
     velodrome_launcher::eventually("the keys expire", || {
-        say(&mut connection, "GET other") == "nil"
+        send_command(&mut connection, "GET other") == "nil"
     });
     check(&mut connection, &[("DBSIZE", ":2"), ("CLIENT UNPAUSE", "+OK")]);
-    velodrome_launcher::eventually("the key is removed", || say(&mut connection, "DBSIZE") == ":0");
+    velodrome_launcher::eventually("the key is removed", || {
+        send_command(&mut connection, "DBSIZE") == ":0"
+    });
 }
 
 /// Sends commands on one connection and compares the replies. `a|b` accepts either.
 fn check(connection: &mut Connection, cases: &[(&str, &str)]) {
-    for (words, expected) in cases {
-        let found = say(connection, words);
+    for (command, expected) in cases {
+        let found = send_command(connection, command);
         let one_of = expected.split('|').any(|expected| expected == found);
-        assert!(one_of, "{words}\n  found    {found}\n  expected {expected}");
+        assert!(one_of, "{command}\n  found    {found}\n  expected {expected}");
     }
 }
 
 /// Runs the cases over RESP2, RESP3 and the Unix socket, and removes all keys in between.
-fn check_everywhere(shape: Shape, cases: &[(&str, &str)]) {
-    let node = Node::start(shape, &[]);
+fn check_on_all_transports(topology: Topology, cases: &[(&str, &str)]) {
+    let node = Node::start(topology, &[]);
     let unix = format!("redis+unix://{}", node.unix_socket().display());
     for mut connection in [node.connect(), node.connect_resp3(), connect(&unix)] {
         check(&mut connection, cases);
@@ -131,9 +137,9 @@ fn check_everywhere(shape: Shape, cases: &[(&str, &str)]) {
     }
 }
 
-fn plain_commands(shape: Shape) {
-    check_everywhere(
-        shape,
+fn plain_commands(topology: Topology) {
+    check_on_all_transports(
+        topology,
         &[
             ("PING", "+PONG"),
             ("PING hello", "\"hello\""),
@@ -185,22 +191,22 @@ fn plain_commands(shape: Shape) {
     );
 }
 
-fn an_expired_key_disappears(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn an_expired_key_disappears(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect();
     check(&mut connection, &[("SET brief v PX 20", "+OK")]);
     velodrome_launcher::eventually("the key expires", || {
-        say(&mut connection, "GET brief") == "nil"
+        send_command(&mut connection, "GET brief") == "nil"
     });
     check(&mut connection, &[("TTL brief", ":-2"), ("DBSIZE", ":0")]);
 }
 
-fn field_expiry_sends_keyspace_notifications(shape: Shape) {
-    let node = Node::start(shape, &[]);
-    let (mut listener, mut connection) = (node.connect(), node.connect());
+fn field_expiry_sends_keyspace_notifications(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut subscriber, mut connection) = (node.connect(), node.connect());
     check(&mut connection, &[("CONFIG SET notify-keyspace-events KEA", "+OK")]);
-    let mut pubsub = listener.as_pubsub();
-    pubsub.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut pubsub = subscriber.as_pubsub();
+    pubsub.set_read_timeout(Some(TIMEOUT)).unwrap();
     pubsub.subscribe("__keyspace@0__:h").unwrap();
     check(&mut connection, &[("HSET h a 1", ":1"), ("HPEXPIRE h 20 FIELDS 1 a", "[:1]")]);
     for event in ["hset", "hexpire", "hexpired", "del"] {
@@ -209,10 +215,10 @@ fn field_expiry_sends_keyspace_notifications(shape: Shape) {
     check(&mut connection, &[("DBSIZE", ":0")]);
 }
 
-fn connection_commands(shape: Shape) {
-    let node = Node::start(shape, &[]);
-    let (mut two, mut three) = (node.connect(), node.connect_resp3());
-    for connection in [&mut two, &mut three] {
+fn connection_commands(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut resp2, mut resp3) = (node.connect(), node.connect_resp3());
+    for connection in [&mut resp2, &mut resp3] {
         check(
             connection,
             &[
@@ -236,39 +242,39 @@ fn connection_commands(shape: Shape) {
                 ),
             ],
         );
-        let line = say(connection, "CLIENT INFO");
+        let line = send_command(connection, "CLIENT INFO");
         for part in ["name=bob", "lib-name=rust", "db=0"] {
             assert!(line.contains(part), "{part} is not in {line}");
         }
-        assert!(say(connection, "COMMAND COUNT").starts_with(':'));
-        assert!(say(connection, "COMMAND INFO get").contains("\"get\" :2 "));
-        assert!(say(connection, "COMMAND DOCS get").contains("\"summary\""));
+        assert!(send_command(connection, "COMMAND COUNT").starts_with(':'));
+        assert!(send_command(connection, "COMMAND INFO get").contains("\"get\" :2 "));
+        assert!(send_command(connection, "COMMAND DOCS get").contains("\"summary\""));
     }
-    let list = say(&mut two, "CLIENT LIST");
+    let list = send_command(&mut resp2, "CLIENT LIST");
     assert_eq!(list.matches("name=bob").count(), 2, "{list}");
     assert!(list.contains("resp=2") && list.contains("resp=3"), "{list}");
-    let ids = [say(&mut two, "CLIENT ID"), say(&mut three, "CLIENT ID")];
+    let ids = [send_command(&mut resp2, "CLIENT ID"), send_command(&mut resp3, "CLIENT ID")];
     assert_ne!(ids[0], ids[1]);
-    assert_eq!(say(&mut two, "CONFIG GET databases"), "[\"databases\" \"16\"]");
-    assert_eq!(say(&mut three, "CONFIG GET databases"), "{\"databases\" \"16\"}");
+    assert_eq!(send_command(&mut resp2, "CONFIG GET databases"), "[\"databases\" \"16\"]");
+    assert_eq!(send_command(&mut resp3, "CONFIG GET databases"), "{\"databases\" \"16\"}");
     // With 0 the node chooses the limit, but CONFIG GET still returns 0.
-    assert_eq!(say(&mut two, "CONFIG SET maxmemory 0"), "+OK");
-    assert_eq!(say(&mut two, "CONFIG GET maxmemory"), "[\"maxmemory\" \"0\"]");
-    assert!(info_number(&mut two, "maxmemory") > 0);
+    assert_eq!(send_command(&mut resp2, "CONFIG SET maxmemory 0"), "+OK");
+    assert_eq!(send_command(&mut resp2, "CONFIG GET maxmemory"), "[\"maxmemory\" \"0\"]");
+    assert!(info_number(&mut resp2, "maxmemory") > 0);
     // HELLO changes the protocol; RESET restores the connection's initial state.
-    assert!(say(&mut two, "HELLO 3").starts_with('{'));
-    check(&mut two, &[("SELECT 2", "+OK"), ("RESET", "+RESET"), ("CLIENT GETNAME", "nil")]);
-    assert!(say(&mut two, "CLIENT INFO").contains("db=0 "));
-    let fields = velodrome_launcher::info(&mut two, "");
-    assert_eq!(fields["multiplexing_api"], shape.driver);
-    assert_eq!(fields["shards"], shape.shards.to_string());
+    assert!(send_command(&mut resp2, "HELLO 3").starts_with('{'));
+    check(&mut resp2, &[("SELECT 2", "+OK"), ("RESET", "+RESET"), ("CLIENT GETNAME", "nil")]);
+    assert!(send_command(&mut resp2, "CLIENT INFO").contains("db=0 "));
+    let fields = velodrome_launcher::info(&mut resp2, "");
+    assert_eq!(fields["multiplexing_api"], topology.driver);
+    assert_eq!(fields["shards"], topology.shards.to_string());
     assert_eq!((&*fields["loading"], &*fields["connected_clients"]), ("0", "2"));
 }
 
-fn cluster_commands(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn cluster_commands(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect();
-    let slots = say(&mut connection, "CLUSTER SLOTS");
+    let slots = send_command(&mut connection, "CLUSTER SLOTS");
     let mine = format!("[[:0 :16383 [\"127.0.0.1\" :{} ", node.port);
     assert!(slots.starts_with(&mine), "{slots}");
     check(
@@ -282,13 +288,13 @@ fn cluster_commands(shape: Shape) {
             ("ASKING", "+OK"),
         ],
     );
-    let text = say(&mut connection, "CLUSTER INFO");
+    let text = send_command(&mut connection, "CLUSTER INFO");
     for part in ["cluster_state:ok", "cluster_slots_assigned:16384", "cluster_known_nodes:1"] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
-    let id = say(&mut connection, "CLUSTER MYID").trim_matches('"').to_owned();
+    let id = send_command(&mut connection, "CLUSTER MYID").trim_matches('"').to_owned();
     assert_eq!(id.len(), 40, "{id}");
-    let nodes = say(&mut connection, "CLUSTER NODES");
+    let nodes = send_command(&mut connection, "CLUSTER NODES");
     assert!(nodes.starts_with(&format!("\"{id} 127.0.0.1:{}@", node.port)), "{nodes}");
     assert!(nodes.contains("myself,master") && nodes.contains("0-16383"), "{nodes}");
 }
@@ -361,25 +367,25 @@ impl Model {
                 command = redis::cmd("INCRBY");
                 let counter = format!("counter:{}", number.rem_euclid(20));
                 command.arg(&counter).arg(number);
-                let before = self.0.get(&counter).map_or(0, |v| number_of(v));
+                let before = self.0.get(&counter).map_or(0, |v| parse_integer(v));
                 let after = (before + number).to_string().into_bytes();
                 self.0.insert(counter, after.clone());
-                Value::Int(number_of(&after))
+                Value::Int(parse_integer(&after))
             }
         };
         (command, reply)
     }
 }
 
-fn number_of(text: &[u8]) -> i64 {
+fn parse_integer(text: &[u8]) -> i64 {
     std::str::from_utf8(text).unwrap().parse().unwrap()
 }
 
-fn pipelines_agree_with_a_model(shape: Shape) {
+fn pipelines_agree_with_a_model(topology: Topology) {
     let seed = 0x5eed_0006;
     println!("seed {seed:#x}");
     let mut random = SmallRng::seed_from_u64(seed);
-    let node = Node::start(shape, &[]);
+    let node = Node::start(topology, &[]);
     let mut connections = [node.connect(), node.connect_resp3()];
     let mut model = Model::default();
     for round in 0..10 {
@@ -389,7 +395,7 @@ fn pipelines_agree_with_a_model(shape: Shape) {
         let found = connection.req_packed_commands(&bytes, 0, steps.len()).expect("replies");
         for (index, ((command, expected), found)) in steps.iter().zip(&found).enumerate() {
             let sent = command.get_packed_command();
-            let (found, expected) = (text_of(found), text_of(expected));
+            let (found, expected) = (format_reply(found), format_reply(expected));
             assert_eq!(found, expected, "{round}/{index}: {}", sent.escape_ascii());
         }
     }
@@ -400,8 +406,8 @@ fn pipelines_agree_with_a_model(shape: Shape) {
     assert_eq!(found, all);
 }
 
-fn transactions(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn transactions(topology: Topology) {
+    let node = Node::start(topology, &[]);
     for (mut mine, mut other) in
         [(node.connect(), node.connect()), (node.connect_resp3(), node.connect_resp3())]
     {
@@ -451,9 +457,9 @@ fn transactions(shape: Shape) {
 }
 
 /// Two clients move counts between keys many times, and no count is lost.
-fn concurrent_transactions_are_isolated(shape: Shape) {
+fn concurrent_transactions_are_isolated(topology: Topology) {
     const MOVES: usize = 200;
-    let node = Node::start(shape, &[]);
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect();
     check(&mut connection, &[("MSET left 1000 right 1000", "+OK")]);
     std::thread::scope(|scope| {
@@ -490,14 +496,14 @@ fn key_of_every_slot() -> Vec<String> {
     found.into_values().collect()
 }
 
-fn a_cluster_client_reaches_every_slot(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn a_cluster_client_reaches_every_slot(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let keys = key_of_every_slot();
     for protocol in [ProtocolVersion::RESP2, ProtocolVersion::RESP3] {
         let url = format!("redis://{}/", node.address());
         let client = ClusterClient::builder([url]).use_protocol(protocol).retries(0).build();
         let mut cluster: ClusterConnection = client.unwrap().get_connection().expect("a cluster");
-        cluster.set_read_timeout(Some(DEADLINE)).unwrap();
+        cluster.set_read_timeout(Some(TIMEOUT)).unwrap();
         for keys in keys.chunks(2048) {
             let mut pipe = cluster_pipe();
             keys.iter().for_each(|key| {
@@ -512,8 +518,8 @@ fn a_cluster_client_reaches_every_slot(shape: Shape) {
     }
 }
 
-fn databases_are_isolated(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn databases_are_isolated(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut zero = node.connect();
     let mut one = connect(&format!("redis://{}/1", node.address()));
     check(&mut zero, &[("MSET a zero b zero", "+OK")]);
@@ -526,14 +532,14 @@ fn databases_are_isolated(shape: Shape) {
     pipe.cmd("SET").arg("p").arg("0").cmd("SELECT").arg(1).cmd("GET").arg("p");
     pipe.cmd("SET").arg("p").arg("1").cmd("SELECT").arg(0).cmd("GET").arg("p");
     let found: Vec<Value> = pipe.query(&mut zero).unwrap();
-    let found: Vec<String> = found.iter().map(text_of).collect();
+    let found: Vec<String> = found.iter().map(format_reply).collect();
     assert_eq!(found, ["+OK", "+OK", "nil", "+OK", "+OK", "\"0\""]);
     check(&mut one, &[("GET p", "\"1\""), ("FLUSHALL", "+OK")]);
     check(&mut zero, &[("DBSIZE", ":0")]);
 }
 
-fn keys_are_binary_safe(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn keys_are_binary_safe(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect_resp3();
     let all: Vec<u8> = (0..=255).collect();
     let longest = vec![b'k'; KEY_LEN_MAX];
@@ -544,18 +550,18 @@ fn keys_are_binary_safe(shape: Shape) {
         assert_eq!(found, value, "{}", key.escape_ascii());
         let found: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query(&mut connection).unwrap();
         assert_eq!(found, [key]);
-        let gone: i64 = redis::cmd("DEL").arg(key).query(&mut connection).unwrap();
-        assert_eq!(gone, 1);
+        let deleted: i64 = redis::cmd("DEL").arg(key).query(&mut connection).unwrap();
+        assert_eq!(deleted, 1);
     }
     let too_long = vec![b'k'; KEY_LEN_MAX + 1];
-    let refused = redis::cmd("SET").arg(&too_long).arg("v").query::<Value>(&mut connection);
-    assert_eq!(refused.unwrap_err().code(), Some("ERR"));
+    let rejected = redis::cmd("SET").arg(&too_long).arg("v").query::<Value>(&mut connection);
+    assert_eq!(rejected.unwrap_err().code(), Some("ERR"));
     check(&mut connection, &[("PING", "+PONG"), ("DBSIZE", ":0")]);
 }
 
-fn scan_and_keys_list_all_keys(shape: Shape) {
+fn scan_and_keys_list_all_keys(topology: Topology) {
     const KEYS: usize = 3000;
-    let node = Node::start(shape, &[]);
+    let node = Node::start(topology, &[]);
     let mut connection = node.connect();
     let mut pipe = redis::pipe();
     (0..KEYS).for_each(|number| {
@@ -582,14 +588,14 @@ fn scan_and_keys_list_all_keys(shape: Shape) {
     assert_eq!(seen.len(), KEYS, "in {pages} pages");
     let found: Vec<String> = redis::cmd("KEYS").arg("page:1?").query(&mut connection).unwrap();
     assert_eq!(found.len(), 10, "{found:?}");
-    draws_from_every_shard(&node);
+    check_randomkey_covers_all_shards(&node);
 }
 
 /// RANDOMKEY returns every key sooner or later, on whichever shard it is.
-fn draws_from_every_shard(node: &Node) {
+fn check_randomkey_covers_all_shards(node: &Node) {
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "FLUSHALL"), "+OK");
-    assert_eq!(say(&mut connection, "RANDOMKEY"), "nil");
+    assert_eq!(send_command(&mut connection, "FLUSHALL"), "+OK");
+    assert_eq!(send_command(&mut connection, "RANDOMKEY"), "nil");
     let mut pipe = redis::pipe();
     (0..16).for_each(|number| {
         pipe.set(number, number).ignore();
@@ -602,9 +608,9 @@ fn draws_from_every_shard(node: &Node) {
     assert_eq!(drawn.len(), 16, "{drawn:?}");
 }
 
-fn two_hundred_connections(shape: Shape) {
+fn two_hundred_connections(topology: Topology) {
     const CONNECTIONS: usize = 200;
-    let node = Node::start(shape, &[]);
+    let node = Node::start(topology, &[]);
     let mut connections: Vec<Connection> = (0..CONNECTIONS).map(|_| node.connect()).collect();
     for (number, connection) in connections.iter_mut().enumerate() {
         let mut pipe = redis::pipe();

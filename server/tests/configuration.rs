@@ -13,7 +13,7 @@ fn velodrome(args: &[&str], env: &[(&str, &str)]) -> Output {
 }
 
 /// Runs the binary, expects success, and returns its standard output.
-fn printed(args: &[&str], env: &[(&str, &str)]) -> String {
+fn stdout_of(args: &[&str], env: &[(&str, &str)]) -> String {
     let output = velodrome(args, env);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{args:?}: {:?} {errors}", output.status);
@@ -21,7 +21,7 @@ fn printed(args: &[&str], env: &[(&str, &str)]) -> String {
     String::from_utf8(output.stdout).expect("valid UTF-8")
 }
 
-fn check_refused(args: &[&str], env: &[(&str, &str)], parts: &[&str]) {
+fn assert_rejected(args: &[&str], env: &[(&str, &str)], parts: &[&str]) {
     let output = velodrome(args, env);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
@@ -32,30 +32,32 @@ fn check_refused(args: &[&str], env: &[(&str, &str)], parts: &[&str]) {
     assert!(!errors.contains("panicked"), "{errors}");
 }
 
-fn file(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn write_file(dir: &Path, name: &str, text: &str) -> String {
+    let path = dir.join(name);
     std::fs::write(&path, text).expect("a temporary file");
     path.to_string_lossy().into_owned()
 }
 
 #[test]
 fn help_and_version() {
-    let help = printed(&["--help"], &[]);
+    let help = stdout_of(&["--help"], &[]);
     for part in ["Usage: velodrome", "--max-memory", "Examples:", "VELODROME_MAX_MEMORY"] {
         assert!(help.contains(part), "{part} is not in\n{help}");
     }
-    let version = printed(&["--version"], &[]);
+    let version = stdout_of(&["--version"], &[]);
     assert_eq!(version, format!("velodrome {}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]
 fn check_config_shows_values_and_their_sources() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let toml = file(folder.path(), "velodrome.toml", "# node\nmax_memory = '64mb'\nshards = 3\n");
-    let json = file(folder.path(), "velodrome.json", "{\"max_memory\": \"64mb\",\n\"shards\": 3}");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let toml =
+        write_file(dir.path(), "velodrome.toml", "# node\nmax_memory = '64mb'\nshards = 3\n");
+    let json =
+        write_file(dir.path(), "velodrome.json", "{\"max_memory\": \"64mb\",\n\"shards\": 3}");
     for path in [&toml, &json] {
         let args = ["--check-config", "--config", path, "--databases", "4"];
-        let table = printed(&args, &[("VELODROME_SHARDS", "2"), ("PORT", ":8081")]);
+        let table = stdout_of(&args, &[("VELODROME_SHARDS", "2"), ("PORT", ":8081")]);
         let row = |name: &str| {
             let found = table.lines().find(|line| line.split_whitespace().next() == Some(name));
             found.map(|line| line.split_whitespace().skip(1).collect::<Vec<_>>().join(" "))
@@ -70,19 +72,23 @@ fn check_config_shows_values_and_their_sources() {
 
 #[test]
 fn invalid_settings_fail_startup_with_one_line_each() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let text = "shard = 2\nresp_port = 'many'\n";
-    let path = file(folder.path(), "velodrome.toml", text);
+    let path = write_file(dir.path(), "velodrome.toml", text);
     for check in [&["--check-config"][..], &[]] {
         let with_check = |args: &[&'static str]| [args, check].concat();
         let mut args = vec!["--config", path.as_str()];
         args.extend(check);
         let unknown = format!("{path} line 1: shard: unknown key: did you mean shards?");
-        check_refused(&args, &[], &[&unknown, "line 2: resp_port: 'many' is not a port"]);
-        check_refused(&with_check(&["--bind", "0.0.0.0"]), &[], &["there is no password"]);
-        check_refused(&with_check(&["--shard", "1"]), &[], &["did you mean --shards?"]);
-        check_refused(&with_check(&["--eviction", "best"]), &[], &["not a policy", "lru"]);
+        assert_rejected(&args, &[], &[&unknown, "line 2: resp_port: 'many' is not a port"]);
+        assert_rejected(&with_check(&["--bind", "0.0.0.0"]), &[], &["there is no password"]);
+        assert_rejected(&with_check(&["--shard", "1"]), &[], &["did you mean --shards?"]);
+        assert_rejected(&with_check(&["--eviction", "best"]), &[], &["not a policy", "lru"]);
         let env = [("MAX_MEMORY_MB", "lots")];
-        check_refused(&with_check(&[]), &env, &["environment MAX_MEMORY_MB: 'lots' is not a size"]);
+        assert_rejected(
+            &with_check(&[]),
+            &env,
+            &["environment MAX_MEMORY_MB: 'lots' is not a size"],
+        );
     }
 }

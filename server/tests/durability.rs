@@ -14,7 +14,8 @@ use redis::Commands;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use velodrome_launcher::{
-    Node, Shape, binary, eventually, free_port, info, info_number, on_every_topology, say,
+    Node, Topology, binary, eventually, free_port, info, info_number, on_every_topology,
+    send_command,
 };
 
 /// Number of times a node is killed under load, per topology. `VELODROME_KILLS` overrides it.
@@ -24,7 +25,7 @@ fn kills() -> u64 {
 }
 
 const WRITERS: usize = 8;
-const KEYS_EACH: u64 = 50;
+const KEYS_PER_WRITER: u64 = 50;
 
 on_every_topology! {
     acknowledged_writes_survive_sigkill,
@@ -33,8 +34,8 @@ on_every_topology! {
 }
 
 /// The arguments for a node with an append-only log in `dir`.
-fn durable<'a>(folder: &'a TempDir, more: &[&'a str]) -> Vec<&'a str> {
-    let path = folder.path().to_str().expect("valid UTF-8");
+fn aof_args<'a>(dir: &'a TempDir, more: &[&'a str]) -> Vec<&'a str> {
+    let path = dir.path().to_str().expect("valid UTF-8");
     [&["--appendonly", "--data-dir", path], more].concat()
 }
 
@@ -45,16 +46,16 @@ fn kill(mut node: Node) {
 
 fn stop(mut node: Node) {
     node.signal(Signal::TERM);
-    let ended = node.ended();
+    let ended = node.wait_with_output();
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
 /// Turns the append-only log off and on, also during a snapshot, and waits for the rewrite to
 /// finish.
-fn switch_log(connection: &mut redis::Connection) {
+fn toggle_aof(connection: &mut redis::Connection) {
     for _ in 0..5 {
         for state in ["no", "yes"] {
-            assert_eq!(say(connection, &format!("CONFIG SET appendonly {state}")), "+OK");
+            assert_eq!(send_command(connection, &format!("CONFIG SET appendonly {state}")), "+OK");
         }
     }
     eventually("the AOF rewrite finishes", || {
@@ -64,15 +65,15 @@ fn switch_log(connection: &mut redis::Connection) {
 
 /// Each writer increments its keys. After a kill, every key has the last acknowledged value or the
 /// one that was in flight.
-fn acknowledged_writes_survive_sigkill(shape: Shape) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &["--appendfsync", "always"]);
+fn acknowledged_writes_survive_sigkill(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
     let mut rng = SmallRng::seed_from_u64(7);
-    let mut counts = [[0_u64; KEYS_EACH as usize]; WRITERS];
+    let mut counts = [[0_u64; KEYS_PER_WRITER as usize]; WRITERS];
     for round in 0..kills() {
         // Use a different shard count in each round.
-        let shards = 1 + (shape.shards + round as usize) % 3;
-        let node = Node::start(Shape { shards, ..shape }, &args);
+        let shards = 1 + (topology.shards + round as usize) % 3;
+        let node = Node::start(Topology { shards, ..topology }, &args);
         let mut connection = node.connect();
         for (writer, counts) in counts.iter_mut().enumerate() {
             for (key, count) in counts.iter_mut().enumerate() {
@@ -86,8 +87,8 @@ fn acknowledged_writes_survive_sigkill(shape: Shape) {
             .map(|writer| {
                 let (mut connection, mut counts) = (node.connect(), counts[writer]);
                 thread::spawn(move || {
-                    for turn in 0_u64.. {
-                        let key = turn * 7 % KEYS_EACH;
+                    for iteration in 0_u64.. {
+                        let key = iteration * 7 % KEYS_PER_WRITER;
                         let next = counts[key as usize] + 1;
                         let set: Result<(), _> = connection.set(format!("{writer}:{key}"), next);
                         if set.is_err() {
@@ -101,7 +102,7 @@ fn acknowledged_writes_survive_sigkill(shape: Shape) {
             .collect();
         thread::sleep(Duration::from_millis(rng.random_range(5..200)));
         if round % 2 == 1 {
-            switch_log(&mut connection);
+            toggle_aof(&mut connection);
         }
         kill(node);
         for (counts, writer) in counts.iter_mut().zip(writers) {
@@ -114,14 +115,14 @@ fn acknowledged_writes_survive_sigkill(shape: Shape) {
 }
 
 /// Each writer sets keys on all shards to the same number.
-fn transactions_survive_atomically(shape: Shape) {
+fn transactions_survive_atomically(topology: Topology) {
     const KEYS: usize = 6;
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut rng = SmallRng::seed_from_u64(8);
     let mut counts = [0_u64; WRITERS];
     for round in 0..kills() {
         let sync = ["always", "everysec"][round as usize % 2];
-        let node = Node::start(shape, &durable(&folder, &["--appendfsync", sync]));
+        let node = Node::start(topology, &aof_args(&dir, &["--appendfsync", sync]));
         let mut connection = node.connect();
         for (writer, count) in counts.iter_mut().enumerate() {
             let keys: Vec<_> = (0..KEYS).map(|key| format!("{writer}:{key}")).collect();
@@ -166,12 +167,12 @@ fn transactions_survive_atomically(shape: Shape) {
 /// The early steps of a command must not wait for the later ones to become durable.
 #[test]
 fn multi_step_commands_complete_and_are_durable() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &["--appendfsync", "always"]);
-    let node = Node::start(Shape { shards: 3, ..Shape::PLAIN }, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(Topology { shards: 3, ..Topology::DEFAULT }, &args);
     let mut connection = node.connect();
     for n in 0..20 {
-        for (words, reply) in [
+        for (command, reply) in [
             ("SET a:{n} 1", "+OK"),
             ("RENAME a:{n} b:{n}", "+OK"),
             ("COPY b:{n} c:{n}", ":1"),
@@ -179,18 +180,18 @@ fn multi_step_commands_complete_and_are_durable() {
             ("BITOP OR g:{n} b:{n} d:{n}", ":1"),
             ("DEL b:{n} d:{n} e:{n}", ":3"),
         ] {
-            let words = words.replace("{n}", &n.to_string());
-            assert_eq!(say(&mut connection, &words), reply, "{words}");
+            let command = command.replace("{n}", &n.to_string());
+            assert_eq!(send_command(&mut connection, &command), reply, "{command}");
         }
     }
     // A transaction without changes appends nothing. One whose last step changes nothing still
     // waits for its earlier steps.
     for n in 0..20 {
-        for words in ["WATCH a b c", "MULTI", "SET a 1 BOGUS", "EXEC"] {
-            say(&mut connection, words);
+        for command in ["WATCH a b c", "MULTI", "SET a 1 BOGUS", "EXEC"] {
+            send_command(&mut connection, command);
         }
-        for words in ["MULTI", "SET h:{n} 1", "RENAME none:{n} i:{n}", "EXEC"] {
-            say(&mut connection, &words.replace("{n}", &n.to_string()));
+        for command in ["MULTI", "SET h:{n} 1", "RENAME none:{n} i:{n}", "EXEC"] {
+            send_command(&mut connection, &command.replace("{n}", &n.to_string()));
         }
     }
     // EXEC needs several steps for this many commands.
@@ -201,99 +202,101 @@ fn multi_step_commands_complete_and_are_durable() {
     }
     pipe.exec(&mut connection).expect("EXEC");
     kill(node);
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "DBSIZE"), format!(":{}", 20 * 4 + 600 + 1));
-    assert_eq!(say(&mut connection, "MGET c:7 f:7 g:7 {one}"), r#"["1" "3" "1" "600"]"#);
+    assert_eq!(send_command(&mut connection, "DBSIZE"), format!(":{}", 20 * 4 + 600 + 1));
+    assert_eq!(send_command(&mut connection, "MGET c:7 f:7 g:7 {one}"), r#"["1" "3" "1" "600"]"#);
 }
 
 #[test]
 fn shutdown_snapshot_restores_data_without_an_aof() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().to_str().expect("valid UTF-8");
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().to_str().expect("valid UTF-8");
     let args = ["--data-dir", path, "--save", "3600 1"];
-    let shape = |shards| Shape { shards, ..Shape::PLAIN };
-    let node = Node::start(shape(2), &args);
+    let topology = |shards| Topology { shards, ..Topology::DEFAULT };
+    let node = Node::start(topology(2), &args);
     let mut connection = node.connect();
     let pairs: Vec<_> = (0..5000).map(|n| (n, n)).collect();
     connection.mset::<_, _, ()>(&pairs).expect("MSET");
     assert_eq!(info(&mut connection, "persistence")["aof_enabled"], "0");
     stop(node);
-    let node = Node::start(shape(3), &args);
+    let node = Node::start(topology(3), &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "DBSIZE"), ":5000");
-    assert_eq!(say(&mut connection, "GET 4321"), "\"4321\"");
-    assert_eq!(say(&mut connection, "SET saved 1"), "+OK");
-    assert_eq!(say(&mut connection, "SAVE"), "+OK");
-    assert_eq!(say(&mut connection, "SET lost 1"), "+OK");
+    assert_eq!(send_command(&mut connection, "DBSIZE"), ":5000");
+    assert_eq!(send_command(&mut connection, "GET 4321"), "\"4321\"");
+    assert_eq!(send_command(&mut connection, "SET saved 1"), "+OK");
+    assert_eq!(send_command(&mut connection, "SAVE"), "+OK");
+    assert_eq!(send_command(&mut connection, "SET lost 1"), "+OK");
     kill(node);
-    let node = Node::start(shape(1), &args);
+    let node = Node::start(topology(1), &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "EXISTS saved 4321"), ":2");
-    assert_eq!(say(&mut connection, "EXISTS lost"), ":0");
+    assert_eq!(send_command(&mut connection, "EXISTS saved 4321"), ":2");
+    assert_eq!(send_command(&mut connection, "EXISTS lost"), ":0");
     // SHUTDOWN NOSAVE overrides `--save`.
-    assert_eq!(say(&mut connection, "SET lost 1"), "+OK");
-    let _ = say(&mut connection, "SHUTDOWN NOSAVE");
+    assert_eq!(send_command(&mut connection, "SET lost 1"), "+OK");
+    let _ = send_command(&mut connection, "SHUTDOWN NOSAVE");
     let mut node = node;
-    assert_eq!(node.ended().code, Some(0));
-    assert_eq!(say(&mut Node::start(shape(1), &args).connect(), "EXISTS lost"), ":0");
+    assert_eq!(node.wait_with_output().code, Some(0));
+    assert_eq!(send_command(&mut Node::start(topology(1), &args).connect(), "EXISTS lost"), ":0");
 }
 
-fn snapshot_replaces_the_aof(shape: Shape) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
-    let node = Node::start(shape, &args);
+fn snapshot_replaces_the_aof(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(topology, &args);
     let mut connection = node.connect();
     let value = "v".repeat(100_000);
     for n in 0..1000 {
         connection.set::<_, _, ()>(n % 10, format!("{n}{value}")).expect("SET");
     }
-    assert_eq!(say(&mut connection, "CONFIG SET appendfsync always"), "+OK");
+    assert_eq!(send_command(&mut connection, "CONFIG SET appendfsync always"), "+OK");
     // This reply implies that all earlier writes are in the append-only log.
-    assert_eq!(say(&mut connection, "SET last 0"), "+OK");
+    assert_eq!(send_command(&mut connection, "SET last 0"), "+OK");
     // The append-only log has grown enough that an automatic rewrite may be in progress.
     eventually("a snapshot begins", || {
-        say(&mut connection, "BGREWRITEAOF") == "+Background append only file rewriting started"
+        send_command(&mut connection, "BGREWRITEAOF")
+            == "+Background append only file rewriting started"
     });
     eventually("a snapshot", || {
         info(&mut connection, "persistence")["rdb_bgsave_in_progress"] == "0"
     });
-    assert_eq!(say(&mut connection, "SET last 1"), "+OK");
-    let bytes: u64 = fs::read_dir(folder.path())
+    assert_eq!(send_command(&mut connection, "SET last 1"), "+OK");
+    let bytes: u64 = fs::read_dir(dir.path())
         .expect("a directory")
         .map(|entry| entry.expect("a file").metadata().expect("its length").len())
         .sum();
     assert!(bytes < 70 << 20, "{bytes} bytes for 1 MB of data");
     kill(node);
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "DBSIZE"), ":11");
-    assert_eq!(say(&mut connection, "GETRANGE 3 0 2"), "\"993\"");
-    assert_eq!(say(&mut connection, "GET last"), "\"1\"");
+    assert_eq!(send_command(&mut connection, "DBSIZE"), ":11");
+    assert_eq!(send_command(&mut connection, "GETRANGE 3 0 2"), "\"993\"");
+    assert_eq!(send_command(&mut connection, "GET last"), "\"1\"");
 }
 
 #[test]
 fn aof_is_turned_on_and_off_at_runtime() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = ["--data-dir", folder.path().to_str().expect("valid UTF-8")];
-    let node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = ["--data-dir", dir.path().to_str().expect("valid UTF-8")];
+    let node = Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &args);
     let mut connection = node.connect();
     let saved = |connection: &mut _| {
         eventually("a snapshot", || {
             info(connection, "persistence")["aof_rewrite_in_progress"] == "0"
         });
     };
-    let set =
-        |connection: &mut _, words: &str| assert_eq!(say(connection, words), "+OK", "{words}");
+    let set = |connection: &mut _, command: &str| {
+        assert_eq!(send_command(connection, command), "+OK", "{command}")
+    };
     set(&mut connection, "MSET a 1 b 1 c 1 d 1");
     set(&mut connection, "CONFIG SET appendonly yes appendfsync always");
     saved(&mut connection);
     set(&mut connection, "MSET a 2 e 2");
     kill(node);
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     let all = "MGET a b c d e";
-    assert_eq!(say(&mut connection, all), r#"["2" "1" "1" "1" "2"]"#);
+    assert_eq!(send_command(&mut connection, all), r#"["2" "1" "1" "1" "2"]"#);
     // Without the append-only log, only a snapshot persists changes.
     set(&mut connection, "SET a 3");
     set(&mut connection, "CONFIG SET appendonly yes appendfsync always");
@@ -302,35 +305,38 @@ fn aof_is_turned_on_and_off_at_runtime() {
     set(&mut connection, "CONFIG SET appendonly no");
     set(&mut connection, "SET c 3");
     kill(node);
-    let node = Node::start(Shape { shards: 3, ..Shape::PLAIN }, &args);
+    let node = Node::start(Topology { shards: 3, ..Topology::DEFAULT }, &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, all), r#"["3" "3" "1" "1" "2"]"#);
-    assert_eq!(say(&mut connection, "CONFIG GET appendonly"), r#"["appendonly" "no"]"#);
+    assert_eq!(send_command(&mut connection, all), r#"["3" "3" "1" "1" "2"]"#);
+    assert_eq!(send_command(&mut connection, "CONFIG GET appendonly"), r#"["appendonly" "no"]"#);
     // A clean shutdown finishes the snapshot.
     set(&mut connection, "SET d 4");
     set(&mut connection, "CONFIG SET appendonly yes");
     stop(node);
-    let node = Node::start(Shape::PLAIN, &args);
-    assert_eq!(say(&mut node.connect(), all), r#"["3" "3" "1" "4" "2"]"#);
-    let alone = Node::start(Shape::PLAIN, &[]);
-    assert!(say(&mut alone.connect(), "CONFIG SET appendonly yes").contains("--data-dir"));
+    let node = Node::start(Topology::DEFAULT, &args);
+    assert_eq!(send_command(&mut node.connect(), all), r#"["3" "3" "1" "4" "2"]"#);
+    let without_data_dir = Node::start(Topology::DEFAULT, &[]);
+    assert!(
+        send_command(&mut without_data_dir.connect(), "CONFIG SET appendonly yes")
+            .contains("--data-dir")
+    );
 }
 
 /// A small tmpfs, unmounted on drop.
-struct Small(TempDir);
+struct SmallTmpfs(TempDir);
 
-impl Small {
+impl SmallTmpfs {
     /// `None` if this process may not mount anything.
-    fn mount() -> Option<Small> {
-        let folder = tempfile::tempdir().expect("a directory");
+    fn mount() -> Option<SmallTmpfs> {
+        let dir = tempfile::tempdir().expect("a directory");
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(folder.path());
+        mount.args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(dir.path());
         let is_mounted = mount.status().is_ok_and(|status| status.success());
-        is_mounted.then_some(Small(folder))
+        is_mounted.then_some(SmallTmpfs(dir))
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallTmpfs {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
     }
@@ -342,65 +348,68 @@ fn snapshot_on_a_full_disk_reports_enospc() {
     if !velodrome_launcher::io_uring_allowed() {
         return;
     }
-    let Some(small) = Small::mount() else {
+    let Some(small) = SmallTmpfs::mount() else {
         return println!("skipped: this process may not mount a file system");
     };
     let args = ["--data-dir", small.0.path().to_str().expect("valid UTF-8")];
-    let node = Node::start(Shape { shards: 1, driver: "io_uring" }, &args);
+    let node = Node::start(Topology { shards: 1, driver: "io_uring" }, &args);
     let mut connection = node.connect();
     for key in 0..60 {
         let value: Vec<u8> =
             (0..100_000_u32).flat_map(|at| at.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
         connection.set::<_, _, ()>(key, value).expect("there is memory");
     }
-    let answer = say(&mut connection, "SAVE");
-    assert!(answer.contains("No space left"), "{answer}");
+    let reply = send_command(&mut connection, "SAVE");
+    assert!(reply.contains("No space left"), "{reply}");
 }
 
 #[test]
 fn a_full_disk_stops_only_writes_and_only_while_it_is_full() {
-    let Some(small) = Small::mount() else {
+    let Some(small) = SmallTmpfs::mount() else {
         return println!("skipped: this process may not mount a file system");
     };
     let ballast = small.0.path().join("ballast");
     fs::write(&ballast, vec![1; 2 << 20]).expect("there is space");
-    let args = durable(&small.0, &["--appendfsync", "always"]);
-    let node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &args);
+    let args = aof_args(&small.0, &["--appendfsync", "always"]);
+    let node = Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "SET first 1"), "+OK");
+    assert_eq!(send_command(&mut connection, "SET first 1"), "+OK");
     let mut written = 0_u64;
     let value = "v".repeat(100_000);
-    let refused = loop {
-        match say(&mut connection, &format!("SET fill:{written} {value}")) {
-            answer if answer == "+OK" => written += 1,
-            answer => break answer,
+    let rejected = loop {
+        match send_command(&mut connection, &format!("SET fill:{written} {value}")) {
+            reply if reply == "+OK" => written += 1,
+            reply => break reply,
         }
     };
-    assert!(refused.starts_with("-MISCONF") && refused.contains("may not be durable"), "{refused}");
+    assert!(
+        rejected.starts_with("-MISCONF") && rejected.contains("may not be durable"),
+        "{rejected}"
+    );
     assert_eq!(info(&mut connection, "persistence")["aof_last_write_status"], "err");
-    assert!(say(&mut connection, "SET more 1").starts_with("-MISCONF"));
-    assert_eq!(say(&mut connection, "GET first"), "\"1\"");
-    assert_eq!(say(&mut connection, "CONFIG SET maxclients 100"), "+OK");
+    assert!(send_command(&mut connection, "SET more 1").starts_with("-MISCONF"));
+    assert_eq!(send_command(&mut connection, "GET first"), "\"1\"");
+    assert_eq!(send_command(&mut connection, "CONFIG SET maxclients 100"), "+OK");
     fs::remove_file(&ballast).expect("it exists");
-    eventually("writes are accepted", || say(&mut connection, "SET second 1") == "+OK");
+    eventually("writes are accepted", || send_command(&mut connection, "SET second 1") == "+OK");
     kill(node);
     assert!(written > 0);
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
-    assert_eq!(say(&mut connection, "EXISTS first second fill:0"), ":3");
-    assert_eq!(say(&mut connection, &format!("EXISTS fill:{}", written - 1)), ":1");
+    assert_eq!(send_command(&mut connection, "EXISTS first second fill:0"), ":3");
+    assert_eq!(send_command(&mut connection, &format!("EXISTS fill:{}", written - 1)), ":1");
 }
 
 #[test]
 fn all_data_is_recovered_with_any_shard_count() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
-    let node = Node::start(Shape { shards: 2, ..Shape::PLAIN }, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &args);
     let mut connection = node.connect();
     for n in 0..500 {
         connection.set::<_, _, ()>(format!("key:{n}"), n).expect("SET");
     }
-    for (words, reply) in [
+    for (command, reply) in [
         ("SET mortal 1 EX 1000", "+OK"),
         ("SET gone 1 PX 1", "+OK"),
         ("DEL key:7", ":1"),
@@ -414,11 +423,11 @@ fn all_data_is_recovered_with_any_shard_count() {
         ("FLUSHDB", "+OK"),
         ("SWAPDB 0 1", "-ERR SWAPDB is not possible with appendonly yes"),
     ] {
-        assert_eq!(say(&mut connection, words), reply, "{words}");
+        assert_eq!(send_command(&mut connection, command), reply, "{command}");
     }
     stop(node);
     for shards in [1, 3, 2] {
-        let node = Node::start(Shape { shards, ..Shape::PLAIN }, &args);
+        let node = Node::start(Topology { shards, ..Topology::DEFAULT }, &args);
         let mut connection = node.connect();
         for n in (0..500).filter(|n| ![7, 9].contains(n)) {
             let found: u64 = connection.get(format!("key:{n}")).expect("it exists");
@@ -428,7 +437,7 @@ fn all_data_is_recovered_with_any_shard_count() {
         assert!((900..=1000).contains(&ttl), "{ttl}");
         let ttl: i64 = connection.ttl("key:10").expect("TTL");
         assert!((400..=500).contains(&ttl), "{ttl}");
-        for (words, reply) in [
+        for (command, reply) in [
             ("EXISTS key:7 gone", ":0"),
             ("GET key:9", "\"9x\""),
             ("SELECT 3", "+OK"),
@@ -436,7 +445,7 @@ fn all_data_is_recovered_with_any_shard_count() {
             ("SELECT 4", "+OK"),
             ("DBSIZE", ":0"),
         ] {
-            assert_eq!(say(&mut connection, words), reply, "{words}");
+            assert_eq!(send_command(&mut connection, command), reply, "{command}");
         }
         assert_eq!(info(&mut connection, "persistence")["aof_enabled"], "1");
         kill(node);
@@ -447,9 +456,9 @@ fn all_data_is_recovered_with_any_shard_count() {
 /// exist.
 #[test]
 fn evicted_keys_are_not_recovered() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &["--max-items", "100"]);
-    let node = Node::start(Shape::PLAIN, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--max-items", "100"]);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     for n in 0..1000 {
         connection.set::<_, _, ()>(n, n).expect("SET");
@@ -457,7 +466,7 @@ fn evicted_keys_are_not_recovered() {
     let left: Vec<bool> = (0..1000).map(|n| connection.exists(n).expect("EXISTS")).collect();
     assert!(info_number(&mut connection, "evicted_keys") >= 900);
     stop(node);
-    let node = Node::start(Shape::PLAIN, &durable(&folder, &[]));
+    let node = Node::start(Topology::DEFAULT, &aof_args(&dir, &[]));
     let mut connection = node.connect();
     for (n, left) in left.into_iter().enumerate() {
         assert_eq!(connection.exists::<_, bool>(n).expect("EXISTS"), left, "{n}");
@@ -467,8 +476,8 @@ fn evicted_keys_are_not_recovered() {
 /// A key evicted during replay may have a newer value later in the append-only log.
 #[test]
 fn evictions_during_replay_remove_nothing_newer() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let node = Node::start(Shape::PLAIN, &durable(&folder, &[]));
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::start(Topology::DEFAULT, &aof_args(&dir, &[]));
     let mut connection = node.connect();
     for value in 1..=2 {
         for n in 0..1000 {
@@ -476,13 +485,13 @@ fn evictions_during_replay_remove_nothing_newer() {
         }
     }
     stop(node);
-    let node = Node::start(Shape::PLAIN, &durable(&folder, &["--max-items", "100"]));
+    let node = Node::start(Topology::DEFAULT, &aof_args(&dir, &["--max-items", "100"]));
     let mut connection = node.connect();
     let mut get = |n: i32| -> Option<i32> { connection.get(format!("{{one}}{n}")).expect("GET") };
     let left: Vec<i32> = (0..1000).filter(|n| get(*n).is_some()).collect();
     assert!((50..=100).contains(&left.len()), "{left:?}");
     stop(node);
-    let node = Node::start(Shape::PLAIN, &durable(&folder, &[]));
+    let node = Node::start(Topology::DEFAULT, &aof_args(&dir, &[]));
     let mut connection = node.connect();
     for n in left {
         let found: Option<i32> = connection.get(format!("{{one}}{n}")).expect("GET");
@@ -492,9 +501,9 @@ fn evictions_during_replay_remove_nothing_newer() {
 
 #[test]
 fn clients_get_loading_errors_during_replay() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
-    let node = Node::start(Shape::PLAIN, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     for thousand in 0..2000 {
         let pairs: Vec<_> = (0..1000).map(|n| (thousand * 1000 + n, n)).collect();
@@ -503,166 +512,166 @@ fn clients_get_loading_errors_during_replay() {
     stop(node);
     // On a busy machine, the node may finish loading before the first request arrives.
     let mut tries = (0..20).filter_map(|_| {
-        let node = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
+        let node = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
         eventually("it listens", || TcpStream::connect(node.address()).is_ok());
         let mut connection = node.connect();
-        let (answer, figures) =
-            (say(&mut connection, "GET 1"), info(&mut connection, "persistence"));
-        let is_loading = answer.starts_with("-LOADING") && figures["loading"] == "1";
+        let (reply, fields) =
+            (send_command(&mut connection, "GET 1"), info(&mut connection, "persistence"));
+        let is_loading = reply.starts_with("-LOADING") && fields["loading"] == "1";
         if is_loading {
-            assert_eq!(say(&mut connection, "CONFIG SET maxclients 100"), "+OK");
+            assert_eq!(send_command(&mut connection, "CONFIG SET maxclients 100"), "+OK");
         }
         stop(node);
         is_loading.then_some(())
     });
     tries.next().expect("a node that is loading");
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
-    eventually("it has loaded", || !say(&mut connection, "PING").starts_with("-LOADING"));
-    assert_eq!(say(&mut connection, "DBSIZE"), ":2000000");
+    eventually("it has loaded", || !send_command(&mut connection, "PING").starts_with("-LOADING"));
+    assert_eq!(send_command(&mut connection, "DBSIZE"), ":2000000");
     assert_eq!(info(&mut connection, "persistence")["loading"], "0");
 }
 
 #[test]
 fn two_nodes_never_share_a_data_directory() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
-    let _node = Node::start(Shape::PLAIN, &args);
-    let mut second = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
-    second.ended().check_failed(3, &["another node uses it", "--data-dir"]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let _node = Node::start(Topology::DEFAULT, &args);
+    let mut second = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
+    second.wait_with_output().assert_failed(3, &["another node uses it", "--data-dir"]);
 }
 
-fn logs(folder: &Path) -> Vec<PathBuf> {
-    let files =
-        fs::read_dir(folder).expect("a directory").map(|entry| entry.expect("a file").path());
-    let mut logs: Vec<_> =
+fn aof_files(dir: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("a file").path());
+    let mut aof_files: Vec<_> =
         files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
-    logs.sort();
-    logs
+    aof_files.sort();
+    aof_files
 }
 
 #[test]
 fn corrupt_aof_needs_operator_action() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &["--appendfsync", "always"]);
-    let node = Node::start(Shape::PLAIN, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(Topology::DEFAULT, &args);
     let mut connection = node.connect();
     for key in ["a", "b", "c"] {
         connection.set::<_, _, ()>(key, "a long value that is easy to hit").expect("SET");
     }
     stop(node);
-    let log = logs(folder.path()).pop().expect("an AOF file");
-    let bytes = fs::read(&log).expect("the AOF file");
+    let aof = aof_files(dir.path()).pop().expect("an AOF file");
+    let bytes = fs::read(&aof).expect("the AOF file");
     let second = bytes.windows(4).enumerate().filter(|(_, it)| it == b"easy").nth(1);
-    let file = File::options().write(true).open(&log).expect("the AOF file");
+    let file = File::options().write(true).open(&aof).expect("the AOF file");
     file.write_all_at(b"EASY", second.expect("three values").0 as u64).expect("a write");
-    let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
-    refused.ended().check_failed(4, &["damaged", "--recover truncate", "backup"]);
-    let path = folder.path().to_str().expect("valid UTF-8");
-    let data = |task: &str| Node::bare(&["data", task, path]).ended();
+    let mut rejected = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
+    rejected.wait_with_output().assert_failed(4, &["damaged", "--recover truncate", "backup"]);
+    let path = dir.path().to_str().expect("valid UTF-8");
+    let data = |task: &str| Node::spawn_with_args(&["data", task, path]).wait_with_output();
     assert_eq!(data("verify").code, Some(4));
     let dumped = data("dump");
     assert!(dumped.code == Some(4) && dumped.stdout.contains(r#""key":"a""#), "{dumped:?}");
-    let node = Node::start(Shape::PLAIN, &[&args[..], &["--recover", "truncate"]].concat());
+    let node = Node::start(Topology::DEFAULT, &[&args[..], &["--recover", "truncate"]].concat());
     assert_eq!(data("verify").code, Some(3), "a node uses it");
-    assert_eq!(say(&mut node.connect(), "EXISTS a"), ":1");
-    assert_eq!(say(&mut node.connect(), "EXISTS b c"), ":0");
+    assert_eq!(send_command(&mut node.connect(), "EXISTS a"), ":1");
+    assert_eq!(send_command(&mut node.connect(), "EXISTS b c"), ":0");
     // The node has started a snapshot on its own, so SAVE may fail at first.
-    eventually("a snapshot", || say(&mut node.connect(), "SAVE") == "+OK");
+    eventually("a snapshot", || send_command(&mut node.connect(), "SAVE") == "+OK");
     stop(node);
     assert_eq!(data("verify").code, Some(0));
-    let files =
-        fs::read_dir(folder.path()).expect("a directory").map(|it| it.expect("a file").path());
+    let files = fs::read_dir(dir.path()).expect("a directory").map(|it| it.expect("a file").path());
     let mut snapshots = files.filter(|it| it.extension().is_some_and(|it| it == "snapshot"));
     let snapshot = snapshots.next().expect("a snapshot");
     let bytes = fs::read(&snapshot).expect("the snapshot");
     fs::write(&snapshot, &bytes[..bytes.len() / 2]).expect("a write");
-    let refused = data("repair");
+    let rejected = data("repair");
     assert!(
-        refused.code == Some(4) && refused.stderr.contains("--recover truncate"),
-        "{refused:?}"
+        rejected.code == Some(4) && rejected.stderr.contains("--recover truncate"),
+        "{rejected:?}"
     );
-    let node = Node::start(Shape::PLAIN, &[&args[..], &["--recover", "truncate"]].concat());
-    eventually("a snapshot", || say(&mut node.connect(), "SAVE") == "+OK");
+    let node = Node::start(Topology::DEFAULT, &[&args[..], &["--recover", "truncate"]].concat());
+    eventually("a snapshot", || send_command(&mut node.connect(), "SAVE") == "+OK");
     stop(node);
     assert_eq!(data("verify").code, Some(0));
-    stop(Node::start(Shape::PLAIN, &args));
+    stop(Node::start(Topology::DEFAULT, &args));
 }
 
 /// Corrupts a byte in the first append-only log file.
-fn damage(folder: &Path, at: u64) {
-    let file = File::options().write(true).open(&logs(folder)[0]).expect("the AOF file");
+fn corrupt_aof(dir: &Path, at: u64) {
+    let file = File::options().write(true).open(&aof_files(dir)[0]).expect("the AOF file");
     file.write_all_at(b"\xff", at).expect("a write");
 }
 
 #[test]
 fn corruption_in_aof_covered_by_a_snapshot_is_ignored() {
     for last in ["SAVE", "SET b 1"] {
-        let folder = tempfile::tempdir().expect("a directory");
-        let args = durable(&folder, &["--appendfsync", "always"]);
-        let node = Node::start(Shape::PLAIN, &args);
+        let dir = tempfile::tempdir().expect("a directory");
+        let args = aof_args(&dir, &["--appendfsync", "always"]);
+        let node = Node::start(Topology::DEFAULT, &args);
         for request in ["SET a 1", "SAVE", last] {
-            assert_eq!(say(&mut node.connect(), request), "+OK");
+            assert_eq!(send_command(&mut node.connect(), request), "+OK");
         }
         stop(node);
-        damage(folder.path(), 70);
+        corrupt_aof(dir.path(), 70);
         let verified =
-            Node::bare(&["data", "verify", folder.path().to_str().expect("valid UTF-8")]).ended();
+            Node::spawn_with_args(&["data", "verify", dir.path().to_str().expect("valid UTF-8")])
+                .wait_with_output();
         assert_eq!(verified.code, Some(0), "{verified:?}");
-        let node = Node::start(Shape::PLAIN, &args);
+        let node = Node::start(Topology::DEFAULT, &args);
         let expected = if last == "SAVE" { ":1" } else { ":2" };
-        assert_eq!(say(&mut node.connect(), "EXISTS a b"), expected);
+        assert_eq!(send_command(&mut node.connect(), "EXISTS a b"), expected);
     }
 }
 
 #[test]
 fn truncated_aof_is_detected() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
     let data = |task: &str| {
-        Node::bare(&["data", task, folder.path().to_str().expect("valid UTF-8")]).ended()
+        Node::spawn_with_args(&["data", task, dir.path().to_str().expect("valid UTF-8")])
+            .wait_with_output()
     };
     assert!(data("verify").stdout.contains("no data"));
-    let node = Node::start(Shape::PLAIN, &args);
+    let node = Node::start(Topology::DEFAULT, &args);
     for n in 0..100 {
         node.connect().set::<_, _, ()>(n, "value").expect("SET");
     }
     stop(node);
-    let log = File::options().write(true).open(&logs(folder.path())[0]).expect("the AOF file");
-    log.set_len(log.metadata().expect("its length").len() / 2).expect("the file is truncated");
-    let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
-    refused.ended().check_failed(4, &["--recover truncate"]);
+    let aof = File::options().write(true).open(&aof_files(dir.path())[0]).expect("the AOF file");
+    aof.set_len(aof.metadata().expect("its length").len() / 2).expect("the file is truncated");
+    let mut rejected = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
+    rejected.wait_with_output().assert_failed(4, &["--recover truncate"]);
     assert_eq!((data("verify").code, data("repair").code), (Some(4), Some(0)));
     assert_eq!(data("verify").code, Some(0));
-    let node = Node::start(Shape::PLAIN, &args);
-    let keys = say(&mut node.connect(), "DBSIZE");
+    let node = Node::start(Topology::DEFAULT, &args);
+    let keys = send_command(&mut node.connect(), "DBSIZE");
     assert!(![":0", ":100"].contains(&&*keys), "{keys}");
 }
 
 #[test]
 fn aof_that_ends_before_its_snapshot_is_corrupt() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &["--appendfsync", "always"]);
-    let node = Node::start(Shape::PLAIN, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(Topology::DEFAULT, &args);
     for request in ["SET old 1", "SAVE", "SET new 1"] {
-        assert_eq!(say(&mut node.connect(), request), "+OK");
+        assert_eq!(send_command(&mut node.connect(), request), "+OK");
     }
     stop(node);
-    fs::write(logs(folder.path()).pop().expect("an AOF file"), "").expect("a write");
-    let mut refused = Node::spawn(binary(), Shape::PLAIN, &args, free_port());
-    refused.ended().check_failed(4, &["--recover truncate"]);
+    fs::write(aof_files(dir.path()).pop().expect("an AOF file"), "").expect("a write");
+    let mut rejected = Node::spawn(binary(), Topology::DEFAULT, &args, free_port());
+    rejected.wait_with_output().assert_failed(4, &["--recover truncate"]);
 }
 
 #[test]
 fn aof_that_exceeds_the_limits_is_not_discarded() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let args = durable(&folder, &[]);
-    let node = Node::start(Shape::PLAIN, &args);
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(Topology::DEFAULT, &args);
     node.connect().set::<_, _, ()>("key", "v".repeat(300_000)).expect("SET");
     stop(node);
     let small = [&args[..], &["--value-len-max", "200kb"]].concat();
-    let mut refused = Node::spawn(binary(), Shape::PLAIN, &small, free_port());
-    refused.ended().check_failed(6, &["--value-len-max", "204800"]);
-    let node = Node::start(Shape::PLAIN, &args);
-    assert_eq!(say(&mut node.connect(), "STRLEN key"), ":300000");
+    let mut rejected = Node::spawn(binary(), Topology::DEFAULT, &small, free_port());
+    rejected.wait_with_output().assert_failed(6, &["--value-len-max", "204800"]);
+    let node = Node::start(Topology::DEFAULT, &args);
+    assert_eq!(send_command(&mut node.connect(), "STRLEN key"), ":300000");
 }

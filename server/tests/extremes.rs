@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use velodrome_launcher::raw::request;
-use velodrome_launcher::{DEADLINE, Node, Shape, binary_after};
+use velodrome_launcher::{Node, TIMEOUT, Topology, binary_with_prelude};
 use velodrome_protocol::command::{Arg, COMMANDS, Spec, flags};
 use velodrome_protocol::resp::{ReplyParser, Value};
 
@@ -45,7 +45,7 @@ const BOUNDS: &str = "- + - + [ ( [1 (1 -inf +inf (inf (-inf";
 const PATTERNS: &str = "* # string* hash*->1 *->1 [ \\ *[^ ?*?*?*?*?*x";
 const TYPES: [&str; 7] = ["string", "list", "set", "hash", "sorted-set", "stream", "hyperloglog"];
 
-type Words = Vec<Vec<u8>>;
+type Argv = Vec<Vec<u8>>;
 
 /// How the end of the replies is found.
 #[derive(Clone, Copy, PartialEq)]
@@ -86,7 +86,7 @@ fn every_setting_accepts_or_rejects_extreme_numbers() {
                 End::Marker,
                 &what,
             );
-            assert_eq!(errors_among(&replies, &what).len(), 6, "{what}");
+            assert_eq!(error_flags(&replies, &what).len(), 6, "{what}");
         }
     }
 }
@@ -125,18 +125,21 @@ fn call_every_command(shards: usize) {
 
 fn start(shards: usize) -> Node {
     let args = ["--max-memory=32mb", "--client-memory-max=16mb"];
-    let shape = Shape { shards, ..Shape::PLAIN };
-    let node = Node::start_as(&|| binary_after(ALLOCATION_CAP), shape, &args);
+    let topology = Topology { shards, ..Topology::DEFAULT };
+    let node = Node::start_with(&|| binary_with_prelude(ALLOCATION_CAP), topology, &args);
     // Audit lines would bury the cause of a failure.
-    assert_eq!(velodrome_launcher::say(&mut node.connect(), "CONFIG SET loglevel warning"), "+OK");
+    assert_eq!(
+        velodrome_launcher::send_command(&mut node.connect(), "CONFIG SET loglevel warning"),
+        "+OK"
+    );
     node
 }
 
 /// Copies the keys from a database that no request selects, which is faster than writing them.
 fn reset_keys(node: &Node) {
     let keys = TYPES.iter().flat_map(|kind| ["", "1", "2"].map(|suffix| format!("{kind}{suffix}")));
-    let copies: String = keys.map(|key| format!("COPY {key} {key} DB 0\r\n")).collect();
-    let requests = format!("FLUSHDB\r\nSELECT 7\r\n{copies}");
+    let copy_requests: String = keys.map(|key| format!("COPY {key} {key} DB 0\r\n")).collect();
+    let requests = format!("FLUSHDB\r\nSELECT 7\r\n{copy_requests}");
     let copied = format!("+OK\r\n+OK\r\n{}", ":1\r\n".repeat(3 * TYPES.len()));
     let copy = || exchange(node, requests.as_bytes(), End::Marker, "copying the keys");
     if copy() != copied.as_bytes() {
@@ -176,35 +179,35 @@ fn fill() -> Vec<u8> {
 
 /// Sends one random request. Returns whether it succeeded.
 fn call(node: &Node, spec: &Spec, random: &mut SmallRng) -> bool {
-    let words = Generator::new(spec, random).request();
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let (how, bytes) = match random.random_range(0..4) {
+    let argv = Generator::new(spec, random).request();
+    let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
+    let (mode, bytes) = match random.random_range(0..4) {
         _ if NEVER_RUN.contains(&spec.full_name) => {
-            ("discarded", [b"MULTI\r\n", &request(&words)[..], b"DISCARD\r\n"].concat())
+            ("discarded", [b"MULTI\r\n", &request(&argv)[..], b"DISCARD\r\n"].concat())
         }
-        0 => ("in MULTI", [b"MULTI\r\n", &request(&words)[..], b"EXEC\r\n"].concat()),
+        0 => ("in MULTI", [b"MULTI\r\n", &request(&argv)[..], b"EXEC\r\n"].concat()),
         1 => {
             let script: [&[u8]; 3] = [b"EVAL", b"return redis.call(unpack(ARGV))", b"0"];
-            ("in a script", request(&[&script, &words[..]].concat()))
+            ("in a script", request(&[&script, &argv[..]].concat()))
         }
-        _ => ("bare", request(&words)),
+        _ => ("bare", request(&argv)),
     };
     let protocol = random.random_range(2..=3);
-    let shown = |word: &&[u8]| match word.len() {
+    let abbreviate = |word: &&[u8]| match word.len() {
         ..=48 => word.escape_ascii().to_string(),
         len => format!("{}…({len})", word[..8].escape_ascii()),
     };
-    let start: Vec<String> = words.iter().take(16).map(shown).collect();
-    let what = format!("{} ({} words, {how}, RESP{protocol})", start.join(" "), words.len());
+    let start: Vec<String> = argv.iter().take(16).map(abbreviate).collect();
+    let what = format!("{} ({} words, {mode}, RESP{protocol})", start.join(" "), argv.len());
     let hello = format!("HELLO {protocol}\r\n");
     let is_plain = spec.touches_keys() && !spec.flags.contains(flags::BLOCKING);
     let end = if is_plain { End::Marker } else { End::Close };
     let replies = exchange(node, &[hello.as_bytes(), &bytes].concat(), end, &what);
-    let errors = errors_among(&replies, &what);
+    let errors = error_flags(&replies, &what);
     if is_plain {
-        assert_eq!(errors.len(), if how == "in MULTI" { 4 } else { 2 }, "replies to {what}");
+        assert_eq!(errors.len(), if mode == "in MULTI" { 4 } else { 2 }, "replies to {what}");
     }
-    how != "in MULTI" && errors.get(1) == Some(&false)
+    mode != "in MULTI" && errors.get(1) == Some(&false)
 }
 
 /// Sends requests on a new connection and returns all replies. Checks that the node has survived
@@ -221,8 +224,8 @@ fn exchange(node: &Node, requests: &[u8], end: End, what: &str) -> Vec<u8> {
 
 fn send(node: &Node, requests: &[u8], end: End) -> io::Result<Vec<u8>> {
     let mut stream = UnixStream::connect(node.unix_socket())?;
-    stream.set_read_timeout(Some(DEADLINE))?;
-    stream.set_write_timeout(Some(DEADLINE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(requests)?;
     match end {
         End::Marker => stream.write_all(b"ECHO the-end\r\n")?,
@@ -247,7 +250,7 @@ fn send(node: &Node, requests: &[u8], end: End) -> io::Result<Vec<u8>> {
 }
 
 /// For each reply, whether it is an error.
-fn errors_among(mut replies: &[u8], what: &str) -> Vec<bool> {
+fn error_flags(mut replies: &[u8], what: &str) -> Vec<bool> {
     let mut errors = Vec::new();
     while !replies.is_empty() {
         let Ok(Some((len, value))) = ReplyParser::new().next(replies) else {
@@ -267,61 +270,61 @@ struct Generator<'a> {
     repeats: usize,
     /// The probability that an argument is extreme. With few extremes, the other arguments pass
     /// validation.
-    extreme_share: f64,
+    extreme_ratio: f64,
 }
 
 impl<'a> Generator<'a> {
     fn new(spec: &'a Spec, random: &'a mut SmallRng) -> Self {
         let repeats = *[1, 1, 1, 2, 3, 200, 2000].choose(random).expect("not empty");
-        let extreme_share = *[0.1, 0.4, 0.9].choose(random).expect("not empty");
-        Self { spec, random, repeats, extreme_share }
+        let extreme_ratio = *[0.1, 0.4, 0.9].choose(random).expect("not empty");
+        Self { spec, random, repeats, extreme_ratio }
     }
 
-    fn request(mut self) -> Words {
-        let mut words: Words = self.spec.full_name.split('|').map(Vec::from).collect();
-        self.spec.args.iter().for_each(|arg| self.add(arg, &mut words));
-        words
+    fn request(mut self) -> Argv {
+        let mut argv: Argv = self.spec.full_name.split('|').map(Vec::from).collect();
+        self.spec.args.iter().for_each(|arg| self.add(arg, &mut argv));
+        argv
     }
 
-    fn add(&mut self, arg: &Arg, words: &mut Words) {
+    fn add(&mut self, arg: &Arg, argv: &mut Argv) {
         if arg.optional && self.random.random_bool(0.5) {
             return;
         }
         let repeats = if arg.multiple { self.repeats } else { 1 };
-        let mut once = Words::new();
-        let mut len: usize = words.iter().map(Vec::len).sum();
+        let mut once = Argv::new();
+        let mut len: usize = argv.iter().map(Vec::len).sum();
         for at in 0..repeats {
             // Large repeat counts reuse the same argument, which amplifies stored data the most.
             if at == 0 || repeats <= 3 {
                 once = self.once(arg);
             }
-            words.extend(arg.token.filter(|_| at == 0 || arg.token_each).map(Vec::from));
-            words.extend(once.iter().cloned());
-            len += once.iter().map(|word| word.len() + 1).sum::<usize>();
+            argv.extend(arg.token.filter(|_| at == 0 || arg.multiple_token).map(Vec::from));
+            argv.extend(once.iter().cloned());
+            len += once.iter().map(|value| value.len() + 1).sum::<usize>();
             if len > REQUEST_BYTES_MAX {
                 return;
             }
         }
     }
 
-    fn once(&mut self, arg: &Arg) -> Words {
-        let mut words = Words::new();
+    fn once(&mut self, arg: &Arg) -> Argv {
+        let mut argv = Argv::new();
         match arg.kind {
             "pure-token" => {}
-            "block" => arg.args.iter().for_each(|arg| self.add(arg, &mut words)),
-            "oneof" => self.add_one_of(arg.args, &mut words),
-            _ => words.push(self.word(arg).into_bytes()),
+            "block" => arg.args.iter().for_each(|arg| self.add(arg, &mut argv)),
+            "oneof" => self.add_one_of(arg.args, &mut argv),
+            _ => argv.push(self.value(arg).into_bytes()),
         }
-        words
+        argv
     }
 
-    fn add_one_of(&mut self, args: &[Arg], words: &mut Words) {
+    fn add_one_of(&mut self, args: &[Arg], argv: &mut Argv) {
         let arg = args.choose(self.random).expect("there are alternatives");
-        self.add(arg, words);
+        self.add(arg, argv);
     }
 
-    fn word(&mut self, arg: &Arg) -> String {
-        let is_extreme = self.random.random_bool(self.extreme_share);
+    fn value(&mut self, arg: &Arg) -> String {
+        let is_extreme = self.random.random_bool(self.extreme_ratio);
         let is_named = |parts: &[&str]| parts.iter().any(|part| arg.name.contains(part));
         match arg.kind {
             "key" => self.key(),
@@ -377,8 +380,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn one_of(&mut self, words: &str) -> String {
-        let words: Vec<&str> = words.split_whitespace().collect();
-        (*words.choose(self.random).expect("not empty")).to_owned()
+    fn one_of(&mut self, choices: &str) -> String {
+        let choices: Vec<&str> = choices.split_whitespace().collect();
+        (*choices.choose(self.random).expect("not empty")).to_owned()
     }
 }

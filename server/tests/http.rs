@@ -5,37 +5,37 @@ use std::net::{SocketAddr, TcpStream};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use velodrome_launcher::{DEADLINE, Node, Shape, free_port, say};
+use velodrome_launcher::{Node, TIMEOUT, Topology, free_port, send_command};
 
 /// A node with HTTP.
-struct Web {
+struct HttpNode {
     node: Node,
     port: u16,
 }
 
 /// An HTTP response.
-struct Answer {
+struct Response {
     status: u16,
-    head: String,
+    headers_text: String,
     body: String,
 }
 
-impl Answer {
+impl Response {
     fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("invalid JSON: {}", self.body))
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+        self.headers_text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 }
 
-impl Web {
-    fn start(args: &[&str]) -> Web {
+impl HttpNode {
+    fn start(args: &[&str]) -> HttpNode {
         let port = free_port();
         let port_flag = format!("--http-port={port}");
         let args: Vec<&str> = args.iter().copied().chain([&*port_flag]).collect();
-        Web { node: Node::start(Shape { shards: 2, driver: "epoll" }, &args), port }
+        HttpNode { node: Node::start(Topology { shards: 2, driver: "epoll" }, &args), port }
     }
 
     fn new_key(&self, name: &str, role: &str) -> String {
@@ -47,12 +47,12 @@ impl Web {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], self.port)));
         let stream = stream.expect("the node listens");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a socket option");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         stream
     }
 
     /// Sends a request with these header lines.
-    fn ask_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
+    fn request_with(&self, method: &str, path: &str, headers: &[&str], body: &str) -> Response {
         let mut stream = self.connect();
         let mut request = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
         if !headers.iter().any(|header| header.starts_with("Host:")) {
@@ -65,52 +65,61 @@ impl Web {
         let mut bytes = Vec::new();
         let _ = stream.read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
-        let (head, body) = text.split_once("\r\n\r\n").expect("a response");
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-        Answer { status: status.expect("a status"), head: head.to_owned(), body: body.to_owned() }
+        let (headers_text, body) = text.split_once("\r\n\r\n").expect("a response");
+        let status = headers_text.split(' ').nth(1).and_then(|status| status.parse().ok());
+        Response {
+            status: status.expect("a status"),
+            headers_text: headers_text.to_owned(),
+            body: body.to_owned(),
+        }
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
-        self.ask_with(method, path, &[], body)
+    fn request(&self, method: &str, path: &str, body: &str) -> Response {
+        self.request_with(method, path, &[], body)
     }
 
     fn status(&self, method: &str, path: &str, headers: &[&str]) -> u16 {
-        self.ask_with(method, path, headers, "").status
+        self.request_with(method, path, headers, "").status
     }
 }
 
 #[test]
 fn keys_are_the_same_over_both_protocols() {
-    let web = Web::start(&[]);
-    let mut redis = web.node.connect();
-    let set = web.ask("POST", "/cache/user%3A1%2Fx", r#"{"value": {"name": "Ann"}, "ttl": 3600}"#);
+    let http = HttpNode::start(&[]);
+    let mut redis = http.node.connect();
+    let set =
+        http.request("POST", "/cache/user%3A1%2Fx", r#"{"value": {"name": "Ann"}, "ttl": 3600}"#);
     assert_eq!((set.status, set.json()["message"].clone()), (201, json!("Value set successfully")));
-    assert_eq!(say(&mut redis, "STRLEN user:1/x"), ":14");
-    let got = web.ask("GET", "/cache/user%3A1%2Fx", "").json();
+    assert_eq!(send_command(&mut redis, "STRLEN user:1/x"), ":14");
+    let got = http.request("GET", "/cache/user%3A1%2Fx", "").json();
     assert_eq!(got["value"], json!({ "name": "Ann" }));
     assert!((3590..=3600).contains(&got["ttl"].as_i64().unwrap()), "{got}");
-    assert_eq!(web.ask("GET", "/info", "").json()["evictionPolicy"], "lru");
-    assert_eq!(say(&mut redis, "CONFIG SET maxmemory-policy noeviction"), "+OK");
-    assert_eq!(web.ask("GET", "/info", "").json()["evictionPolicy"], "noeviction");
-    assert_eq!(say(&mut redis, "SET n 41"), "+OK");
-    assert_eq!(web.ask("POST", "/cache/n/incr", "").json()["value"], 42);
-    assert_eq!(web.ask("GET", "/cache/n", "").json()["value"], 42);
-    assert_eq!(web.ask("GET", "/cache/none", "").json()["error"], "Key not found");
-    assert_eq!(web.ask("POST", "/cache/n", "{}").json()["error"], "Value is required");
-    let checked = web.ask("POST", "/admin/health-check", "").json();
+    assert_eq!(http.request("GET", "/info", "").json()["evictionPolicy"], "lru");
+    assert_eq!(send_command(&mut redis, "CONFIG SET maxmemory-policy noeviction"), "+OK");
+    assert_eq!(http.request("GET", "/info", "").json()["evictionPolicy"], "noeviction");
+    assert_eq!(send_command(&mut redis, "SET n 41"), "+OK");
+    assert_eq!(http.request("POST", "/cache/n/incr", "").json()["value"], 42);
+    assert_eq!(http.request("GET", "/cache/n", "").json()["value"], 42);
+    assert_eq!(http.request("GET", "/cache/none", "").json()["error"], "Key not found");
+    assert_eq!(http.request("POST", "/cache/n", "{}").json()["error"], "Value is required");
+    let checked = http.request("POST", "/admin/health-check", "").json();
     assert_eq!(checked["message"], "Health check completed");
-    assert_eq!(web.ask("POST", "/cache/n", r#"{"value": 1, "ttl": -2}"#).status, 400);
-    let raw =
-        web.ask_with("PUT", "/cache/raw", &["Content-Type: application/octet-stream"], "<script>");
+    assert_eq!(http.request("POST", "/cache/n", r#"{"value": 1, "ttl": -2}"#).status, 400);
+    let raw = http.request_with(
+        "PUT",
+        "/cache/raw",
+        &["Content-Type: application/octet-stream"],
+        "<script>",
+    );
     assert_eq!(raw.status, 201);
-    let raw = web.ask_with("GET", "/cache/raw", &["Accept: application/octet-stream"], "");
+    let raw = http.request_with("GET", "/cache/raw", &["Accept: application/octet-stream"], "");
     assert_eq!((&*raw.body, raw.header("content-security-policy")), ("<script>", Some("sandbox")));
 }
 
 #[test]
 fn key_pages_respect_the_limit() {
-    let web = Web::start(&[]);
-    let mut redis = web.node.connect();
+    let http = HttpNode::start(&[]);
+    let mut redis = http.node.connect();
     let mut pipeline = redis::pipe();
     (0..3000).for_each(|at| _ = pipeline.set(format!("bulk:{at}"), at).ignore());
     (0..20).for_each(|at| _ = pipeline.set(format!("few:{at}"), at).ignore());
@@ -119,7 +128,7 @@ fn key_pages_respect_the_limit() {
         let (mut found, mut cursor) = (Vec::new(), json!("0"));
         while let Some(from) = cursor.as_str() {
             let path = format!("/keys?pattern={pattern}&limit={limit}&cursor={from}");
-            let page = web.ask("GET", &path, "").json();
+            let page = http.request("GET", &path, "").json();
             let keys = page["keys"].as_array().expect("keys");
             assert!(keys.len() <= limit, "{} keys of {pattern}", keys.len());
             found.extend(keys.iter().map(Value::to_string));
@@ -130,65 +139,65 @@ fn key_pages_respect_the_limit() {
         found.dedup();
         assert_eq!(found.len(), count, "each key of {pattern} comes once");
     }
-    let first = web.ask("GET", "/keys?pattern=bulk:*&limit=1", "").json();
+    let first = http.request("GET", "/keys?pattern=bulk:*&limit=1", "").json();
     assert_eq!(first["keys"].as_array().map(Vec::len), Some(1));
 }
 
 #[test]
 fn named_snapshots_are_saved_and_loaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let web = Web::start(&["--data-dir", folder.path().to_str().unwrap()]);
-    let status = |path: &str| web.ask("GET", path, "").status;
-    assert_eq!((web.ask("GET", "/snapshots", "").json(), status("/load")), (json!([]), 404));
-    let mut redis = web.node.connect();
+    let dir = tempfile::tempdir().unwrap();
+    let http = HttpNode::start(&["--data-dir", dir.path().to_str().unwrap()]);
+    let status = |path: &str| http.request("GET", path, "").status;
+    assert_eq!((http.request("GET", "/snapshots", "").json(), status("/load")), (json!([]), 404));
+    let mut redis = http.node.connect();
     let all = ["GET a", "GET b", "PTTL b", "HGETALL h", "GET later"];
     for command in
         ["SET a 1 FLAGS 5", "SET b 2 PX 100000000", "HSET h f 3 g 4", "SELECT 3", "SET c 5"]
     {
-        assert!(!say(&mut redis, command).starts_with('-'), "{command}");
+        assert!(!send_command(&mut redis, command).starts_with('-'), "{command}");
     }
     assert_eq!(status("/save?file=monday"), 200);
-    say(&mut redis, "FLUSHALL");
-    say(&mut redis, "SELECT 0");
-    say(&mut redis, "MSET a changed later 6");
+    send_command(&mut redis, "FLUSHALL");
+    send_command(&mut redis, "SELECT 0");
+    send_command(&mut redis, "MSET a changed later 6");
     // This replaces the snapshot file from which the named one was made.
     assert_eq!(status("/save"), 200);
-    let listed = web.ask("GET", "/snapshots", "").json();
+    let listed = http.request("GET", "/snapshots", "").json();
     let listed = listed.as_array().expect("a list");
     assert!(
         listed.iter().all(|it| it["bytes"].as_u64() > Some(0) && it["savedAt"].as_u64() > Some(0))
     );
     let names: Vec<&Value> = listed.iter().map(|it| &it["file"]).collect();
     assert_eq!(names, [&Value::Null, &json!("monday")]);
-    let loaded = web.ask("POST", "/load?file=monday", "");
+    let loaded = http.request("POST", "/load?file=monday", "");
     assert_eq!(loaded.json()["message"], "4 keys loaded");
-    let [a, b, ttl, hash, later] = all.map(|command| say(&mut redis, command));
+    let [a, b, ttl, hash, later] = all.map(|command| send_command(&mut redis, command));
     assert_eq!([&*a, &b, &later], ["\"1\"", "\"2\"", "\"6\""], "keys not in the file are kept");
     assert!(hash == r#"["f" "3" "g" "4"]"# && ttl.starts_with(":99"), "{hash} {ttl}");
-    say(&mut redis, "SELECT 3");
-    assert_eq!(say(&mut redis, "GET c"), "\"5\"");
+    send_command(&mut redis, "SELECT 3");
+    assert_eq!(send_command(&mut redis, "GET c"), "\"5\"");
     assert_eq!(status("/load"), 200);
-    say(&mut redis, "SELECT 0");
-    assert_eq!(say(&mut redis, "GET a"), "\"changed\"");
+    send_command(&mut redis, "SELECT 0");
+    assert_eq!(send_command(&mut redis, "GET a"), "\"changed\"");
     assert_eq!(status("/load?file=tuesday"), 404);
-    std::fs::write(folder.path().join("saved/tuesday"), "no snapshot").unwrap();
+    std::fs::write(dir.path().join("saved/tuesday"), "no snapshot").unwrap();
     assert_eq!(status("/load?file=tuesday"), 422);
 }
 
 #[test]
 fn a_node_without_flags_saves_and_loads() {
-    let web = Web::start(&[]);
-    let mut redis = web.node.connect();
+    let http = HttpNode::start(&[]);
+    let mut redis = http.node.connect();
     let all = ["GET a", "GETITEM bin", "HGETALL h", "PTTL b"];
     for command in ["SET a 1", "SET bin \u{1}x FLAGS 7", "HSET h f 3", "SET b 2 PX 100000000"] {
-        assert!(!say(&mut redis, command).starts_with('-'), "{command}");
+        assert!(!send_command(&mut redis, command).starts_with('-'), "{command}");
     }
-    let saved = web.ask("GET", "/save?file=cache.json", "").json();
+    let saved = http.request("GET", "/save?file=cache.json", "").json();
     let path = std::path::PathBuf::from(saved["file"].as_str().expect("a path"));
-    let folder = path.parent().and_then(|it| it.parent()).expect("a directory").to_owned();
-    say(&mut redis, "FLUSHALL");
-    assert_eq!(web.ask("GET", "/load?file=cache.json", "").json()["message"], "4 keys loaded");
-    let [a, bin, hash, ttl] = all.map(|command| say(&mut redis, command));
+    let dir = path.parent().and_then(|it| it.parent()).expect("a directory").to_owned();
+    send_command(&mut redis, "FLUSHALL");
+    assert_eq!(http.request("GET", "/load?file=cache.json", "").json()["message"], "4 keys loaded");
+    let [a, bin, hash, ttl] = all.map(|command| send_command(&mut redis, command));
     assert!(a == "\"1\"" && bin.contains(":7") && hash == r#"["f" "3"]"#, "{a} {bin} {hash}");
     assert!(ttl.starts_with(":99"), "{ttl}");
     std::fs::write(
@@ -196,50 +205,50 @@ fn a_node_without_flags_saves_and_loads() {
         r#"{"old": {"value": {"n": 1}, "ttl": 60}, "gone": {"value": 1, "expiry": 1000000000}}"#,
     )
     .expect("a file");
-    assert_eq!(web.ask("GET", "/load?file=cache.json", "").json()["message"], "1 keys loaded");
-    assert_eq!(web.ask("GET", "/cache/old", "").json()["value"], json!({ "n": 1 }));
+    assert_eq!(http.request("GET", "/load?file=cache.json", "").json()["message"], "1 keys loaded");
+    assert_eq!(http.request("GET", "/cache/old", "").json()["value"], json!({ "n": 1 }));
     std::fs::write(&path, "hello").expect("a file");
-    assert_eq!(web.ask("GET", "/load?file=cache.json", "").status, 422);
-    std::fs::remove_dir_all(folder).expect("the directory can be removed");
+    assert_eq!(http.request("GET", "/load?file=cache.json", "").status, 422);
+    std::fs::remove_dir_all(dir).expect("the directory can be removed");
 }
 
 #[test]
 fn conditional_requests_and_compare_and_set() {
-    let web = Web::start(&[]);
-    let write = |headers: &[&str]| web.ask_with("PUT", "/cache/k", headers, r#"{"value": 1}"#);
+    let http = HttpNode::start(&[]);
+    let write = |headers: &[&str]| http.request_with("PUT", "/cache/k", headers, r#"{"value": 1}"#);
     let first = write(&["If-None-Match: *"]);
     let tag = first.header("etag").expect("an ETag").to_owned();
     assert_eq!(write(&["If-None-Match: *"]).status, 412);
     let matches = format!("If-Match: {tag}");
     assert_eq!(write(&[&matches]).status, 200, "PUT has replaced a value");
     assert_eq!(write(&[&matches]).status, 412, "the version has changed");
-    assert_eq!(web.status("DELETE", "/cache/k", &[&matches]), 412);
-    let tag = web.ask("GET", "/cache/k", "").header("etag").expect("an ETag").to_owned();
+    assert_eq!(http.status("DELETE", "/cache/k", &[&matches]), 412);
+    let tag = http.request("GET", "/cache/k", "").header("etag").expect("an ETag").to_owned();
     assert_eq!(write(&["If-Match: \"1\", \"2\""]).status, 412);
     assert_eq!(write(&[&format!("If-None-Match: \"1\", W/{tag}")]).status, 412);
-    assert_eq!(web.status("GET", "/cache/k", &[&format!("If-None-Match: \"1\", W/{tag}")]), 304);
+    assert_eq!(http.status("GET", "/cache/k", &[&format!("If-None-Match: \"1\", W/{tag}")]), 304);
     assert_eq!(write(&[&format!("If-Match: \"1\", W/{tag}")]).status, 200);
     assert_eq!(write(&["If-None-Match: \"1\", \"2\""]).status, 200);
-    assert_eq!(web.ask("POST", "/cache/k/expire", r#"{"ttl": "1h"}"#).json()["ttl"], 3600);
-    let cas = |body: &str| web.ask("POST", "/cache/k/cas", body).status;
+    assert_eq!(http.request("POST", "/cache/k/expire", r#"{"ttl": "1h"}"#).json()["ttl"], 3600);
+    let cas = |body: &str| http.request("POST", "/cache/k/cas", body).status;
     assert_eq!(cas(r#"{"expected": 2, "value": 3}"#), 409);
     assert_eq!(cas(r#"{"expected": 1, "value": 3}"#), 200);
-    let left_s = web.ask("GET", "/cache/k/ttl", "").json()["ttl"].as_i64();
-    assert!(left_s > Some(3000), "cas keeps the TTL: {left_s:?}");
-    assert_eq!(web.status("DELETE", "/cache/k", &[]), 200);
-    assert_eq!(web.status("DELETE", "/cache/k", &[]), 404);
+    let ttl_s = http.request("GET", "/cache/k/ttl", "").json()["ttl"].as_i64();
+    assert!(ttl_s > Some(3000), "cas keeps the TTL: {ttl_s:?}");
+    assert_eq!(http.status("DELETE", "/cache/k", &[]), 200);
+    assert_eq!(http.status("DELETE", "/cache/k", &[]), 404);
 }
 
 #[test]
 fn api_keys_grant_what_their_role_allows() {
-    let web = Web::start(&["--requirepass=secret"]);
+    let http = HttpNode::start(&["--requirepass=secret"]);
     let roles = ["read", "write", "admin"];
-    let keys = roles.map(|role| web.new_key(role, role));
+    let keys = roles.map(|role| http.new_key(role, role));
     let mut redis =
-        velodrome_launcher::connect(&format!("redis://:secret@{}/", web.node.address()));
-    say(&mut redis, "SET k v");
+        velodrome_launcher::connect(&format!("redis://:secret@{}/", http.node.address()));
+    send_command(&mut redis, "SET k v");
     let wrong = format!("X-API-Key: vk_{:064}", 0);
-    for (method, path, needs) in [
+    for (method, path, required_level) in [
         ("GET", "/health", 0),
         ("GET", "/ready", 0),
         ("GET", "/stats", 1),
@@ -265,59 +274,59 @@ fn api_keys_grant_what_their_role_allows() {
         ("DELETE", "/clients/1", 3),
         ("POST", "/flush", 3),
     ] {
-        let status = |headers: &[&str]| web.status(method, path, headers);
-        assert_eq!(status(&[]) == 401, needs > 0, "{path} without a key");
-        assert_eq!(status(&[&wrong]) == 401, needs > 0, "{path} with a wrong key");
+        let status = |headers: &[&str]| http.status(method, path, headers);
+        assert_eq!(status(&[]) == 401, required_level > 0, "{path} without a key");
+        assert_eq!(status(&[&wrong]) == 401, required_level > 0, "{path} with a wrong key");
         for (at, key) in keys.iter().enumerate() {
             let status = status(&[&format!("Authorization: Bearer {key}")]);
             // Client 1 does not exist.
             let allowed = [200, 201, 404].contains(&status);
             assert!(
-                if at + 1 >= needs { allowed } else { status == 403 },
+                if at + 1 >= required_level { allowed } else { status == 403 },
                 "{path} as {}: {status}",
                 roles[at]
             );
         }
     }
-    let deed = web.node.wait_for_log("\"user\":\"admin\"");
-    assert!(deed.contains("client|kill") && deed.contains("127.0.0.1"), "{deed}");
+    let audit_line = http.node.wait_for_log("\"user\":\"admin\"");
+    assert!(audit_line.contains("client|kill") && audit_line.contains("127.0.0.1"), "{audit_line}");
     // An API key is its user's password in every protocol.
-    let address = web.node.address();
+    let address = http.node.address();
     assert_eq!(
-        say(
+        send_command(
             &mut velodrome_launcher::connect(&format!("redis://read:{}@{address}/", keys[0])),
             "GET n"
         ),
         "nil"
     );
     let with_name = format!("Authorization: Bearer read:{}", keys[0]);
-    assert_eq!(web.status("GET", "/stats", &[&with_name]), 200);
+    assert_eq!(http.status("GET", "/stats", &[&with_name]), 200);
 }
 
 #[test]
 fn revoked_credentials_take_effect_immediately() {
-    let web = Web::start(&["--requirepass=secret"]);
-    let key = format!("X-API-Key: {}", web.new_key("grafana", "read"));
-    let mut page = web.connect();
-    write!(page, "GET /live HTTP/1.1\r\nHost: localhost\r\n{key}\r\n\r\n").unwrap();
-    assert!(page.read(&mut [0; 4096]).expect("an event") > 0);
-    let session = web.ask("POST", "/session", r#"{"key": "secret"}"#);
+    let http = HttpNode::start(&["--requirepass=secret"]);
+    let key = format!("X-API-Key: {}", http.new_key("grafana", "read"));
+    let mut stream = http.connect();
+    write!(stream, "GET /live HTTP/1.1\r\nHost: localhost\r\n{key}\r\n\r\n").unwrap();
+    assert!(stream.read(&mut [0; 4096]).expect("an event") > 0);
+    let session = http.request("POST", "/session", r#"{"key": "secret"}"#);
     let cookie = session.header("set-cookie").expect("a cookie").split(';').next().unwrap();
     let cookie = format!("Cookie: {cookie}");
     let mut redis =
-        velodrome_launcher::connect(&format!("redis://:secret@{}/", web.node.address()));
-    assert_eq!(say(&mut redis, "ACL DELUSER grafana"), ":1");
-    assert_eq!(web.status("GET", "/stats", &[&key]), 401);
-    page.read_to_end(&mut Vec::new()).expect("the event stream ends");
-    assert_eq!(web.status("GET", "/settings", &[&cookie]), 200, "other sessions stay valid");
-    assert_eq!(say(&mut redis, "CONFIG SET requirepass other"), "+OK");
-    assert_eq!(web.status("GET", "/settings", &[&cookie]), 401);
-    assert_eq!(web.status("GET", "/stats", &["Authorization: Bearer secret"]), 401);
+        velodrome_launcher::connect(&format!("redis://:secret@{}/", http.node.address()));
+    assert_eq!(send_command(&mut redis, "ACL DELUSER grafana"), ":1");
+    assert_eq!(http.status("GET", "/stats", &[&key]), 401);
+    stream.read_to_end(&mut Vec::new()).expect("the event stream ends");
+    assert_eq!(http.status("GET", "/settings", &[&cookie]), 200, "other sessions stay valid");
+    assert_eq!(send_command(&mut redis, "CONFIG SET requirepass other"), "+OK");
+    assert_eq!(http.status("GET", "/settings", &[&cookie]), 401);
+    assert_eq!(http.status("GET", "/stats", &["Authorization: Bearer secret"]), 401);
 }
 
 #[test]
 fn cross_origin_requests_and_foreign_hosts_are_rejected() {
-    let web = Web::start(&["--cors-origins=https://app.example"]);
+    let http = HttpNode::start(&["--cors-origins=https://app.example"]);
     let path = "/set?key=k&value=v";
     for (headers, status) in [
         (vec!["Sec-Fetch-Site: cross-site"], 403),
@@ -328,22 +337,22 @@ fn cross_origin_requests_and_foreign_hosts_are_rejected() {
         (vec!["Sec-Fetch-Site: none"], 200),
         (vec![], 200),
     ] {
-        assert_eq!(web.status("GET", path, &headers), status, "{headers:?}");
+        assert_eq!(http.status("GET", path, &headers), status, "{headers:?}");
     }
-    let open = Web::start(&["--cors-origins=*"]);
+    let open = HttpNode::start(&["--cors-origins=*"]);
     let foreign =
         ["Sec-Fetch-Site: cross-site", "Origin: https://any.example", "Host: any.example"];
-    let answer = open.ask_with("GET", path, &foreign, "");
-    assert_eq!((answer.status, answer.header("access-control-allow-origin")), (200, Some("*")));
-    assert_eq!(answer.header("access-control-allow-credentials"), None);
+    let response = open.request_with("GET", path, &foreign, "");
+    assert_eq!((response.status, response.header("access-control-allow-origin")), (200, Some("*")));
+    assert_eq!(response.header("access-control-allow-credentials"), None);
     let preflight = ["Origin: https://app.example", "Access-Control-Request-Method: PUT"];
-    let allowed = web.ask_with("OPTIONS", "/cache/k", &preflight, "");
+    let allowed = http.request_with("OPTIONS", "/cache/k", &preflight, "");
     assert_eq!(allowed.header("access-control-allow-origin"), Some("https://app.example"));
 }
 
 #[test]
 fn bad_requests_get_an_error_response() {
-    let web = Web::start(&["--http-body-max=1mb"]);
+    let http = HttpNode::start(&["--http-body-max=1mb"]);
     let deep = format!(r#"{{"value": {}1{}}}"#, "[".repeat(50_000), "]".repeat(50_000));
     let long = format!(r#"{{"value": "{}"}}"#, "x".repeat(2 << 20));
     for (method, path, body, status) in [
@@ -364,13 +373,13 @@ fn bad_requests_get_an_error_response() {
         ("POST", "/redis", "[]", 400),
         ("POST", "/redis", r#"["get"]"#, 400),
     ] {
-        let answer = web.ask(method, path, body);
-        assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
+        let response = http.request(method, path, body);
+        assert_eq!(response.status, status, "{method} {path}: {}", response.body);
     }
     let many: Vec<String> = (0..500).map(|at| format!("X-{at}: {}", "y".repeat(100))).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    assert_eq!(web.status("GET", "/health", &many), 431);
-    let named = web.ask_with("GET", "/nothing", &["X-Request-Id: mine"], "");
+    assert_eq!(http.status("GET", "/health", &many), 431);
+    let named = http.request_with("GET", "/nothing", &["X-Request-Id: mine"], "");
     assert_eq!(
         (named.header("x-request-id"), &named.json()["requestId"]),
         (Some("mine"), &json!("mine"))
@@ -379,7 +388,7 @@ fn bad_requests_get_an_error_response() {
 
 #[test]
 fn errors_name_the_field_and_what_it_must_be() {
-    let web = Web::start(&[]);
+    let http = HttpNode::start(&[]);
     for (method, path, body, part) in [
         ("POST", "/cache/n/incr", r#"{"delta": 1.5}"#, "'delta' in the body must be an integer"),
         ("POST", "/mget", r#"{"keys": ["a", 1]}"#, "'keys[1]' in the body must be a string"),
@@ -392,14 +401,18 @@ fn errors_name_the_field_and_what_it_must_be() {
         ("GET", "/keys?limit=99999999999999999999", "", "a number that is too large"),
         ("DELETE", "/clients/ann", "", "'ann' in the path must be an integer"),
     ] {
-        let answer = web.ask(method, path, body);
-        assert!(answer.status == 400 && answer.body.contains(part), "{path}: {}", answer.body);
+        let response = http.request(method, path, body);
+        assert!(
+            response.status == 400 && response.body.contains(part),
+            "{path}: {}",
+            response.body
+        );
     }
 }
 
 #[test]
 fn documentation_lists_fields_and_uses_the_request_host() {
-    let web = Web::start(&[]);
+    let http = HttpNode::start(&[]);
     for (headers, part) in [
         (&[][..], "<dt>delta</dt><dd><i>integer</i> Defaults to 1.</dd>"),
         (&[], "<dt>keys</dt><dd><i>array of string, required</i>"),
@@ -407,34 +420,35 @@ fn documentation_lists_fields_and_uses_the_request_host() {
         (&["X-Forwarded-Proto: https"], "<pre>curl https://localhost/stats</pre>"),
         (&["Host: <b>'"], r"<pre>curl 'http://&lt;b&gt;'\''/stats'</pre>"),
     ] {
-        assert!(web.ask_with("GET", "/docs", headers, "").body.contains(part), "{part}");
+        assert!(http.request_with("GET", "/docs", headers, "").body.contains(part), "{part}");
     }
 }
 
 #[test]
 fn metrics_are_compressed_if_the_client_accepts_gzip() {
-    let web = Web::start(&[]);
+    let http = HttpNode::start(&[]);
     for (headers, encoding) in [
         (&[][..], None),
         (&["Accept-Encoding: br, gzip"], Some("gzip")),
         (&["Accept-Encoding: gzip;q=0"], None),
         (&["Accept-Encoding: br"], None),
     ] {
-        let answer = web.ask_with("GET", "/metrics", headers, "");
-        assert_eq!((answer.status, answer.header("content-encoding")), (200, encoding));
-        assert_eq!(answer.body.contains("# HELP velodrome_items"), encoding.is_none());
+        let response = http.request_with("GET", "/metrics", headers, "");
+        assert_eq!((response.status, response.header("content-encoding")), (200, encoding));
+        assert_eq!(response.body.contains("# HELP velodrome_items"), encoding.is_none());
     }
     // Compression would buffer the events.
-    let mut page = web.connect();
-    page.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n")
+    let mut stream = http.connect();
+    stream
+        .write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n")
         .unwrap();
-    assert!(BufReader::new(page).lines().take(20).any(|line| line.unwrap() == "event: alerts"));
+    assert!(BufReader::new(stream).lines().take(20).any(|line| line.unwrap() == "event: alerts"));
 }
 
 #[test]
 fn incomplete_request_times_out() {
-    let web = Web::start(&[]);
-    let mut slow = web.connect();
+    let http = HttpNode::start(&[]);
+    let mut slow = http.connect();
     slow.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\n").unwrap();
     // The connection closes without a response, or with 408.
     let mut rest = String::new();
@@ -444,18 +458,18 @@ fn incomplete_request_times_out() {
 
 #[test]
 fn rate_limit_returns_429() {
-    let web = Web::start(&["--http-rate-max=5"]);
-    let refused = (0..50).map(|_| web.ask("GET", "/health", "")).find(|it| it.status == 429);
-    assert_eq!(refused.expect("a rejection").header("retry-after"), Some("1"));
+    let http = HttpNode::start(&["--http-rate-max=5"]);
+    let rejected = (0..50).map(|_| http.request("GET", "/health", "")).find(|it| it.status == 429);
+    assert_eq!(rejected.expect("a rejection").header("retry-after"), Some("1"));
 }
 
 #[test]
 fn shutdown_closes_open_event_streams() {
-    let mut web = Web::start(&[]);
-    let mut page = web.connect();
-    page.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-    let mut piece = [0; 4096];
-    assert!(page.read(&mut piece).expect("an event") > 0);
-    web.node.signal(Signal::TERM);
-    assert_eq!(web.node.ended().code, Some(0));
+    let mut http = HttpNode::start(&[]);
+    let mut stream = http.connect();
+    stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    let mut chunk = [0; 4096];
+    assert!(stream.read(&mut chunk).expect("an event") > 0);
+    http.node.signal(Signal::TERM);
+    assert_eq!(http.node.wait_with_output().code, Some(0));
 }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Output;
 use std::thread;
 
-use velodrome_launcher::{Node, Shape, binary, say};
+use velodrome_launcher::{Node, Topology, binary, send_command};
 
 fn import(from: &str, to: &Node, flags: &[&str]) -> Output {
     let to = to.address().to_string();
@@ -16,19 +16,19 @@ fn import(from: &str, to: &Node, flags: &[&str]) -> Output {
 
 #[test]
 fn import_keeps_values_and_ttls() {
-    let (from, to) = (Node::start(Shape::PLAIN, &[]), Node::start(Shape::PLAIN, &[]));
+    let (from, to) = (Node::start(Topology::DEFAULT, &[]), Node::start(Topology::DEFAULT, &[]));
     let (mut source, mut target) = (from.connect(), to.connect());
     let long = "x".repeat(3 << 20);
     for number in 0..2000 {
-        say(&mut source, &format!("SET k{number} {number}"));
+        send_command(&mut source, &format!("SET k{number} {number}"));
     }
-    say(&mut source, &format!("SET long {long}"));
-    say(&mut source, "SET brief v EX 1000");
-    say(&mut source, "HSETEX hash EX 1000 FIELDS 1 brief v");
-    say(&mut source, "HSET hash long v");
-    say(&mut source, "SELECT 3");
-    say(&mut source, "SET elsewhere v");
-    say(&mut target, "SET k7 mine");
+    send_command(&mut source, &format!("SET long {long}"));
+    send_command(&mut source, "SET brief v EX 1000");
+    send_command(&mut source, "HSETEX hash EX 1000 FIELDS 1 brief v");
+    send_command(&mut source, "HSET hash long v");
+    send_command(&mut source, "SELECT 3");
+    send_command(&mut source, "SET elsewhere v");
+    send_command(&mut target, "SET k7 mine");
 
     let url = format!("redis://{}", from.address());
     let done = import(&url, &to, &["--keep"]);
@@ -36,20 +36,20 @@ fn import_keeps_values_and_ttls() {
     assert!(done.status.success(), "{done:?}");
     assert!(text.contains("2,003 keys copied"), "{text}");
     assert!(text.contains("1 not overwritten"), "{text}");
-    assert_eq!(say(&mut target, "GET k7"), "\"mine\"");
-    assert_eq!(say(&mut target, "GET k1999"), "\"1999\"");
-    assert_eq!(say(&mut target, "STRLEN long"), format!(":{}", long.len()));
-    let ttl = say(&mut target, "TTL brief");
+    assert_eq!(send_command(&mut target, "GET k7"), "\"mine\"");
+    assert_eq!(send_command(&mut target, "GET k1999"), "\"1999\"");
+    assert_eq!(send_command(&mut target, "STRLEN long"), format!(":{}", long.len()));
+    let ttl = send_command(&mut target, "TTL brief");
     assert!(ttl == ":1000" || ttl.starts_with(":99"), "{ttl}");
-    let ttls = say(&mut target, "HTTL hash FIELDS 2 brief long");
+    let ttls = send_command(&mut target, "HTTL hash FIELDS 2 brief long");
     assert!(ttls == "[:1000 :-1]" || ttls.starts_with("[:99") && ttls.ends_with(" :-1]"), "{ttls}");
-    say(&mut target, "SELECT 3");
-    assert_eq!(say(&mut target, "GET elsewhere"), "\"v\"");
+    send_command(&mut target, "SELECT 3");
+    assert_eq!(send_command(&mut target, "GET elsewhere"), "\"v\"");
 
     let done = import(&format!("{url}/0"), &to, &["--pattern", "k7"]);
     assert!(String::from_utf8_lossy(&done.stdout).starts_with("1 key copied"), "{done:?}");
-    say(&mut target, "SELECT 0");
-    assert_eq!(say(&mut target, "GET k7"), "\"7\"");
+    send_command(&mut target, "SELECT 0");
+    assert_eq!(send_command(&mut target, "GET k7"), "\"7\"");
 }
 
 #[test]
@@ -61,31 +61,31 @@ fn import_from_memcached_with_a_wrong_clock_keeps_ttls() {
             thread::spawn(move || {
                 for request in BufReader::new(&connection).lines().map_while(Result::ok) {
                     // Its clock shows the year 1970.
-                    let answer = match request.as_str() {
+                    let reply = match request.as_str() {
                         "stats" => "STAT time 5000\r\nSTAT curr_items 1\r\nEND\r\n",
                         "lru_crawler metadump all" => "key=brief exp=6000 size=63\r\nEND\r\n",
                         "get brief" => "VALUE brief 0 1\r\nv\r\nEND\r\n",
                         _ => "ERROR\r\n",
                     };
-                    (&connection).write_all(answer.as_bytes()).expect("the import listens");
+                    (&connection).write_all(reply.as_bytes()).expect("the import listens");
                 }
             });
         }
     });
 
-    let to = Node::start(Shape::PLAIN, &[]);
+    let to = Node::start(Topology::DEFAULT, &[]);
     let done = import(&url, &to, &[]);
     assert!(String::from_utf8_lossy(&done.stdout).starts_with("1 key copied"), "{done:?}");
-    let ttl = say(&mut to.connect(), "TTL brief");
+    let ttl = send_command(&mut to.connect(), "TTL brief");
     assert!(ttl == ":1000" || ttl.starts_with(":99"), "{ttl}");
 }
 
 #[test]
 fn failed_import_reports_the_fix() {
-    let to = Node::start(Shape::PLAIN, &[]);
+    let to = Node::start(Topology::DEFAULT, &[]);
     let closed = format!("redis://127.0.0.1:{}", velodrome_launcher::free_port());
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let foreign = folder.path().join("note");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let foreign = dir.path().join("note");
     std::fs::write(&foreign, "{}").expect("a file");
     let foreign = foreign.to_str().expect("a path");
     let here = format!("redis://{}", to.address());
@@ -95,9 +95,9 @@ fn failed_import_reports_the_fix() {
         ("memcached://127.0.0.1", &["--resume", "x"], "--keep"),
         (&here, &["--resume", foreign], "delete it"),
     ] {
-        let refused = import(from, &to, flags);
-        let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert_eq!(refused.status.code(), Some(2), "{text}");
+        let rejected = import(from, &to, flags);
+        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
+        assert_eq!(rejected.status.code(), Some(2), "{text}");
         assert!(text.contains(expected), "{expected} is not in {text}");
     }
 }

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
-use velodrome_launcher::{Node, Shape, binary, free_port, info, say};
+use velodrome_launcher::{Node, Topology, binary, free_port, info, send_command};
 
 const CALLS: [(&str, i64); 3] =
     [("io_uring_setup", 425), ("io_uring_enter", 426), ("io_uring_register", 427)];
@@ -17,11 +17,11 @@ const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
 
 /// The binary, with these system calls failing with `error`.
-fn refused(error: u32) -> Command {
+fn binary_without_io_uring(error: u32) -> Command {
     let rules = CALLS.iter().map(|(_, number)| (*number, Vec::new())).collect();
     let arch = TargetArch::try_from(std::env::consts::ARCH).expect("a supported architecture");
-    let (others, these) = (SeccompAction::Allow, SeccompAction::Errno(error));
-    let filter = SeccompFilter::new(rules, others, these, arch).expect("a filter");
+    let (default_action, match_action) = (SeccompAction::Allow, SeccompAction::Errno(error));
+    let filter = SeccompFilter::new(rules, default_action, match_action, arch).expect("a filter");
     let program = BpfProgram::try_from(filter).expect("a program");
     let mut command = binary();
     // SAFETY: between fork and exec the closure makes two system calls on a program that was built
@@ -37,11 +37,15 @@ fn refused(error: u32) -> Command {
 fn the_node_falls_back_to_epoll() {
     for error in [EPERM, ENOSYS] {
         for shards in [1, 2] {
-            let node = Node::start_as(&|| refused(error), Shape { shards, driver: "auto" }, &[]);
+            let node = Node::start_with(
+                &|| binary_without_io_uring(error),
+                Topology { shards, driver: "auto" },
+                &[],
+            );
             let line = node.wait_for_log("epoll instead of io_uring");
             let mut client = node.connect();
-            assert_eq!(say(&mut client, "MSET a 1 b 2 c 3 d 4"), "+OK");
-            assert_eq!(say(&mut client, "MGET a b c d"), "[\"1\" \"2\" \"3\" \"4\"]");
+            assert_eq!(send_command(&mut client, "MSET a 1 b 2 c 3 d 4"), "+OK");
+            assert_eq!(send_command(&mut client, "MGET a b c d"), "[\"1\" \"2\" \"3\" \"4\"]");
             let server = info(&mut client, "server");
             assert_eq!(server["multiplexing_api"], "epoll");
             for (call, _) in CALLS {
@@ -56,16 +60,20 @@ fn the_node_falls_back_to_epoll() {
 #[test]
 fn a_node_that_must_have_io_uring_does_not_start() {
     for shards in [1, 2] {
-        let shape = Shape { shards, driver: "io_uring" };
-        let mut node = Node::spawn(refused(EPERM), shape, &[], free_port());
+        let topology = Topology { shards, driver: "io_uring" };
+        let mut node = Node::spawn(binary_without_io_uring(EPERM), topology, &[], free_port());
         let calls = CALLS.map(|(call, _)| call);
-        node.ended().check_refused(&calls);
+        node.wait_with_output().assert_startup_error(&calls);
     }
 }
 
 #[test]
 fn node_configured_for_epoll_never_probes_io_uring() {
-    let node = Node::start_as(&|| refused(EPERM), Shape { shards: 2, driver: "epoll" }, &[]);
+    let node = Node::start_with(
+        &|| binary_without_io_uring(EPERM),
+        Topology { shards: 2, driver: "epoll" },
+        &[],
+    );
     let server = info(&mut node.connect(), "server");
     assert_eq!(server["multiplexing_api"], "epoll");
     assert!(!server.contains_key("multiplexing_fallback"), "{server:?}");

@@ -18,7 +18,7 @@ fn start(count: usize, flags: &[&str]) -> (Node, Vec<u16>) {
     (parent, ports)
 }
 
-fn answers(port: u16) -> bool {
+fn is_listening(port: u16) -> bool {
     std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
 }
 
@@ -26,10 +26,10 @@ fn answers(port: u16) -> bool {
 fn subcommands_query_a_node_that_exits_with_its_parent() {
     let (mut local, ports) = start(1, &[]);
     let address = format!("127.0.0.1:{}", ports[0]);
-    let check = |words: &[&str], code: i32, part: &str| {
-        let output = velodrome(&[words, &["--connect", &address]].concat());
+    let check = |command: &[&str], code: i32, part: &str| {
+        let output = velodrome(&[command, &["--connect", &address]].concat());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("valid UTF-8");
-        assert_eq!(output.status.code(), Some(code), "{words:?}: {text}");
+        assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
         assert!(text.contains(part), "{part} is not in {text}");
     };
     check(&["cluster", "status"], 0, "All keys are served.");
@@ -39,23 +39,23 @@ fn subcommands_query_a_node_that_exits_with_its_parent() {
     check(&["cluster", "status", "--password-file", "/nonexistent"], 2, "/nonexistent");
     check(&["keys", "--tree"], 0, "There are no keys.");
     let mut client = velodrome_launcher::connect(&format!("redis://{address}/"));
-    velodrome_launcher::say(&mut client, "MSET user:1 a user:2 b other c");
+    velodrome_launcher::send_command(&mut client, "MSET user:1 a user:2 b other c");
     check(&["keys", "--tree"], 0, "  user:\n");
     check(&["keys", "--tree", "user:", "--json"], 0, "\"name\": \"2\"");
     check(&["keys", "--big", "--count", "1"], 0, "memory  db  key\n");
     check(&["keys"], 2, "--big|--hot|--tree");
     check(&["top", "--once", "--json"], 0, "\"items\":3,");
-    velodrome_launcher::say(&mut client, "ACL SETUSER ops on >secret ~* +@all -gauges");
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("password");
+    velodrome_launcher::send_command(&mut client, "ACL SETUSER ops on >secret ~* +@all -gauges");
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("password");
     std::fs::write(&file, "secret\n").expect("a file");
     let ops = ["--user", "ops", "--password-file", file.to_str().expect("valid UTF-8")];
     check(&[&["keys", "--tree"], &ops[..]].concat(), 0, "  user:\n");
     check(&[&["top", "--once"], &ops[..]].concat(), 1, "no permissions to run the 'gauges'");
     check(&["keys", "--tree", "--user", "bob", ops[2], ops[3]], 1, "invalid user name or password");
     local.signal(Signal::INT);
-    assert_eq!(local.ended().code, Some(0));
-    assert!(!answers(ports[0]), "a node outlived its parent");
+    assert_eq!(local.wait_with_output().code, Some(0));
+    assert!(!is_listening(ports[0]), "a node outlived its parent");
     let output = velodrome(&["cluster", "--connect", &address, "status"]);
     assert_eq!(output.status.code(), Some(2));
 
@@ -63,7 +63,7 @@ fn subcommands_query_a_node_that_exits_with_its_parent() {
     let (mut local, ports) = start(1, &["--requirepass", "secret"]);
     local.signal(Signal::KILL);
     local.killed_by();
-    eventually("the node exits with its parent", || !answers(ports[0]));
+    eventually("the node exits with its parent", || !is_listening(ports[0]));
 }
 
 fn kill(port: u16) {
@@ -78,42 +78,50 @@ fn last_of_three_nodes_reports_failure_serves_reads_and_recovers() {
     let mut client = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
     let keys = || (0..20).map(|number| format!("k{number}"));
     keys().for_each(|key| {
-        assert_eq!(velodrome_launcher::say(&mut client, &format!("SET {key} 1")), "+OK")
+        assert_eq!(velodrome_launcher::send_command(&mut client, &format!("SET {key} 1")), "+OK")
     });
     // A write needs only two of three replicas, and the survivor may be the third.
     eventually("all replicas have the writes", || {
-        velodrome_launcher::say(&mut client, "WAIT 2 1000") == ":2"
+        velodrome_launcher::send_command(&mut client, "WAIT 2 1000") == ":2"
     });
     let moved = ports.iter().filter(|port| {
         let mut client =
             velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", *port + 10_000));
-        velodrome_launcher::say(&mut client, "MGET {a}1 {a}2").starts_with("-MOVED 15495 ")
+        velodrome_launcher::send_command(&mut client, "MGET {a}1 {a}2").starts_with("-MOVED 15495 ")
     });
     assert_eq!(moved.count(), 2, "only one node has both keys");
 
     ports[1..].iter().for_each(|port| kill(*port));
     eventually("the others count as down", || info_number(&mut client, "cluster_nodes_down") == 2);
-    assert!(velodrome_launcher::say(&mut client, "CLUSTER INFO").contains("cluster_state:fail"));
-    let mut ask_all = |first: &str| {
-        assert_eq!(velodrome_launcher::say(&mut client, first), "+OK");
+    assert!(
+        velodrome_launcher::send_command(&mut client, "CLUSTER INFO")
+            .contains("cluster_state:fail")
+    );
+    let mut read_all = |first: &str| {
+        assert_eq!(velodrome_launcher::send_command(&mut client, first), "+OK");
         keys().for_each(|key| {
-            assert_eq!(velodrome_launcher::say(&mut client, &format!("GET {key}")), "\"1\"")
+            assert_eq!(
+                velodrome_launcher::send_command(&mut client, &format!("GET {key}")),
+                "\"1\""
+            )
         });
     };
-    ask_all("READONLY");
-    ask_all("CLIENT CONSISTENCY ONE");
+    read_all("READONLY");
+    read_all("CLIENT CONSISTENCY ONE");
 
     for name in ["node-2", "node-3"] {
         let address = format!("127.0.0.1:{}", ports[0]);
         let output = velodrome(&["cluster", "forget", name, "--connect", &address]);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
     }
-    assert_eq!(velodrome_launcher::say(&mut client, "CLIENT CONSISTENCY DEFAULT"), "+OK");
+    assert_eq!(velodrome_launcher::send_command(&mut client, "CLIENT CONSISTENCY DEFAULT"), "+OK");
     eventually("the last node accepts writes", || {
-        keys().all(|key| velodrome_launcher::say(&mut client, &format!("SET {key} 2")) == "+OK")
+        keys().all(|key| {
+            velodrome_launcher::send_command(&mut client, &format!("SET {key} 2")) == "+OK"
+        })
     });
     local.signal(Signal::INT);
-    assert_eq!(local.ended().code, Some(0));
+    assert_eq!(local.wait_with_output().code, Some(0));
 }
 
 #[test]
@@ -146,11 +154,11 @@ fn a_cluster_client_works_while_a_node_dies() {
         code == Some(1) && text.contains("Down: node-2.")
     });
     let mut first = velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0]));
-    let stats = velodrome_launcher::say(&mut first, "CLUSTER STATS");
+    let stats = velodrome_launcher::send_command(&mut first, "CLUSTER STATS");
     assert_eq!(stats.matches("uptimeMs").count(), 2, "{stats}");
     eventually("the client works again", || {
         work(2).inspect_err(|error| println!("{error}")).is_ok()
     });
     local.signal(Signal::INT);
-    assert_eq!(local.ended().code, Some(0));
+    assert_eq!(local.wait_with_output().code, Some(0));
 }

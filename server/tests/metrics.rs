@@ -1,7 +1,7 @@
 //! Tests the node's metrics: command latency, per-client activity and the hit-ratio curve.
 
 use velodrome_launcher::{
-    Node, Shape, binary, eventually, info, info_number, on_every_topology, say,
+    Node, Topology, binary, eventually, info, info_number, on_every_topology, send_command,
 };
 
 on_every_topology! {
@@ -21,71 +21,71 @@ fn costs(connection: &mut redis::Connection) -> Vec<(usize, f64, f64)> {
         .collect()
 }
 
-fn latency_metrics_include_queue_time(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn latency_metrics_include_queue_time(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut client = node.connect();
-    (0..100).for_each(|key| assert_eq!(say(&mut client, &format!("SET {key} x")), "+OK"));
+    (0..100).for_each(|key| assert_eq!(send_command(&mut client, &format!("SET {key} x")), "+OK"));
     let fields = info(&mut client, "latencystats");
     assert!(fields["latency_percentiles_usec_set"].starts_with("p50="), "{fields:?}");
     assert!(fields["total_latency_percentiles_usec_set"].contains(",p99.9="), "{fields:?}");
 }
 
-fn client_cost_reports_where_commands_ran(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn client_cost_reports_where_commands_ran(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut client = node.connect();
-    assert_eq!(say(&mut client, "SET a 1"), "+OK");
+    assert_eq!(send_command(&mut client, "SET a 1"), "+OK");
     assert_eq!(costs(&mut client), []);
-    assert_eq!(say(&mut client, "CLIENT COST ON"), "+OK");
+    assert_eq!(send_command(&mut client, "CLIENT COST ON"), "+OK");
     let mut cores = std::collections::BTreeSet::new();
     for key in 0..50 {
-        assert_eq!(say(&mut client, &format!("SET {key} x")), "+OK");
+        assert_eq!(send_command(&mut client, &format!("SET {key} x")), "+OK");
         let ran = costs(&mut client);
         let [(core, queued_us, executed_us)] = ran[..] else { panic!("it ran on {ran:?}") };
         assert!(queued_us >= 0.0 && executed_us > 0.0);
         cores.insert(core);
     }
-    assert_eq!(cores.len(), shape.shards);
+    assert_eq!(cores.len(), topology.shards);
     // Keys on both cores are read on both.
     let keys: Vec<String> = (0..50).map(|key| key.to_string()).collect();
-    say(&mut client, &format!("MGET {}", keys.join(" ")));
-    assert_eq!(costs(&mut client).len(), shape.shards);
-    assert_eq!(say(&mut client, "CLIENT COST OFF"), "+OK");
-    say(&mut client, "GET 1");
+    send_command(&mut client, &format!("MGET {}", keys.join(" ")));
+    assert_eq!(costs(&mut client).len(), topology.shards);
+    assert_eq!(send_command(&mut client, "CLIENT COST OFF"), "+OK");
+    send_command(&mut client, "GET 1");
     eventually("nothing is recorded any more", || costs(&mut client).is_empty());
 }
 
-fn busy_client_is_identified_and_throttled(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn busy_client_is_identified_and_throttled(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let (mut admin, mut busy) = (node.connect(), node.connect());
     let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut busy).expect("an id");
     eventually("the client stands out", || {
-        (0..50).for_each(|_| _ = say(&mut busy, "GET a,b=c"));
-        let line = say(&mut admin, &format!("CLIENT LIST ID {id}"));
+        (0..50).for_each(|_| _ = send_command(&mut busy, "GET a,b=c"));
+        let line = send_command(&mut admin, &format!("CLIENT LIST ID {id}"));
         let has_all = [" top-cmds=get:", " top-keys=a%2Cb%3Dc:100 "].map(|it| line.contains(it));
         has_all == [true; 2] && !line.contains("per-s=0 ")
     });
-    assert_eq!(say(&mut admin, &format!("CLIENT THROTTLE {id} 1")), ":1");
-    assert_eq!(say(&mut admin, "CLIENT THROTTLE 999999 1"), ":0");
+    assert_eq!(send_command(&mut admin, &format!("CLIENT THROTTLE {id} 1")), ":1");
+    assert_eq!(send_command(&mut admin, "CLIENT THROTTLE 999999 1"), ":0");
     busy.send_packed_command(&b"INCR n\r\n".repeat(500)).expect("the node reads");
     let mut next = || busy.recv_response().expect("a reply");
     assert_eq!([next(), next()], [1, 2].map(redis::Value::Int));
     let done: u64 = redis::cmd("GET").arg("n").query(&mut admin).expect("a number");
     assert!(done < 100, "{done}");
-    assert_eq!(say(&mut admin, &format!("CLIENT THROTTLE {id} 0")), ":1");
+    assert_eq!(send_command(&mut admin, &format!("CLIENT THROTTLE {id} 0")), ":1");
     (3..=500).for_each(|count| assert_eq!(next(), redis::Value::Int(count)));
 }
 
-fn advised_memory_achieves_the_predicted_hit_ratio(shape: Shape) {
+fn advised_memory_achieves_the_predicted_hit_ratio(topology: Topology) {
     // With the segment size of a large node, a shard could be left with one segment, too little to
     // extrapolate the curve this far.
-    let node = Node::start(shape, &["--max-memory=64mb"]);
+    let node = Node::start(topology, &["--max-memory=64mb"]);
     let mut client = node.connect();
     // Two passes over 30 MB, of which only the second is measured.
     let mut hits_with = |limit: u64| {
-        assert_eq!(say(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+        assert_eq!(send_command(&mut client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
         for first in (0..30_000).step_by(500) {
             if first == 15_000 {
-                say(&mut client, "CONFIG RESETSTAT");
+                send_command(&mut client, "CONFIG RESETSTAT");
             }
             let mut pipe = redis::pipe();
             for key in (first..first + 500).map(|number| format!("page:{}", number % 15_000)) {
@@ -96,9 +96,9 @@ fn advised_memory_achieves_the_predicted_hit_ratio(shape: Shape) {
         info_number(&mut client, "keyspace_hits")
     };
     assert!(hits_with(16 << 20) < 1500);
-    let words = ["top", "--sizes", "--json", "--connect", &node.address().to_string()];
-    let told = binary().args(words).output().expect("the process runs");
-    let sizes: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
+    let args = ["top", "--sizes", "--json", "--connect", &node.address().to_string()];
+    let output = binary().args(args).output().expect("the process runs");
+    let sizes: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let advised = sizes["goals"][2]["bytes"].as_u64().expect("a size for 99 %");
     assert!((28 << 20..=44 << 20).contains(&advised), "{sizes}");
     assert_eq!(sizes["prefixes"][0]["prefix"], "page:");

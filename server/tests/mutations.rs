@@ -65,8 +65,8 @@ fn redis_conf_files() {
 
 /// Checks `count` mutations for each seed. `check` returns whether the parser has accepted one.
 fn mutate(target: &str, count: usize, tokens: &[&[u8]], check: fn(&[u8]) -> bool) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../protocol/fuzz/seeds").join(target);
-    let files = std::fs::read_dir(folder).expect("the seed inputs");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../protocol/fuzz/seeds").join(target);
+    let files = std::fs::read_dir(dir).expect("the seed inputs");
     let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read(file?.path());
     let mut inputs: Vec<Vec<u8>> = files.map(|file| read(file).expect("a seed input")).collect();
     inputs.sort();
@@ -74,7 +74,8 @@ fn mutate(target: &str, count: usize, tokens: &[&[u8]], check: fn(&[u8]) -> bool
         let (mut random, mut accepted) = (SmallRng::seed_from_u64(seed), 0);
         for _ in 0..count {
             let mut input = inputs.choose(&mut random).expect("there are inputs").clone();
-            (0..random.random_range(1..4)).for_each(|_| change(&mut input, tokens, &mut random));
+            (0..random.random_range(1..4))
+                .for_each(|_| mutate_once(&mut input, tokens, &mut random));
             let Ok(is_accepted) = catch_unwind(|| check(&input)) else {
                 panic!("VELODROME_SEED={seed}: {}", input.escape_ascii());
             };
@@ -85,7 +86,7 @@ fn mutate(target: &str, count: usize, tokens: &[&[u8]], check: fn(&[u8]) -> bool
     }
 }
 
-fn change(input: &mut Vec<u8>, tokens: &[&[u8]], random: &mut SmallRng) {
+fn mutate_once(input: &mut Vec<u8>, tokens: &[&[u8]], random: &mut SmallRng) {
     let at = random.random_range(0..=input.len());
     let token = tokens.choose(random).expect("there are tokens").to_vec();
     let (removed, added) = match random.random_range(0..6) {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use redis::{Connection, Pipeline};
-use velodrome_launcher::{Node, Shape, eventually, info_number, say};
+use velodrome_launcher::{Node, Topology, eventually, info_number, send_command};
 
 const MEBIBYTE: usize = 1 << 20;
 const LIMIT: usize = 64 * MEBIBYTE;
@@ -25,7 +25,7 @@ impl Cache {
     /// Random eviction leaves survivors everywhere in the heap.
     fn start(shards: usize) -> Self {
         let node = Node::start(
-            Shape { shards, ..Shape::PLAIN },
+            Topology { shards, ..Topology::DEFAULT },
             &["--max-memory=64mb", "--eviction=random"],
         );
         let (connection, idle_bytes) = (node.connect(), node.memory_bytes("VmRSS"));
@@ -71,7 +71,7 @@ impl Cache {
     fn check(&mut self, what: &str, data_bytes: usize) {
         let bytes_max = self.idle_bytes + data_bytes / 100 * 115 + BUFFER_BYTES;
         eventually(what, || {
-            say(&mut self.connection, "PING") == "+PONG"
+            send_command(&mut self.connection, "PING") == "+PONG"
                 && self.node.memory_bytes("VmRSS") <= bytes_max
         });
     }
@@ -88,10 +88,10 @@ fn types_replace_each_other(shards: usize) {
     cache.check("collections replace strings", LIMIT);
     cache.write_strings(100_000, LIMIT / 2);
     cache.check("large strings replace both", LIMIT);
-    assert_eq!(say(&mut cache.connection, "CONFIG SET maxmemory 24mb"), "+OK");
+    assert_eq!(send_command(&mut cache.connection, "CONFIG SET maxmemory 24mb"), "+OK");
     cache.check("the limit is lowered", 24 * MEBIBYTE);
     assert!(info_number(&mut cache.connection, "used_memory") > 20 * MEBIBYTE as u64);
-    assert_eq!(say(&mut cache.connection, "FLUSHALL"), "+OK");
+    assert_eq!(send_command(&mut cache.connection, "FLUSHALL"), "+OK");
     cache.check("all is flushed", 0);
 }
 

@@ -42,11 +42,12 @@ const SANS_IO: [&str; 6] =
     ["engine", "engine/collections", "protocol", "ring", "server/commands", "server/lua"];
 
 /// Paths that the sans-I/O crates must not use.
-const OUTSIDE_WORLD: [&str; 5] = ["std::fs", "std::net", "std::thread", "SystemTime", "Instant"];
+const IO_AND_CLOCK_PATHS: [&str; 5] =
+    ["std::fs", "std::net", "std::thread", "SystemTime", "Instant"];
 
 /// The server's modules, from the lowest layer to the highest. Each may use those before it.
 /// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
-const ROOMS: [&str; 14] = [
+const LAYERS: [&str; 14] = [
     "limits",
     "allocator",
     "tracking",
@@ -64,18 +65,18 @@ const ROOMS: [&str; 14] = [
 ];
 
 /// Maximum number of server files in one import cycle.
-const CIRCLE_FILES_MAX: usize = 10;
+const CYCLE_FILES_MAX: usize = 10;
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
 /// Collects all Rust files under a directory.
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the directory exists") {
+fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).expect("the directory exists") {
         let path = entry.expect("the directory can be read").path();
         if path.is_dir() {
-            sources(&path, found);
+            collect_sources(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             found.push(path);
         }
@@ -84,15 +85,15 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 
 #[test]
 fn crates_use_only_allowed_dependencies() {
-    for (folder, allowed) in ALLOWED_DEPENDENCIES {
-        let manifest = fs::read_to_string(workspace().join(folder).join("Cargo.toml"));
+    for (dir, allowed) in ALLOWED_DEPENDENCIES {
+        let manifest = fs::read_to_string(workspace().join(dir).join("Cargo.toml"));
         let manifest: toml::Table = manifest.expect("a manifest").parse().expect("TOML");
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(toml::Value::Table(section)) = manifest.get(section) else { continue };
             for other in section.keys().filter_map(|name| name.strip_prefix("velodrome-")) {
                 assert!(
                     allowed.split(' ').any(|name| name == other),
-                    "{folder}/Cargo.toml may not use {other}"
+                    "{dir}/Cargo.toml may not use {other}"
                 );
             }
         }
@@ -105,43 +106,49 @@ type Modules = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
 
 fn modules() -> Modules {
     let (mut files, root) = (Vec::new(), workspace().join("server/src"));
-    sources(&root, &mut files);
+    collect_sources(&root, &mut files);
     let module = |file: &PathBuf| {
         let path = file.strip_prefix(&root).expect("the file is under the root").with_extension("");
         let names = path.iter().map(|name| name.to_str().expect("a name").to_owned());
         names.filter(|name| !matches!(&**name, "mod" | "lib")).collect::<Vec<_>>()
     };
     let all: BTreeSet<Vec<String>> = files.iter().map(module).collect();
-    let named = |file: &PathBuf| {
-        let me = module(file);
-        let mut named = paths(&shipped(file), &me);
+    let imports = |file: &PathBuf| {
+        let this_module = module(file);
+        let mut imports = paths(&production_code(file), &this_module);
         // A path ends in an item, whose module is the longest prefix that is a file.
-        named.iter_mut().for_each(|path| while !all.contains(path) && path.pop().is_some() {});
-        named.into_iter().filter(|other| *other != me && !other.is_empty()).collect()
+        imports.iter_mut().for_each(|path| while !all.contains(path) && path.pop().is_some() {});
+        imports.into_iter().filter(|other| *other != this_module && !other.is_empty()).collect()
     };
-    files.iter().map(|file| (module(file), named(file))).collect()
+    files.iter().map(|file| (module(file), imports(file))).collect()
 }
 
 /// A file without its comments and tests.
-fn shipped(file: &Path) -> String {
+fn production_code(file: &Path) -> String {
     let text = fs::read_to_string(file).expect("the file can be read");
-    let shipped = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let code = shipped.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let production_code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code = production_code.lines().filter(|line| !line.trim_start().starts_with("//"));
     code.collect::<Vec<_>>().join("\n")
 }
 
 /// The paths in a file that start with `crate::`, `super::` or `self::`, with brace groups
 /// expanded.
-fn paths(text: &str, me: &[String]) -> Vec<Vec<String>> {
+fn paths(text: &str, this_module: &[String]) -> Vec<Vec<String>> {
     let mut found = Vec::new();
-    for (root, from) in
-        [("crate::", &[][..]), ("self::", me), ("super::", &me[..me.len().max(1) - 1])]
-    {
+    for (root, from) in [
+        ("crate::", &[][..]),
+        ("self::", this_module),
+        ("super::", &this_module[..this_module.len().max(1) - 1]),
+    ] {
         for (at, _) in text.match_indices(root) {
-            let is_whole =
+            let is_path_start =
                 !text[..at].ends_with(|last: char| last.is_alphanumeric() || "_:".contains(last));
-            if is_whole {
-                spread(&mut text[at + root.len()..].chars().peekable(), from.to_vec(), &mut found);
+            if is_path_start {
+                expand_path(
+                    &mut text[at + root.len()..].chars().peekable(),
+                    from.to_vec(),
+                    &mut found,
+                );
             }
         }
     }
@@ -149,19 +156,19 @@ fn paths(text: &str, me: &[String]) -> Vec<Vec<String>> {
 }
 
 /// Parses one path or brace group, prepending `prefix`.
-fn spread(
+fn expand_path(
     text: &mut std::iter::Peekable<std::str::Chars<'_>>,
-    before: Vec<String>,
+    prefix: Vec<String>,
     found: &mut Vec<Vec<String>>,
 ) {
-    let (mut path, mut name) = (before, String::new());
+    let (mut path, mut name) = (prefix, String::new());
     while let Some(next) = text.peek().copied() {
         match next {
             '{' => {
                 while text.next().is_some_and(|last| last != '}') {
                     while text.next_if(|next| next.is_whitespace()).is_some() {}
                     if text.peek() != Some(&'}') {
-                        spread(text, path.clone(), found);
+                        expand_path(text, path.clone(), found);
                     }
                 }
                 return;
@@ -180,18 +187,19 @@ fn spread(
 
 #[test]
 fn modules_use_only_lower_layers() {
-    let place = |module: &[String]| {
-        let room = module.first().map_or("", |room| room);
-        ROOMS.iter().position(|known| *known == room)
+    let layer_of = |module: &[String]| {
+        let top_module = module.first().map_or("", |top_module| top_module);
+        LAYERS.iter().position(|known| *known == top_module)
     };
-    for (module, named) in modules().iter().filter(|(module, _)| *module != &["main"]) {
+    for (module, imports) in modules().iter().filter(|(module, _)| *module != &["main"]) {
         if module.is_empty() {
             continue;
         }
-        let own = place(module).unwrap_or_else(|| panic!("{module:?}: add the module to LAYERS"));
-        for other in named {
+        let own =
+            layer_of(module).unwrap_or_else(|| panic!("{module:?}: add the module to LAYERS"));
+        for other in imports {
             assert!(
-                place(other) <= Some(own),
+                layer_of(other) <= Some(own),
                 "{module:?} uses {other:?}, which is in a higher layer"
             );
         }
@@ -199,37 +207,40 @@ fn modules_use_only_lower_layers() {
 }
 
 /// All modules that `from` imports, directly or transitively.
-fn reached<'m>(modules: &'m Modules, from: &'m Vec<String>) -> BTreeSet<&'m Vec<String>> {
-    let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+fn reachable<'m>(modules: &'m Modules, from: &'m Vec<String>) -> BTreeSet<&'m Vec<String>> {
+    let (mut reachable, mut next) = (BTreeSet::new(), vec![from]);
     while let Some(module) = next.pop() {
-        next.extend(modules[module].iter().filter(|other| reached.insert(*other)));
+        next.extend(modules[module].iter().filter(|other| reachable.insert(*other)));
     }
-    reached
+    reachable
 }
 
 #[test]
 fn import_cycles_are_small() {
     let modules = modules();
     let all: BTreeMap<_, _> =
-        modules.keys().map(|module| (module, reached(&modules, module))).collect();
-    for (module, reached) in &all {
-        let circle: Vec<_> = reached.iter().filter(|other| all[**other].contains(module)).collect();
-        assert!(circle.len() <= CIRCLE_FILES_MAX, "{module:?} is in an import cycle: {circle:#?}");
+        modules.keys().map(|module| (module, reachable(&modules, module))).collect();
+    for (module, reachable) in &all {
+        let cycle: Vec<_> =
+            reachable.iter().filter(|other| all[**other].contains(module)).collect();
+        assert!(cycle.len() <= CYCLE_FILES_MAX, "{module:?} is in an import cycle: {cycle:#?}");
     }
 }
 
 #[test]
 fn sans_io_crates_use_no_io_or_clock() {
     let mut files = Vec::new();
-    SANS_IO.iter().for_each(|name| sources(&workspace().join(name).join("src"), &mut files));
+    SANS_IO
+        .iter()
+        .for_each(|name| collect_sources(&workspace().join(name).join("src"), &mut files));
     for file in files {
         let text = fs::read_to_string(&file).expect("the file can be read");
-        let shipped = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        for (index, line) in shipped.lines().enumerate() {
+        let production_code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        for (index, line) in production_code.lines().enumerate() {
             let names =
                 |word: &&&str| !line.trim_start().starts_with("//") && line.contains(**word);
-            let named = OUTSIDE_WORLD.iter().find(names);
-            assert_eq!(named, None, "{}:{}: take it as an argument", file.display(), index + 1);
+            let forbidden = IO_AND_CLOCK_PATHS.iter().find(names);
+            assert_eq!(forbidden, None, "{}:{}: take it as an argument", file.display(), index + 1);
         }
     }
 }
@@ -238,10 +249,10 @@ fn sans_io_crates_use_no_io_or_clock() {
 fn every_file_is_a_module() {
     let mut files = Vec::new();
     let crates = ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["server"]);
-    crates.for_each(|name| sources(&workspace().join(name).join("src"), &mut files));
+    crates.for_each(|name| collect_sources(&workspace().join(name).join("src"), &mut files));
     for file in files {
-        let folder_is_module = file.ends_with("mod.rs");
-        let module = if folder_is_module { file.parent().expect("a directory") } else { &file };
+        let is_directory_module = file.ends_with("mod.rs");
+        let module = if is_directory_module { file.parent().expect("a directory") } else { &file };
         let name = module.file_stem().and_then(|name| name.to_str()).expect("a name");
         let text = fs::read_to_string(&file).expect("the file can be read");
         if matches!(name, "lib" | "main") || text.contains("\nfn main()") {

@@ -14,7 +14,7 @@ fn velodrome(args: &[&str]) -> Output {
 }
 
 /// Runs the binary and returns its standard output followed by its standard error.
-fn told(args: &[&str], code: i32) -> String {
+fn run_expecting(args: &[&str], code: i32) -> String {
     let output = velodrome(args);
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8(text).expect("valid UTF-8");
@@ -24,7 +24,7 @@ fn told(args: &[&str], code: i32) -> String {
 }
 
 /// A fake host with two wrong settings, one of them serious.
-fn fake() -> tempfile::TempDir {
+fn fake_host() -> tempfile::TempDir {
     let root = tempfile::tempdir().expect("a temporary directory");
     let swaps = "Filename Type Size Used Priority\n/dev/sda2 partition 2097148 0 -2\n";
     for (path, text) in [(SWAPPINESS, "60\n"), (SOMAXCONN, "128\n"), ("proc/swaps", swaps)] {
@@ -41,32 +41,32 @@ fn value(root: &Path, path: &str) -> String {
 
 #[test]
 fn check_apply_and_undo_on_a_fake_host() {
-    let folder = fake();
-    let root = folder.path().to_str().expect("valid UTF-8");
-    let state = folder.path().join("kept/tune.json");
+    let dir = fake_host();
+    let root = dir.path().to_str().expect("valid UTF-8");
+    let state = dir.path().join("kept/tune.json");
     let change = |task: &str, more: &[&str], code: i32| {
         let state = state.to_str().expect("valid UTF-8");
         let args = [&["tune", task, "--root", root, "--state", state], more].concat();
-        told(&args, code)
+        run_expecting(&args, code)
     };
-    let report = told(&["tune", "check", "--root", root], 1);
+    let report = run_expecting(&["tune", "check", "--root", root], 1);
     assert!(report.contains("-> sysctl -w net.core.somaxconn=4096\n"), "{report}");
     assert!(!report.contains('\x1b'), "colours only on a terminal");
     assert!(change("apply", &["--dry-run"], 0).contains("128 -> 4096  would be set"));
-    assert_eq!(value(folder.path(), SOMAXCONN), "128");
+    assert_eq!(value(dir.path(), SOMAXCONN), "128");
     assert!(!state.exists());
     let set = change("apply", &["--json"], 0);
     let set: serde_json::Value = serde_json::from_str(&set).expect("JSON");
     assert_eq!(set.as_array().map(Vec::len), Some(2), "{set}");
     assert_eq!((set[0]["done"].as_str(), set[0]["from"].as_str()), (Some("set"), Some("60")));
-    assert_eq!(value(folder.path(), SOMAXCONN), "4096");
-    assert_eq!(value(folder.path(), SWAPPINESS), "1");
-    told(&["tune", "check", "--root", root], 0);
+    assert_eq!(value(dir.path(), SOMAXCONN), "4096");
+    assert_eq!(value(dir.path(), SWAPPINESS), "1");
+    run_expecting(&["tune", "check", "--root", root], 0);
     assert!(change("apply", &[], 0).starts_with("nothing to set"));
     assert!(change("undo", &["--dry-run"], 0).contains("4096 -> 128  would be restored"));
     assert!(change("undo", &[], 0).contains("4096 -> 128  restored"));
-    assert_eq!(value(folder.path(), SOMAXCONN), "128");
-    assert_eq!(value(folder.path(), SWAPPINESS), "60");
+    assert_eq!(value(dir.path(), SOMAXCONN), "128");
+    assert_eq!(value(dir.path(), SWAPPINESS), "60");
     assert_eq!(change("undo", &[], 0), "nothing to undo\n");
 }
 
@@ -83,22 +83,23 @@ fn check_probes_the_real_host() {
 
 #[test]
 fn files_are_printed_and_written() {
-    let folder = fake();
-    let root = folder.path().to_str().expect("valid UTF-8");
-    let printed = told(&["tune", "systemd", "--root", root], 0);
+    let dir = fake_host();
+    let root = dir.path().to_str().expect("valid UTF-8");
+    let printed = run_expecting(&["tune", "systemd", "--root", root], 0);
     assert!(printed.contains("# --- velodrome.service\n") && printed.contains("[Install]"));
-    let sysctl = told(&["tune", "sysctl", "--root", root], 0);
+    let sysctl = run_expecting(&["tune", "sysctl", "--root", root], 0);
     assert!(sysctl.contains("-net.core.somaxconn = 4096\n"), "{sysctl}");
-    let output = folder.path().join("etc/new");
+    let output = dir.path().join("etc/new");
     let output = output.to_str().expect("valid UTF-8");
-    let written = told(&["tune", "systemd", "--root", root, "--output", output], 0);
+    let written = run_expecting(&["tune", "systemd", "--root", root, "--output", output], 0);
     assert_eq!(written.lines().count(), 4, "{written}");
     for path in written.lines() {
         let text = fs::read_to_string(path).expect("written");
         assert!(printed.contains(&text), "{path} is not as printed");
     }
     assert!(
-        told(&["tune", "systemd", "--root", root, "--output", "/proc/none"], 1).contains("/proc")
+        run_expecting(&["tune", "systemd", "--root", root, "--output", "/proc/none"], 1)
+            .contains("/proc")
     );
 }
 
@@ -113,18 +114,18 @@ fn invalid_arguments_are_rejected() {
         (&["tune", "undo", "now"][..], "now"),
         (&["tune"][..], "Usage: velodrome tune"),
     ] {
-        assert!(told(args, 2).contains(part), "{args:?}");
+        assert!(run_expecting(args, 2).contains(part), "{args:?}");
         assert!(velodrome(args).stdout.is_empty(), "{args:?}");
     }
-    assert!(told(&["tune", "check", "--root", "/nowhere"], 1).contains("/nowhere"));
-    let folder = fake();
-    let root = folder.path().to_str().expect("valid UTF-8");
-    let broken = folder.path().join("broken");
+    assert!(run_expecting(&["tune", "check", "--root", "/nowhere"], 1).contains("/nowhere"));
+    let dir = fake_host();
+    let root = dir.path().to_str().expect("valid UTF-8");
+    let broken = dir.path().join("broken");
     fs::write(&broken, "?").expect("writable");
     let args = ["tune", "undo", "--root", root, "--state", broken.to_str().expect("valid UTF-8")];
-    assert!(told(&args, 1).contains("is not a record of changes"));
+    assert!(run_expecting(&args, 1).contains("is not a record of changes"));
     for args in [&["tune", "--help"][..], &["tune", "apply", "--help"][..]] {
-        let help = told(args, 0);
+        let help = run_expecting(args, 0);
         assert!(help.contains("Usage: velodrome tune"), "{help}");
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustix::process::Signal;
-use velodrome_launcher::raw::Peer;
+use velodrome_launcher::raw::RawClient;
 use velodrome_launcher::{
-    DEADLINE, LocalCluster, Node, Shape, connect, eventually, free_port, new_api_key,
-    on_every_topology, say,
+    LocalCluster, Node, TIMEOUT, Topology, connect, eventually, free_port, new_api_key,
+    on_every_topology, send_command,
 };
 
 on_every_topology! {
@@ -20,10 +20,10 @@ on_every_topology! {
 
 /// Sends inline commands and compares the first line of each reply.
 #[track_caller]
-fn check(peer: &mut Peer, exchanges: &[(&str, &str)]) {
+fn check(conn: &mut RawClient, exchanges: &[(&str, &str)]) {
     for (request, expected) in exchanges {
-        peer.send(format!("{request}\r\n").as_bytes());
-        assert_eq!(peer.line(), *expected, "{request}");
+        conn.send(format!("{request}\r\n").as_bytes());
+        assert_eq!(conn.read_line(), *expected, "{request}");
     }
 }
 
@@ -36,12 +36,12 @@ fn no_command(name: &str) -> String {
     format!("-NOPERM this user has no permissions to run the '{name}' command")
 }
 
-fn permissions_are_enforced(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn permissions_are_enforced(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut admin = node.connect();
     let rules = "reset on >pw ~a* %R~r* &news +@all -@dangerous -incr";
-    assert_eq!(say(&mut admin, &format!("ACL SETUSER ann {rules}")), "+OK");
-    let mut ann = Peer::connect(node.address());
+    assert_eq!(send_command(&mut admin, &format!("ACL SETUSER ann {rules}")), "+OK");
+    let mut ann = RawClient::connect(node.address());
     check(
         &mut ann,
         &[
@@ -74,14 +74,14 @@ fn permissions_are_enforced(shape: Shape) {
     check(&mut ann, &[("RESET", "+RESET"), ("FLUSHALL", "+OK")]);
 }
 
-fn changes_reach_open_connections(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn changes_reach_open_connections(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut admin = node.connect();
-    assert_eq!(say(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all"), "+OK");
-    let mut clients: Vec<Peer> = (0..4).map(|_| Peer::connect(node.address())).collect();
+    assert_eq!(send_command(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all"), "+OK");
+    let mut clients: Vec<RawClient> = (0..4).map(|_| RawClient::connect(node.address())).collect();
     clients.iter_mut().for_each(|ann| check(ann, &[("AUTH ann pw", "+OK"), ("GET k", "$-1")]));
     check(&mut clients[3], &[("MULTI", "+OK"), ("SET k 1", "+QUEUED")]);
-    assert_eq!(say(&mut admin, "ACL SETUSER ann -get -set"), "+OK");
+    assert_eq!(send_command(&mut admin, "ACL SETUSER ann -get -set"), "+OK");
     clients[..3].iter_mut().for_each(|ann| check(ann, &[("GET k", &no_command("get"))]));
     check(&mut clients[3], &[("EXEC", "*1")]);
     clients[3].expect(
@@ -89,27 +89,27 @@ fn changes_reach_open_connections(shape: Shape) {
           command is no longer allowed for the following reason: no permission to execute the command or \
           subcommand\r\n",
     );
-    let mut listener = clients.pop().unwrap();
-    listener.send(b"SUBSCRIBE news\r\n");
-    listener.expect(b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
-    assert_eq!(say(&mut admin, "ACL SETUSER ann resetchannels &old"), "+OK");
-    listener.expect_last(b"");
+    let mut subscriber = clients.pop().unwrap();
+    subscriber.send(b"SUBSCRIBE news\r\n");
+    subscriber.expect(b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+    assert_eq!(send_command(&mut admin, "ACL SETUSER ann resetchannels &old"), "+OK");
+    subscriber.expect_then_close(b"");
     clients.iter_mut().for_each(|ann| check(ann, &[("PING", "+PONG")]));
-    assert_eq!(say(&mut admin, "ACL DELUSER ann nobody"), ":1");
-    clients.into_iter().for_each(|mut ann| ann.expect_last(b""));
+    assert_eq!(send_command(&mut admin, "ACL DELUSER ann nobody"), ":1");
+    clients.into_iter().for_each(|mut ann| ann.expect_then_close(b""));
 }
 
-fn denials_are_logged(shape: Shape) {
-    let node = Node::start(shape, &[]);
+fn denials_are_logged(topology: Topology) {
+    let node = Node::start(topology, &[]);
     let mut admin = node.connect();
-    say(&mut admin, "ACL SETUSER ann on >secret ~a +get");
+    send_command(&mut admin, "ACL SETUSER ann on >secret ~a +get");
     for _ in 0..3 {
-        let mut ann = Peer::connect(node.address());
+        let mut ann = RawClient::connect(node.address());
         check(&mut ann, &[("AUTH ann secret", "+OK"), ("GET b", NO_KEY)]);
     }
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
-    check(&mut Peer::connect(node.address()), &[("AUTH eve guess", wrong)]);
-    let log = say(&mut admin, "ACL LOG");
+    check(&mut RawClient::connect(node.address()), &[("AUTH eve guess", wrong)]);
+    let log = send_command(&mut admin, "ACL LOG");
     assert!(
         log.starts_with(
             "[[\"count\" :1 \"reason\" \"auth\" \"context\" \"toplevel\" \"object\" \"AUTH\" \
@@ -121,8 +121,8 @@ fn denials_are_logged(shape: Shape) {
         "\"reason\" \"key\" \"context\" \"toplevel\" \"object\" \"b\" \"username\" \"ann\""
     ));
     assert!(log.contains("user=ann"), "{log}");
-    assert_eq!(say(&mut admin, "ACL LOG RESET"), "+OK");
-    assert_eq!(say(&mut admin, "ACL LOG"), "[]");
+    assert_eq!(send_command(&mut admin, "ACL LOG RESET"), "+OK");
+    assert_eq!(send_command(&mut admin, "ACL LOG"), "[]");
     let denied = node.wait_for_log("\"reason\":\"key\"");
     assert!(
         denied.contains("\"user\":\"ann\"") && denied.contains("\"command\":\"get\""),
@@ -132,12 +132,13 @@ fn denials_are_logged(shape: Shape) {
     assert!(changed.contains("\"user\":\"default\"") && !changed.contains("secret"), "{changed}");
 }
 
-fn memcached_clients_have_users(shape: Shape) {
+fn memcached_clients_have_users(topology: Topology) {
     let port = free_port();
-    let node = Node::start(shape, &["--requirepass=secret", &format!("--memcached-port={port}")]);
+    let node =
+        Node::start(topology, &["--requirepass=secret", &format!("--memcached-port={port}")]);
     let mut admin = connect(&format!("redis://:secret@{}/", node.address()));
-    assert_eq!(say(&mut admin, "ACL SETUSER ann on >pw ~a* +@read +mcset"), "+OK");
-    let mut ann = Peer::connect(SocketAddr::from(([127, 0, 0, 1], port)));
+    assert_eq!(send_command(&mut admin, "ACL SETUSER ann on >pw ~a* +@read +mcset"), "+OK");
+    let mut ann = RawClient::connect(SocketAddr::from(([127, 0, 0, 1], port)));
     check(
         &mut ann,
         &[
@@ -153,9 +154,9 @@ fn memcached_clients_have_users(shape: Shape) {
 }
 
 /// Sends an HTTP request and returns the status and body of the response.
-fn ask(port: u16, request: &str, key: &str, body: &str) -> (u16, String) {
+fn http_request(port: u16, request: &str, key: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the node listens");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a socket option");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
     let len = body.len();
     let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     let rest = format!("Authorization: {key}\r\nContent-Length: {len}\r\n\r\n{body}");
@@ -170,13 +171,13 @@ fn ask(port: u16, request: &str, key: &str, body: &str) -> (u16, String) {
 fn http_clients_have_users() {
     let port = free_port();
     let args = ["--requirepass=secret", &format!("--http-port={port}")];
-    let node = Node::start(Shape { shards: 2, driver: "epoll" }, &args);
+    let node = Node::start(Topology { shards: 2, driver: "epoll" }, &args);
     let mut admin = connect(&format!("redis://:secret@{}/", node.address()));
     assert_eq!(
-        say(&mut admin, "ACL SETUSER ann on >pw ~a* +@read +@write -@dangerous -incr"),
+        send_command(&mut admin, "ACL SETUSER ann on >pw ~a* +@read +@write -@dangerous -incr"),
         "+OK"
     );
-    say(&mut admin, "MSET a 1 b 1");
+    send_command(&mut admin, "MSET a 1 b 1");
     let basic = format!("Basic {}", BASE64_STANDARD.encode("ann:pw"));
     for key in [&*basic, "Bearer ann:pw"] {
         for (request, body, status) in [
@@ -196,75 +197,75 @@ fn http_clients_have_users() {
             ("GET /metrics", "", 403),
             ("GET /live", "", 403),
         ] {
-            let (found, answer) = ask(port, request, key, body);
-            assert_eq!(found, status, "{request} {body}: {answer}");
+            let (found, response) = http_request(port, request, key, body);
+            assert_eq!(found, status, "{request} {body}: {response}");
         }
     }
-    assert_eq!(ask(port, "GET /cache/a", "Bearer ann:no", "").0, 401);
+    assert_eq!(http_request(port, "GET /cache/a", "Bearer ann:no", "").0, 401);
     // The same connections to the shards now serve a different user.
-    assert_eq!(ask(port, "GET /cache/b", "Bearer secret", "").0, 200);
-    say(&mut admin, "ACL SETUSER ann off");
-    assert_eq!(ask(port, "GET /cache/a", &basic, "").0, 401);
+    assert_eq!(http_request(port, "GET /cache/b", "Bearer secret", "").0, 200);
+    send_command(&mut admin, "ACL SETUSER ann off");
+    assert_eq!(http_request(port, "GET /cache/a", &basic, "").0, 401);
 }
 
 #[test]
 fn rate_limit_applies_in_every_protocol() {
-    const WORDS: &str = "User 'ann' may send 1 requests a second";
+    const MESSAGE: &str = "User 'ann' may send 1 requests a second";
     let (http, memcached) = (free_port(), free_port());
     let ports = [format!("--http-port={http}"), format!("--memcached-port={memcached}")];
     let args = ["--requirepass=secret", &ports[0], &ports[1]];
-    let node = Node::start(Shape { shards: 2, driver: "epoll" }, &args);
+    let node = Node::start(Topology { shards: 2, driver: "epoll" }, &args);
     let mut admin = connect(&format!("redis://:secret@{}/", node.address()));
-    assert!(say(&mut admin, "ACL SETUSER ann rate=many").contains("as in rate=1000"));
-    assert_eq!(say(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all RATE=1/s"), "+OK");
-    assert!(say(&mut admin, "ACL LIST").contains("+@all rate=1"));
+    assert!(send_command(&mut admin, "ACL SETUSER ann rate=many").contains("as in rate=1000"));
+    assert_eq!(send_command(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all RATE=1/s"), "+OK");
+    assert!(send_command(&mut admin, "ACL LIST").contains("+@all rate=1"));
 
-    let mut ann = Peer::connect(node.address());
+    let mut ann = RawClient::connect(node.address());
     check(&mut ann, &[("AUTH ann pw", "+OK"), ("INCR a", ":1")]);
-    let mut old = Peer::connect(SocketAddr::from(([127, 0, 0, 1], memcached)));
-    check(&mut old, &[("set x 0 0 6\r\nann pw", "STORED")]);
-    for (peer, code) in [(&mut ann, "-LIMITED"), (&mut old, "SERVER_ERROR LIMITED")] {
+    let mut memcached_client = RawClient::connect(SocketAddr::from(([127, 0, 0, 1], memcached)));
+    check(&mut memcached_client, &[("set x 0 0 6\r\nann pw", "STORED")]);
+    for (conn, code) in [(&mut ann, "-LIMITED"), (&mut memcached_client, "SERVER_ERROR LIMITED")] {
         eventually(code, || {
-            peer.send(b"get nothing\r\n");
-            peer.line().starts_with(&format!("{code} {WORDS}"))
+            conn.send(b"get nothing\r\n");
+            conn.read_line().starts_with(&format!("{code} {MESSAGE}"))
         });
     }
     for (request, body) in [("GET /cache/a", ""), ("PUT /cache/b", r#"{"value": 2}"#)] {
         eventually(request, || {
-            let (status, answer) = ask(http, request, "Bearer ann:pw", body);
-            status == 429 && answer.contains(WORDS)
+            let (status, response) = http_request(http, request, "Bearer ann:pw", body);
+            status == 429 && response.contains(MESSAGE)
         });
     }
-    let spared = ["SELECT 0", "MULTI", "DISCARD", "ACL SETUSER ann rate=0"];
-    check(&mut ann, &spared.map(|request| (request, "+OK")));
+    let exempt = ["SELECT 0", "MULTI", "DISCARD", "ACL SETUSER ann rate=0"];
+    check(&mut ann, &exempt.map(|request| (request, "+OK")));
     check(&mut ann, &[("INCR a", ":2"), ("INCR a", ":3"), ("INCR a", ":4")]);
 }
 
 #[test]
 fn acl_file_is_saved_and_loaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users.acl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users.acl");
     std::fs::write(&file, "user ann on >pw ~a* +@all\n").unwrap();
     let flag = format!("--aclfile={}", file.display());
-    let node = Node::start(Shape::PLAIN, &[&flag]);
+    let node = Node::start(Topology::DEFAULT, &[&flag]);
     let mut admin = node.connect();
-    assert_eq!(say(&mut admin, "ACL USERS"), "[\"ann\" \"default\"]");
-    assert_eq!(say(&mut admin, "ACL SETUSER bob on >pw"), "+OK");
-    assert_eq!(say(&mut admin, "ACL SAVE"), "+OK");
+    assert_eq!(send_command(&mut admin, "ACL USERS"), "[\"ann\" \"default\"]");
+    assert_eq!(send_command(&mut admin, "ACL SETUSER bob on >pw"), "+OK");
+    assert_eq!(send_command(&mut admin, "ACL SAVE"), "+OK");
     let text = std::fs::read_to_string(&file).unwrap();
     assert!(text.contains("user bob on #") && !text.contains(">pw"), "{text}");
     std::fs::write(&file, "user ann on >pw ~a* +nope\n").unwrap();
-    let refusal = say(&mut admin, "ACL LOAD");
-    assert!(refusal.contains("line 1: Error in ACL SETUSER modifier '+nope'"), "{refusal}");
+    let rejection = send_command(&mut admin, "ACL LOAD");
+    assert!(rejection.contains("line 1: Error in ACL SETUSER modifier '+nope'"), "{rejection}");
     std::fs::write(&file, "user ann on >pw ~a* +@all\n").unwrap();
-    assert_eq!(say(&mut admin, "ACL LOAD"), "+OK");
-    assert_eq!(say(&mut admin, "ACL USERS"), "[\"ann\" \"default\"]");
+    assert_eq!(send_command(&mut admin, "ACL LOAD"), "+OK");
+    assert_eq!(send_command(&mut admin, "ACL USERS"), "[\"ann\" \"default\"]");
 }
 
 #[test]
 fn api_key_subcommand_appends_users_to_an_acl_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users.acl");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users.acl");
     // The last line has no trailing newline.
     std::fs::write(&file, "user ann on >pw ~a* +@all").unwrap();
     let new_key = |name| new_api_key(&[name, "--file", file.to_str().unwrap()]);
@@ -273,10 +274,10 @@ fn api_key_subcommand_appends_users_to_an_acl_file() {
         assert!(new_key(taken).unwrap_err().contains("already"), "{taken}");
     }
     new_key("two words").unwrap_err();
-    let node = Node::start(Shape::PLAIN, &[&format!("--aclfile={}", file.display())]);
+    let node = Node::start(Topology::DEFAULT, &[&format!("--aclfile={}", file.display())]);
     let mut bob = connect(&format!("redis://bob:{key}@{}/", node.address()));
-    assert_eq!(say(&mut bob, "ACL WHOAMI"), "\"bob\"");
-    assert_eq!(say(&mut node.connect(), "ACL USERS"), "[\"ann\" \"bob\" \"default\"]");
+    assert_eq!(send_command(&mut bob, "ACL WHOAMI"), "\"bob\"");
+    assert_eq!(send_command(&mut node.connect(), "ACL USERS"), "[\"ann\" \"bob\" \"default\"]");
 }
 
 #[test]
@@ -284,30 +285,39 @@ fn three_nodes_share_their_users() {
     let LocalCluster { parent: mut local, ports } = LocalCluster::start(3, &["--driver=epoll"]);
     let urls: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let mut admins: Vec<_> = urls.iter().map(|url| connect(&format!("redis://{url}/"))).collect();
-    assert_eq!(say(&mut admins[0], "ACL SETUSER ann on >pw ~a* +@all"), "+OK");
+    assert_eq!(send_command(&mut admins[0], "ACL SETUSER ann on >pw ~a* +@all"), "+OK");
     for (url, admin) in urls.iter().zip(&mut admins) {
-        eventually("the node knows ann", || say(admin, "ACL USERS") == "[\"ann\" \"default\"]");
+        eventually("the node knows ann", || {
+            send_command(admin, "ACL USERS") == "[\"ann\" \"default\"]"
+        });
         let mut ann = connect(&format!("redis://ann:pw@{url}/"));
         // Some of these keys are on other nodes, which do not check again.
         for key in ["a1", "a2", "a3", "a4", "a5"] {
-            assert_eq!(say(&mut ann, &format!("SET {key} 1")), "+OK");
+            assert_eq!(send_command(&mut ann, &format!("SET {key} 1")), "+OK");
         }
-        assert_eq!(say(&mut ann, "SET b 1"), NO_KEY);
+        assert_eq!(send_command(&mut ann, "SET b 1"), NO_KEY);
     }
-    assert_eq!(say(&mut admins[2], "ACL DELUSER ann"), ":1");
-    eventually("ann is gone", || say(&mut admins[1], "ACL USERS") == "[\"default\"]");
+    assert_eq!(send_command(&mut admins[2], "ACL DELUSER ann"), ":1");
+    eventually("ann is gone", || send_command(&mut admins[1], "ACL USERS") == "[\"default\"]");
     // A pause applies to the whole cluster, and any node can lift it.
-    assert_eq!(say(&mut admins[0], "CLIENT PAUSE 600000 WRITE"), "+OK");
-    let mut writer = Peer::connect(urls[1].parse().expect("an address"));
+    assert_eq!(send_command(&mut admins[0], "CLIENT PAUSE 600000 WRITE"), "+OK");
+    let mut writer = RawClient::connect(urls[1].parse().expect("an address"));
     writer.send(b"SET a1 1\r\n");
-    eventually("the write is delayed", || say(&mut admins[1], "CLIENT LIST").contains(" flags=b "));
-    assert_eq!(say(&mut admins[2], "CLIENT UNPAUSE"), "+OK");
+    eventually("the write is delayed", || {
+        send_command(&mut admins[1], "CLIENT LIST").contains(" flags=b ")
+    });
+    assert_eq!(send_command(&mut admins[2], "CLIENT UNPAUSE"), "+OK");
     writer.expect(b"+OK\r\n");
     let key = new_api_key(&["grafana", "--connect", &urls[1]]).unwrap();
     for (url, admin) in urls.iter().zip(&mut admins) {
-        eventually("the node knows the key", || say(admin, "ACL USERS").contains("grafana"));
-        assert_eq!(say(&mut connect(&format!("redis://grafana:{key}@{url}/")), "GET a1"), "\"1\"");
+        eventually("the node knows the key", || {
+            send_command(admin, "ACL USERS").contains("grafana")
+        });
+        assert_eq!(
+            send_command(&mut connect(&format!("redis://grafana:{key}@{url}/")), "GET a1"),
+            "\"1\""
+        );
     }
     local.signal(Signal::INT);
-    assert_eq!(local.ended().code, Some(0));
+    assert_eq!(local.wait_with_output().code, Some(0));
 }

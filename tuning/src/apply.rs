@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::finding::{Finding, Setting, Verdict};
 use crate::knob;
-use crate::record::{Done, Outcome, Record};
+use crate::record::{Disposition, Outcome, Record};
 use crate::tree::Tree;
 
 /// Changes every safe setting that `findings` report as wrong, on the host under `root`. The
@@ -17,23 +17,25 @@ pub fn apply(
     root: &Path,
     state: &Path,
     findings: &[Finding],
-    rehearsal: bool,
+    dry_run: bool,
 ) -> Result<Vec<Outcome>, String> {
     let tree = Tree::new(root);
     let wanted: Vec<&Setting> = wanted(findings).collect();
-    if rehearsal {
-        let planned = wanted.into_iter().map(|setting| outcome(setting, Done::Planned));
+    if dry_run {
+        let planned = wanted.into_iter().map(|setting| outcome(setting, Disposition::Planned));
         return Ok(planned.collect());
     }
     set(&tree, state, &wanted, &mut |setting| knob::write(&tree, &setting.path, &setting.wanted))
 }
 
 fn wanted(findings: &[Finding]) -> impl Iterator<Item = &Setting> {
-    let off = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
-    off.flat_map(|finding| &finding.settings).filter(|setting| setting.safe && setting.is_off())
+    let failing = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
+    failing
+        .flat_map(|finding| &finding.settings)
+        .filter(|setting| setting.safe && setting.needs_change())
 }
 
-fn outcome(setting: &Setting, done: Done) -> Outcome {
+fn outcome(setting: &Setting, done: Disposition) -> Outcome {
     Outcome::new(&setting.path, setting.found.clone(), &setting.wanted, done)
 }
 
@@ -49,7 +51,7 @@ fn set(
     let known = Record::load(state)?.filter(|record| !record.is_stale(tree));
     let mut record = known.unwrap_or_else(|| Record::empty(tree));
     for setting in wanted {
-        record.note(
+        record.add_change(
             &setting.path,
             setting.found.as_deref().unwrap_or_default(),
             &setting.wanted,
@@ -59,10 +61,10 @@ fn set(
     let mut outcomes = Vec::new();
     for setting in wanted {
         outcomes.push(match write(setting) {
-            Ok(()) => outcome(setting, Done::Set),
+            Ok(()) => outcome(setting, Disposition::Set),
             Err(error) => {
-                refused(tree, &mut record, setting);
-                outcome(setting, Done::Failed(error.to_string()))
+                record_failed_write(tree, &mut record, setting);
+                outcome(setting, Disposition::Failed(error.to_string()))
             }
         });
     }
@@ -75,11 +77,13 @@ fn set(
 
 /// After a failed write, removes the setting from the record if it still has its previous value. If
 /// it now has a third value, records that too.
-fn refused(tree: &Tree, record: &mut Record, setting: &Setting) {
+fn record_failed_write(tree: &Tree, record: &mut Record, setting: &Setting) {
     let now = knob::read(tree, &setting.path);
-    let is_it = |path: &str| path == setting.path;
-    record.changes.retain(|change| !is_it(&change.path) || now.as_ref() != Some(&change.previous));
-    let change = record.changes.iter_mut().find(|change| is_it(&change.path));
+    let is_same_path = |path: &str| path == setting.path;
+    record
+        .changes
+        .retain(|change| !is_same_path(&change.path) || now.as_ref() != Some(&change.previous));
+    let change = record.changes.iter_mut().find(|change| is_same_path(&change.path));
     if let (Some(change), Some(now)) = (change, now) {
         change.written.push(now);
     }
@@ -119,7 +123,8 @@ mod tests {
     fn crash(root: &Path, state: &Path, writes: usize) {
         let tree = Tree::new(root);
         let settings = SETTINGS.map(|(path, _, wanted)| Setting::new(&tree, path, wanted));
-        let wanted: Vec<&Setting> = settings.iter().filter(|setting| setting.is_off()).collect();
+        let wanted: Vec<&Setting> =
+            settings.iter().filter(|setting| setting.needs_change()).collect();
         let mut left = writes;
         let crashed = catch_unwind(AssertUnwindSafe(|| {
             set(&tree, state, &wanted, &mut |setting| {

@@ -48,7 +48,7 @@ impl Cgroup {
         let mount = [MOUNT.to_owned(), format!("{MOUNT}/unified")];
         let is_v2 = |mount: &&String| tree.has(&format!("{mount}/cgroup.controllers"));
         let Some(mount) = mount.iter().find(is_v2) else { return };
-        for group in groups_around(mount, path) {
+        for group in ancestor_dirs(mount, path) {
             self.bound_quota(tree.read(&format!("{group}/cpu.max")).and_then(|max| quota_v2(&max)));
             self.bound_memory(tree.number(&format!("{group}/memory.max")));
             self.set_cpus(tree.read(&format!("{group}/cpuset.cpus.effective")));
@@ -74,7 +74,7 @@ impl Cgroup {
         let mounts = [format!("{MOUNT}/{controllers}"), format!("{MOUNT}/{name}")];
         let Some(mount) = mounts.iter().find(|mount| tree.has(mount)) else { return };
         self.version = Some(1);
-        for group in groups_around(mount, path) {
+        for group in ancestor_dirs(mount, path) {
             let quota = tree.number(&format!("{group}/cpu.cfs_quota_us"));
             let period = tree.number(&format!("{group}/cpu.cfs_period_us"));
             self.bound_quota(quota.zip(period).and_then(|(quota, period)| milli(quota, period)));
@@ -103,8 +103,8 @@ impl Cgroup {
     }
 }
 
-fn tighter(held: Option<u64>, found: Option<u64>) -> Option<u64> {
-    held.into_iter().chain(found).min()
+fn tighter(current: Option<u64>, found: Option<u64>) -> Option<u64> {
+    current.into_iter().chain(found).min()
 }
 
 /// `max 100000` is no quota, and `150000 100000` is one and a half CPUs.
@@ -118,7 +118,7 @@ fn milli(quota_us: u64, period_us: u64) -> Option<u64> {
 }
 
 /// The directories from the mount point down to the cgroup at `path`.
-fn groups_around(mount: &str, path: &str) -> Vec<String> {
+fn ancestor_dirs(mount: &str, path: &str) -> Vec<String> {
     // A process outside its namespace's root sees `/../..`; those steps lead nowhere in the mount.
     let names = path.split('/').filter(|name| !name.is_empty() && *name != "..");
     let mut groups = vec![mount.to_owned()];

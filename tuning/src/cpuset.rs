@@ -18,10 +18,10 @@ pub enum CpuSetError {
     Empty,
     /// This element is neither a number nor a range.
     #[error("'{0}' is not a CPU: expected a number or a range, as in 0,2-5")]
-    Part(String),
+    InvalidElement(String),
     /// This range ends before it begins.
     #[error("'{0}' is a reversed range: expected low-high")]
-    Backwards(String),
+    ReversedRange(String),
     /// This CPU's number is not below `CPUS_MAX`.
     #[error("'{0}' is too large: CPU numbers must be below {CPUS_MAX}")]
     TooLarge(String),
@@ -35,11 +35,11 @@ impl CpuSet {
             return Err(CpuSetError::Empty);
         }
         let mut cpus = Vec::new();
-        for part in text.split(',').map(str::trim) {
-            let (low, high) = part.split_once('-').unwrap_or((part, part));
-            let (low, high) = (number(low, part)?, number(high, part)?);
+        for element in text.split(',').map(str::trim) {
+            let (low, high) = element.split_once('-').unwrap_or((element, element));
+            let (low, high) = (number(low, element)?, number(high, element)?);
             if high < low {
-                return Err(CpuSetError::Backwards(part.to_owned()));
+                return Err(CpuSetError::ReversedRange(element.to_owned()));
             }
             cpus.extend(low..=high);
             // Merge often, so that a text that repeats one range cannot make the list grow without
@@ -141,13 +141,13 @@ impl fmt::Display for CpuSet {
     }
 }
 
-fn number(text: &str, part: &str) -> Result<usize, CpuSetError> {
+fn number(text: &str, element: &str) -> Result<usize, CpuSetError> {
     let text = text.trim();
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(CpuSetError::Part(part.to_owned()));
+        return Err(CpuSetError::InvalidElement(element.to_owned()));
     }
     let cpu = text.parse().ok().filter(|&cpu: &usize| cpu < CPUS_MAX);
-    cpu.ok_or_else(|| CpuSetError::TooLarge(part.to_owned()))
+    cpu.ok_or_else(|| CpuSetError::TooLarge(element.to_owned()))
 }
 
 #[cfg(test)]
@@ -192,14 +192,14 @@ mod tests {
         for (text, expected) in [
             ("", CpuSetError::Empty),
             (" \n", CpuSetError::Empty),
-            ("0,,1", CpuSetError::Part(String::new())),
-            ("0,", CpuSetError::Part(String::new())),
-            ("a", CpuSetError::Part("a".into())),
-            ("-1", CpuSetError::Part("-1".into())),
-            ("+1", CpuSetError::Part("+1".into())),
-            ("1-", CpuSetError::Part("1-".into())),
-            ("1-2-3", CpuSetError::Part("1-2-3".into())),
-            ("0,5-2", CpuSetError::Backwards("5-2".into())),
+            ("0,,1", CpuSetError::InvalidElement(String::new())),
+            ("0,", CpuSetError::InvalidElement(String::new())),
+            ("a", CpuSetError::InvalidElement("a".into())),
+            ("-1", CpuSetError::InvalidElement("-1".into())),
+            ("+1", CpuSetError::InvalidElement("+1".into())),
+            ("1-", CpuSetError::InvalidElement("1-".into())),
+            ("1-2-3", CpuSetError::InvalidElement("1-2-3".into())),
+            ("0,5-2", CpuSetError::ReversedRange("5-2".into())),
             ("1024", CpuSetError::TooLarge("1024".into())),
             ("0-99999999999999999999", CpuSetError::TooLarge("0-99999999999999999999".into())),
         ] {

@@ -46,7 +46,7 @@ impl Setting {
 
     /// Whether the setting exists and has a different value than wanted.
     #[must_use]
-    pub fn is_off(&self) -> bool {
+    pub fn needs_change(&self) -> bool {
         self.found.as_ref().is_some_and(|found| *found != self.wanted)
     }
 }
@@ -76,7 +76,7 @@ pub struct Finding {
 
 /// What the function of a check returns: a finding without the parts that are in the table of
 /// checks.
-pub(crate) struct Look {
+pub(crate) struct Assessment {
     pub(crate) verdict: Verdict,
     pub(crate) found: String,
     pub(crate) wanted: Option<String>,
@@ -85,46 +85,53 @@ pub(crate) struct Look {
     pub(crate) unit: Vec<String>,
 }
 
-impl Look {
-    pub(crate) fn new(verdict: Verdict, found: impl Into<String>) -> Look {
+impl Assessment {
+    pub(crate) fn new(verdict: Verdict, found: impl Into<String>) -> Assessment {
         let found = found.into();
-        Look { verdict, found, wanted: None, fix: None, settings: Vec::new(), unit: Vec::new() }
+        Assessment {
+            verdict,
+            found,
+            wanted: None,
+            fix: None,
+            settings: Vec::new(),
+            unit: Vec::new(),
+        }
     }
 
-    pub(crate) fn good(found: impl Into<String>) -> Look {
-        Look::new(Verdict::Good, found)
+    pub(crate) fn good(found: impl Into<String>) -> Assessment {
+        Assessment::new(Verdict::Good, found)
     }
 
-    pub(crate) fn advice(found: impl Into<String>) -> Look {
-        Look::new(Verdict::Advice, found)
+    pub(crate) fn advice(found: impl Into<String>) -> Assessment {
+        Assessment::new(Verdict::Advice, found)
     }
 
-    pub(crate) fn important(found: impl Into<String>) -> Look {
-        Look::new(Verdict::Important, found)
+    pub(crate) fn important(found: impl Into<String>) -> Assessment {
+        Assessment::new(Verdict::Important, found)
     }
 
-    pub(crate) fn unknown() -> Look {
-        Look::new(Verdict::Unknown, "not reported by this host")
+    pub(crate) fn unknown() -> Assessment {
+        Assessment::new(Verdict::Unknown, "not reported by this host")
     }
 
     /// Replaces the wanted state from the table.
-    pub(crate) fn wanted(mut self, wanted: impl Into<String>) -> Look {
+    pub(crate) fn wanted(mut self, wanted: impl Into<String>) -> Assessment {
         self.wanted = Some(wanted.into());
         self
     }
 
     /// Replaces the commands that follow from the settings.
-    pub(crate) fn fix(mut self, fix: impl Into<String>) -> Look {
+    pub(crate) fn fix(mut self, fix: impl Into<String>) -> Assessment {
         self.fix = Some(fix.into());
         self
     }
 
-    pub(crate) fn setting(mut self, setting: Setting) -> Look {
+    pub(crate) fn setting(mut self, setting: Setting) -> Assessment {
         self.settings.push(setting);
         self
     }
 
-    pub(crate) fn unit(mut self, line: impl Into<String>) -> Look {
+    pub(crate) fn unit(mut self, line: impl Into<String>) -> Assessment {
         self.unit.push(line.into());
         self
     }
@@ -134,7 +141,7 @@ impl Look {
         if self.verdict < Verdict::Advice {
             return String::new();
         }
-        let commands = self.settings.iter().filter(|setting| setting.is_off());
+        let commands = self.settings.iter().filter(|setting| setting.needs_change());
         let commands = commands.map(|setting| knob::command(&setting.path, &setting.wanted));
         self.fix.clone().unwrap_or_else(|| commands.collect::<Vec<_>>().join("; "))
     }

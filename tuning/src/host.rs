@@ -43,10 +43,11 @@ impl Host {
     #[must_use]
     pub fn read(root: &Path, affinity: Option<CpuSet>) -> Host {
         let tree = Tree::new(root);
-        let told = || CpuSet::parse(&field(&tree, "proc/self/status", "Cpus_allowed_list:")?).ok();
+        let from_status =
+            || CpuSet::parse(&field(&tree, "proc/self/status", "Cpus_allowed_list:")?).ok();
         Host {
             topology: Topology::read(&tree),
-            affinity: affinity.or_else(told),
+            affinity: affinity.or_else(from_status),
             cgroup: Cgroup::read(&tree),
             memory_bytes: memory_bytes(&tree),
             kernel: Kernel::read(&tree),

@@ -80,15 +80,16 @@ pub fn plan_shards(
     let count = match shards {
         Some(0) => return Err(PlanError::NoShards),
         Some(count) if count > SHARDS_MAX => return Err(PlanError::TooManyShards(count)),
-        Some(count) => asked(count, &pool, host, &mut notes),
+        Some(count) => explicit_count(count, &pool, host, &mut notes),
         None => default_count(&pool, cores.is_some(), host, &mut notes),
     };
     let shard_cpus: Vec<usize> = pool.iter().copied().cycle().take(count).collect();
     note_siblings(host, &shard_cpus, &mut notes);
     let spare = pool.get(count).copied();
-    let room = spare.is_some() && pool.len() >= CPUS_TO_PIN_MIN;
-    let pinned =
-        cores.is_some() || host.cgroup.is_isolated || room && host.cgroup.cpu_quota_milli.is_none();
+    let has_spare_cpus = spare.is_some() && pool.len() >= CPUS_TO_PIN_MIN;
+    let pinned = cores.is_some()
+        || host.cgroup.is_isolated
+        || has_spare_cpus && host.cgroup.cpu_quota_milli.is_none();
     if !pinned {
         notes.push(
             "shards are not pinned to CPUs, because other programs use these CPUs too".into(),
@@ -154,7 +155,7 @@ fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec
     count
 }
 
-fn asked(count: usize, pool: &[usize], host: &Host, notes: &mut Vec<String>) -> usize {
+fn explicit_count(count: usize, pool: &[usize], host: &Host, notes: &mut Vec<String>) -> usize {
     notes.push(format!("shards: {count}, as configured; CPUs available: {}", pool.len()));
     if count > pool.len() {
         notes.push("there are more shards than CPUs: shards will compete for CPU time".into());

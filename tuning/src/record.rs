@@ -22,7 +22,7 @@ const FORMAT: u32 = 1;
 /// What happened to a setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "done", content = "reason")]
-pub enum Done {
+pub enum Disposition {
     /// It has its new value.
     Set,
     /// It would be changed, but this is a dry run.
@@ -48,18 +48,18 @@ pub struct Outcome {
     pub to: String,
     /// What happened to it.
     #[serde(flatten)]
-    pub done: Done,
+    pub done: Disposition,
 }
 
 impl Outcome {
-    pub(crate) fn new(path: &str, from: Option<String>, to: &str, done: Done) -> Outcome {
+    pub(crate) fn new(path: &str, from: Option<String>, to: &str, done: Disposition) -> Outcome {
         Outcome { setting: knob::name(path), from, to: to.to_owned(), done }
     }
 
     /// Whether this is an error.
     #[must_use]
     pub fn is_failed(&self) -> bool {
-        matches!(self.done, Done::Failed(_))
+        matches!(self.done, Disposition::Failed(_))
     }
 }
 
@@ -96,21 +96,21 @@ impl Record {
             other => other.map_err(|error| format!("{}: {error}", path.display()))?,
         };
         let mut text = String::new();
-        let wrong = |what: &str| {
+        let corrupt = |what: &str| {
             format!("{} is not a record of changes ({what}): move it away", path.display())
         };
         let read = file.take(RECORD_LEN_MAX + 1).read_to_string(&mut text);
-        read.map_err(|error| wrong(&error.to_string()))?;
+        read.map_err(|error| corrupt(&error.to_string()))?;
         if text.len() as u64 > RECORD_LEN_MAX {
-            return Err(wrong("too long"));
+            return Err(corrupt("too long"));
         }
         let record: Record =
-            serde_json::from_str(&text).map_err(|error| wrong(&error.to_string()))?;
+            serde_json::from_str(&text).map_err(|error| corrupt(&error.to_string()))?;
         if record.format != FORMAT {
-            return Err(wrong(&format!("format {}, expected {FORMAT}", record.format)));
+            return Err(corrupt(&format!("format {}, expected {FORMAT}", record.format)));
         }
         if record.changes.len() > CHANGES_MAX {
-            return Err(wrong("too many settings"));
+            return Err(corrupt("too many settings"));
         }
         Ok(Some(record))
     }
@@ -122,7 +122,12 @@ impl Record {
 
     /// Records that the setting at `path` is about to change from `current` to `wanted`. Fails if
     /// the record is full.
-    pub(crate) fn note(&mut self, path: &str, current: &str, wanted: &str) -> Result<(), String> {
+    pub(crate) fn add_change(
+        &mut self,
+        path: &str,
+        current: &str,
+        wanted: &str,
+    ) -> Result<(), String> {
         let is_full = self.changes.len() == CHANGES_MAX;
         let known = self.changes.iter_mut().find(|change| change.path == path);
         match known {
@@ -155,11 +160,11 @@ impl Record {
     }
 
     fn replace(&self, path: &Path) -> io::Result<()> {
-        let folder = folder(path);
-        fs::create_dir_all(folder)?;
+        let parent_dir = parent_dir(path);
+        fs::create_dir_all(parent_dir)?;
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(".new");
-        let new = folder.join(name);
+        let new = parent_dir.join(name);
         // Left behind by a crash.
         remove(&new)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -168,13 +173,13 @@ impl Record {
         file.write_all(b"\n")?;
         file.sync_all()?;
         fs::rename(&new, path)?;
-        File::open(folder)?.sync_all()
+        File::open(parent_dir)?.sync_all()
     }
 }
 
-fn folder(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(parent_dir) if !parent_dir.as_os_str().is_empty() => parent_dir,
         _ => Path::new("."),
     }
 }
@@ -182,7 +187,7 @@ fn folder(path: &Path) -> &Path {
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Ok(()) => File::open(folder(path))?.sync_all(),
+        Ok(()) => File::open(parent_dir(path))?.sync_all(),
         other => other,
     }
 }
@@ -193,8 +198,8 @@ mod tests {
 
     #[test]
     fn keeps_the_original_value() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut record = Record::empty(&Tree::new(folder.path()));
+        let parent_dir = tempfile::tempdir().expect("a temporary directory");
+        let mut record = Record::empty(&Tree::new(parent_dir.path()));
         let change = |record: &Record| {
             (record.changes[0].previous.clone(), record.changes[0].written.join(" "))
         };
@@ -207,7 +212,9 @@ mod tests {
             // Another program set 7.
             ("7", "3", "7", "3"),
         ] {
-            record.note("proc/sys/vm/swappiness", current, wanted).expect("the record is not full");
+            record
+                .add_change("proc/sys/vm/swappiness", current, wanted)
+                .expect("the record is not full");
             assert_eq!(change(&record), (previous.into(), written.into()), "{current} {wanted}");
         }
         assert_eq!(record.changes.len(), 1);
@@ -215,15 +222,15 @@ mod tests {
 
     #[test]
     fn round_trips_and_rejects_corrupt_files() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("deep/er/tune.json");
+        let parent_dir = tempfile::tempdir().expect("a temporary directory");
+        let path = parent_dir.path().join("deep/er/tune.json");
         assert_eq!(Record::load(&path), Ok(None));
-        let mut record = Record::empty(&Tree::new(folder.path()));
-        record.note("a", "1", "2").expect("the record is not full");
+        let mut record = Record::empty(&Tree::new(parent_dir.path()));
+        record.add_change("a", "1", "2").expect("the record is not full");
         record.save(&path).expect("writable");
         fs::write(path.with_file_name("tune.json.new"), "{\"half").expect("writable");
         assert_eq!(Record::load(&path), Ok(Some(record.clone())));
-        record.note("b", "3", "4").expect("the record is not full");
+        record.add_change("b", "3", "4").expect("the record is not full");
         record.save(&path).expect("a leftover temporary file is replaced");
         assert_eq!(Record::load(&path), Ok(Some(record.clone())));
         for text in ["", "{}", "[]", "{\"format\":2,\"boot_id\":null,\"changes\":[]}", "\u{0}"] {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::finding::{Finding, Verdict};
 use crate::limits::COLUMNS_MAX;
-use crate::record::{Done, Outcome};
+use crate::record::{Disposition, Outcome};
 
 /// Columns before the text that explains a row.
 const INDENT: usize = 10;
@@ -52,7 +52,7 @@ fn mark(verdict: Verdict, colour: bool) -> String {
 
 fn push_row(text: &mut String, finding: &Finding, colour: bool, explain: bool) {
     let wanted_width = COLUMNS_MAX - INDENT - NAME_WIDTH - FOUND_WIDTH;
-    let found = wrap(&shown(&finding.found), FOUND_WIDTH - 2);
+    let found = wrap(&sanitise(&finding.found), FOUND_WIDTH - 2);
     let wanted = match finding.verdict {
         Verdict::Good if !explain => Vec::new(),
         _ => wrap(&format!("wanted: {}", finding.wanted), wanted_width),
@@ -79,7 +79,7 @@ fn push_advice(text: &mut String, finding: &Finding) {
         text.push_str(&format!("{indent}{line}\n"));
     }
     if !finding.fix.is_empty() {
-        text.push_str(&format!("{indent}-> {}\n", shown(&finding.fix)));
+        text.push_str(&format!("{indent}-> {}\n", sanitise(&finding.fix)));
     }
 }
 
@@ -93,9 +93,9 @@ fn summary(findings: &[Finding]) -> String {
             .map(|verdict| count(findings, verdict));
     let mut text =
         format!("{important} wrong, {advice} could be better, {good} ok, {unknown} unknown.\n");
-    let off = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
-    let settings = off.flat_map(|finding| &finding.settings);
-    let safe = settings.filter(|setting| setting.safe && setting.is_off()).count();
+    let failing = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
+    let settings = failing.flat_map(|finding| &finding.settings);
+    let safe = settings.filter(|setting| setting.safe && setting.needs_change()).count();
     if safe > 0 {
         text.push_str(&format!(
             "velodrome tune apply can fix {safe} of these settings; add --dry-run to list them.\n"
@@ -122,7 +122,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 /// The text without control characters.
-fn shown(text: &str) -> String {
+fn sanitise(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { '?' } else { letter }).collect()
 }
 
@@ -164,15 +164,15 @@ pub fn outcomes_table(outcomes: &[Outcome]) -> String {
     let mut text = String::new();
     for Outcome { setting, from, to, done } in outcomes {
         let done = match done {
-            Done::Set => "set".to_owned(),
-            Done::Planned => "would be set".to_owned(),
-            Done::Restorable => "would be restored".to_owned(),
-            Done::Restored => "restored".to_owned(),
-            Done::Left(why) => format!("skipped: {why}"),
-            Done::Failed(why) => format!("FAILED: {why}"),
+            Disposition::Set => "set".to_owned(),
+            Disposition::Planned => "would be set".to_owned(),
+            Disposition::Restorable => "would be restored".to_owned(),
+            Disposition::Restored => "restored".to_owned(),
+            Disposition::Left(why) => format!("skipped: {why}"),
+            Disposition::Failed(why) => format!("FAILED: {why}"),
         };
         let from = from.as_deref().unwrap_or("-");
-        text.push_str(&shown(&format!("{setting:width$}  {from} -> {to}  {done}")));
+        text.push_str(&sanitise(&format!("{setting:width$}  {from} -> {to}  {done}")));
         text.push('\n');
     }
     text
@@ -187,6 +187,6 @@ mod tests {
         assert_eq!(wrap("", 5), [""]);
         assert_eq!(wrap("one two three", 7), ["one two", "three"]);
         assert_eq!(wrap("immeasurable x", 4), ["immeasurable", "x"]);
-        assert_eq!(shown("a\x1b[31m\nb"), "a?[31m?b");
+        assert_eq!(sanitise("a\x1b[31m\nb"), "a?[31m?b");
     }
 }

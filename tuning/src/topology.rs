@@ -80,9 +80,9 @@ fn online(tree: &Tree) -> CpuSet {
 }
 
 fn core_of(tree: &Tree, id: usize) -> usize {
-    let folder = format!("sys/devices/system/cpu/cpu{id}/topology");
-    let siblings = list(tree, &format!("{folder}/core_cpus_list"))
-        .or_else(|| list(tree, &format!("{folder}/thread_siblings_list")));
+    let dir = format!("sys/devices/system/cpu/cpu{id}/topology");
+    let siblings = list(tree, &format!("{dir}/core_cpus_list"))
+        .or_else(|| list(tree, &format!("{dir}/thread_siblings_list")));
     siblings.and_then(|cpus| cpus.iter().next()).unwrap_or(id)
 }
 

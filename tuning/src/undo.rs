@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use crate::knob;
-use crate::record::{Change, Done, Outcome, Record};
+use crate::record::{Change, Disposition, Outcome, Record};
 use crate::tree::Tree;
 
 /// Reverts the changes recorded in the file `state`, last first, on the host under `root`. Without
 /// a record there is nothing to do. A `dry_run` only reports what would be done. An error is one
 /// line and means that nothing was changed, or that the record could not be removed.
-pub fn undo(root: &Path, state: &Path, rehearsal: bool) -> Result<Vec<Outcome>, String> {
+pub fn undo(root: &Path, state: &Path, dry_run: bool) -> Result<Vec<Outcome>, String> {
     let tree = Tree::new(root);
     let Some(mut record) = Record::load(state)? else { return Ok(Vec::new()) };
     let stale = record.is_stale(&tree);
@@ -18,18 +18,18 @@ pub fn undo(root: &Path, state: &Path, rehearsal: bool) -> Result<Vec<Outcome>, 
     for change in record.changes.iter().rev() {
         // The record is untrusted, so files that are not on the allowlist are not even read.
         if !knob::is_writable(&change.path) {
-            let done = Done::Failed("not a setting that may be changed".to_owned());
+            let done = Disposition::Failed("not a setting that may be changed".to_owned());
             outcomes.push(Outcome::new(&change.path, None, &change.previous, done));
             continue;
         }
         let found = knob::read(&tree, &change.path);
-        let done = match fate(change, found.as_deref(), stale) {
-            Done::Restorable if !rehearsal => restore(&tree, change),
+        let done = match disposition(change, found.as_deref(), stale) {
+            Disposition::Restorable if !dry_run => restore(&tree, change),
             done => done,
         };
         outcomes.push(Outcome::new(&change.path, found, &change.previous, done));
     }
-    if !rehearsal {
+    if !dry_run {
         let mut failed = outcomes.iter().rev().map(Outcome::is_failed);
         record.changes.retain(|_| failed.next().unwrap_or(true));
         record.save(state)?;
@@ -37,23 +37,25 @@ pub fn undo(root: &Path, state: &Path, rehearsal: bool) -> Result<Vec<Outcome>, 
     Ok(outcomes)
 }
 
-fn fate(change: &Change, found: Option<&str>, stale: bool) -> Done {
-    let Some(found) = found else { return Done::Left("no longer exists on this host".to_owned()) };
+fn disposition(change: &Change, found: Option<&str>, stale: bool) -> Disposition {
+    let Some(found) = found else {
+        return Disposition::Left("no longer exists on this host".to_owned());
+    };
     if found == change.previous {
-        return Done::Left("already has its previous value".to_owned());
+        return Disposition::Left("already has its previous value".to_owned());
     }
     if stale {
-        return Done::Left("the host has rebooted since".to_owned());
+        return Disposition::Left("the host has rebooted since".to_owned());
     }
     if change.written.iter().any(|written| written == found) {
-        return Done::Restorable;
+        return Disposition::Restorable;
     }
-    Done::Left("changed externally since".to_owned())
+    Disposition::Left("changed externally since".to_owned())
 }
 
-fn restore(tree: &Tree, change: &Change) -> Done {
+fn restore(tree: &Tree, change: &Change) -> Disposition {
     match knob::write(tree, &change.path, &change.previous) {
-        Ok(()) => Done::Restored,
-        Err(error) => Done::Failed(error.to_string()),
+        Ok(()) => Disposition::Restored,
+        Err(error) => Disposition::Failed(error.to_string()),
     }
 }

@@ -46,7 +46,7 @@ const CONFIGURATION: &str = include_str!("../../deploy/systemd/velodrome.toml");
 #[must_use]
 pub fn systemd_files(findings: &[Finding], binary: &str) -> Vec<(&'static str, String)> {
     let mut node = node_unit(findings);
-    let is_hidden = HIDDEN.iter().any(|folder| Path::new(binary).starts_with(folder));
+    let is_hidden = HIDDEN.iter().any(|dir| Path::new(binary).starts_with(dir));
     if is_hidden {
         let hint = "The service's sandbox hides the binary's directory. Copy it now and after each upgrade";
         node.insert_str(0, &format!("# {hint}:\n# sudo install '{binary}' {BINARY_COPY}\n"));

@@ -8,10 +8,12 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use fake::Fake;
-use fake::hosts::{container, neglected_server, small_vm};
-use velodrome_tuning::{self as tuning, Done, Finding, IoUring, Outcome, STATE_PATH, findings};
+use fake::hosts::{container, small_vm, untuned_server};
+use velodrome_tuning::{
+    self as tuning, Disposition, Finding, IoUring, Outcome, STATE_PATH, findings,
+};
 
-fn look(fake: &Fake) -> Vec<Finding> {
+fn run_checks(fake: &Fake) -> Vec<Finding> {
     findings(fake.root(), IoUring::NotTried)
 }
 
@@ -20,7 +22,7 @@ fn state(fake: &Fake) -> PathBuf {
 }
 
 fn apply(fake: &Fake) -> Vec<Outcome> {
-    tuning::apply(fake.root(), &state(fake), &look(fake), false).expect("a record")
+    tuning::apply(fake.root(), &state(fake), &run_checks(fake), false).expect("a record")
 }
 
 fn undo(fake: &Fake) -> Vec<Outcome> {
@@ -29,28 +31,29 @@ fn undo(fake: &Fake) -> Vec<Outcome> {
 
 /// Every setting that may be written and its value.
 fn settings(fake: &Fake) -> BTreeMap<String, Option<String>> {
-    let settings = look(fake).into_iter().flat_map(|finding| finding.settings);
+    let settings = run_checks(fake).into_iter().flat_map(|finding| finding.settings);
     settings.filter(|one| one.safe).map(|one| (one.path, one.found)).collect()
 }
 
-fn count(outcomes: &[Outcome], done: &Done) -> usize {
+fn count(outcomes: &[Outcome], done: &Disposition) -> usize {
     outcomes.iter().filter(|one| one.done == *done).count()
 }
 
 #[test]
 fn undo_reverts_apply() {
-    let fake = neglected_server();
+    let fake = untuned_server();
     let before = settings(&fake);
-    let planned = tuning::apply(fake.root(), &state(&fake), &look(&fake), true).expect("a plan");
+    let planned =
+        tuning::apply(fake.root(), &state(&fake), &run_checks(&fake), true).expect("a plan");
     assert_eq!(settings(&fake), before, "a dry run changes nothing");
     assert!(!state(&fake).exists());
     let outcomes = apply(&fake);
-    assert_eq!(count(&outcomes, &Done::Set), outcomes.len());
-    assert_eq!(count(&planned, &Done::Planned), outcomes.len());
+    assert_eq!(count(&outcomes, &Disposition::Set), outcomes.len());
+    assert_eq!(count(&planned, &Disposition::Planned), outcomes.len());
     // 60 governors, 16 queues and 9 more.
     assert_eq!(outcomes.len(), 60 + 16 + 9, "{outcomes:#?}");
-    let off = look(&fake).into_iter().flat_map(|finding| finding.settings);
-    assert_eq!(off.filter(|one| one.safe && one.is_off()).count(), 0);
+    let failing = run_checks(&fake).into_iter().flat_map(|finding| finding.settings);
+    assert_eq!(failing.filter(|one| one.safe && one.needs_change()).count(), 0);
     let now = settings(&fake);
     let value = |path: &str| now[path].clone().unwrap_or_default();
     // Node 1 has CPUs 16-31 and their siblings.
@@ -58,18 +61,18 @@ fn undo_reverts_apply() {
     assert_eq!(value("sys/class/net/eth0/queues/tx-1/xps_cpus"), "2020202,02020202");
     assert_eq!(value("proc/sys/net/ipv4/ip_local_port_range"), "16384 60999");
     assert_eq!(apply(&fake), [], "apply is idempotent");
-    let rehearsed = tuning::undo(fake.root(), &state(&fake), true).expect("a record");
-    assert_eq!(count(&rehearsed, &Done::Restorable), outcomes.len());
+    let dry_run = tuning::undo(fake.root(), &state(&fake), true).expect("a record");
+    assert_eq!(count(&dry_run, &Disposition::Restorable), outcomes.len());
     assert_eq!(settings(&fake), now);
     let restored = undo(&fake);
-    assert_eq!(count(&restored, &Done::Restored), outcomes.len(), "{restored:#?}");
+    assert_eq!(count(&restored, &Disposition::Restored), outcomes.len(), "{restored:#?}");
     assert_eq!(settings(&fake), before);
     assert_eq!(undo(&fake), [], "undo is idempotent");
 }
 
 #[test]
 fn undo_skips_settings_changed_externally() {
-    let fake = neglected_server();
+    let fake = untuned_server();
     apply(&fake);
     let fake =
         fake.file("proc/sys/vm/swappiness", "30\n").file("proc/sys/net/core/somaxconn", "128\n");
@@ -88,7 +91,7 @@ fn undo_skips_settings_changed_externally() {
 
 #[test]
 fn a_reboot_makes_the_record_stale() {
-    let fake = neglected_server();
+    let fake = untuned_server();
     apply(&fake);
     // After a reboot the kernel has its own values. One of them equals what `apply` had set.
     let fake = fake
@@ -96,7 +99,7 @@ fn a_reboot_makes_the_record_stale() {
         .file("proc/sys/vm/swappiness", "1\n")
         .file("proc/sys/net/core/somaxconn", "256\n");
     let outcomes = tuning::undo(fake.root(), &state(&fake), true).expect("a record");
-    assert_eq!(count(&outcomes, &Done::Restorable), 0);
+    assert_eq!(count(&outcomes, &Disposition::Restorable), 0);
     let set = apply(&fake);
     assert_eq!(set.len(), 1, "{set:?}");
     undo(&fake);
@@ -107,7 +110,7 @@ fn a_reboot_makes_the_record_stale() {
 
 #[test]
 fn a_failed_restore_stays_in_the_record() {
-    let fake = neglected_server();
+    let fake = untuned_server();
     apply(&fake);
     let path = fake.root().join("proc/sys/vm/swappiness");
     fs::remove_file(&path).expect("written above");
@@ -126,7 +129,7 @@ fn a_failed_restore_stays_in_the_record() {
     }
     fs::remove_file(&path).expect("the link");
     fs::write(&path, "65536\n").expect("writable");
-    assert_eq!(count(&undo(&fake), &Done::Restored), 1);
+    assert_eq!(count(&undo(&fake), &Disposition::Restored), 1);
     assert_eq!(settings(&fake)["proc/sys/vm/swappiness"].as_deref(), Some("60"));
     assert!(!state(&fake).exists());
 }
@@ -141,9 +144,9 @@ fn a_forged_or_corrupt_record_changes_nothing() {
     let outcomes = undo(&fake);
     assert!(outcomes[0].is_failed() && outcomes[0].from.is_none(), "{outcomes:?}");
     assert_eq!(fs::read_to_string(fake.root().join("secret")).expect("there"), "kept\n");
-    let fake = neglected_server().file(STATE_PATH, "not a record");
+    let fake = untuned_server().file(STATE_PATH, "not a record");
     let before = settings(&fake);
-    let error = tuning::apply(fake.root(), &state(&fake), &look(&fake), false);
+    let error = tuning::apply(fake.root(), &state(&fake), &run_checks(&fake), false);
     assert!(error.expect_err("refused").contains("move it away"));
     assert_eq!(settings(&fake), before);
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use fake::Fake;
-use fake::hosts::{container, neglected_server, small_vm, tuned};
+use fake::hosts::{container, small_vm, tuned, untuned_server};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Verdict, findings};
 
-fn look(fake: &Fake) -> Vec<Finding> {
+fn run_checks(fake: &Fake) -> Vec<Finding> {
     findings(fake.root(), IoUring::NotTried)
 }
 
@@ -26,8 +26,8 @@ fn check(findings: &[Finding], expected: &[(&str, Verdict, &str, &str)]) {
         assert_eq!(finding.verdict, *verdict, "{finding:#?}");
         assert!(finding.found.contains(found), "{name}: {} has no {found}", finding.found);
         assert!(finding.fix.contains(fix), "{name}: {} has no {fix}", finding.fix);
-        let off = finding.verdict >= Verdict::Advice;
-        assert_eq!(off, !finding.fix.is_empty(), "{finding:#?}");
+        let failing = finding.verdict >= Verdict::Advice;
+        assert_eq!(failing, !finding.fix.is_empty(), "{finding:#?}");
     }
     for (name, ..) in expected {
         assert!(findings.iter().any(|finding| finding.check == *name), "no check {name}");
@@ -57,7 +57,7 @@ fn an_untuned_server_gets_every_finding() {
     use Verdict::{Advice, Important};
     let refused = IoUring::Refused("io_uring is refused (EPERM): allow this".into());
     check(
-        &findings(neglected_server().root(), refused),
+        &findings(untuned_server().root(), refused),
         &[
             ("kernel release", Important, "5.10.0-30-amd64", "Linux 6.12"),
             ("io_uring", Important, "io_uring is refused (EPERM)", "see the rows"),
@@ -99,7 +99,7 @@ fn container_limits_are_reported() {
     let refused = IoUring::Refused("io_uring is refused".into());
     let fake = container();
     let findings = findings(fake.root(), refused);
-    let off: BTreeMap<_, _> = findings
+    let failing: BTreeMap<_, _> = findings
         .iter()
         .filter(|finding| finding.verdict >= Advice)
         .map(|finding| (finding.check, (finding.verdict, finding.found.as_str())))
@@ -114,7 +114,7 @@ fn container_limits_are_reported() {
         ("swap", (Advice, "1 MiB")),
         ("swappiness", (Advice, "65536")),
     ]);
-    assert_eq!(off, expected);
+    assert_eq!(failing, expected);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn port_ranges() {
         let fake = Fake::empty()
             .file("proc/sys/net/ipv4/ip_local_port_range", range)
             .file("proc/sys/net/ipv4/ip_local_reserved_ports", reserved);
-        let found = look(&fake).into_iter().find(|one| one.check == "port range");
+        let found = run_checks(&fake).into_iter().find(|one| one.check == "port range");
         assert_eq!(found.map(|one| one.verdict), Some(verdict), "{range} without {reserved}");
     }
 }
@@ -152,13 +152,13 @@ fn network_queues() {
     ] {
         let mut fake = Fake::machine(cpus, 1, 1).file("sys/class/net/eth0/device/vendor", "");
         for queue in 0..queues {
-            let folder = "sys/class/net/eth0/queues";
-            fake = fake.file(&format!("{folder}/rx-{queue}/rps_cpus"), rps);
+            let dir = "sys/class/net/eth0/queues";
+            fake = fake.file(&format!("{dir}/rx-{queue}/rps_cpus"), rps);
             if let Some(xps) = xps {
-                fake = fake.file(&format!("{folder}/tx-{queue}/xps_cpus"), xps);
+                fake = fake.file(&format!("{dir}/tx-{queue}/xps_cpus"), xps);
             }
         }
-        let found = look(&fake).into_iter().find(|one| one.check == "network queues");
+        let found = run_checks(&fake).into_iter().find(|one| one.check == "network queues");
         let found = found.expect("a check");
         assert_eq!(found.verdict, verdict, "{cpus} {queues} {rps} {xps:?}: {found:?}");
     }
@@ -171,7 +171,7 @@ fn shards_must_run_on_the_isolated_cpus() {
             .file("sys/devices/system/cpu/isolated", list)
             .file("sys/devices/system/cpu/nohz_full", list)
             .file("proc/self/status", &format!("Cpus_allowed_list:\t{allowed}\n"));
-        let found = look(&fake).into_iter().find(|one| one.check == "isolated CPUs");
+        let found = run_checks(&fake).into_iter().find(|one| one.check == "isolated CPUs");
         found.map(|one| (one.verdict, one.unit.join(" "))).expect("a check")
     };
     assert_eq!(isolated("", "0-7"), (Verdict::Advice, String::new()));
@@ -184,7 +184,7 @@ fn shards_must_run_on_the_isolated_cpus() {
 #[test]
 fn a_host_without_proc_and_sys_has_no_warnings() {
     let fake = Fake::empty();
-    check(&look(&fake), &[]);
+    check(&run_checks(&fake), &[]);
 }
 
 #[test]
@@ -227,12 +227,12 @@ fn tolerates_garbage_in_any_file() {
         "Seccomp:\t9\nMax open files  1  \n",
         "a\nb c 18446744073709551615\nb c 18446744073709551615",
     ];
-    let mut fake = neglected_server();
+    let mut fake = untuned_server();
     for path in paths {
         let before = fs::read(fake.root().join(path)).ok();
         for text in texts {
             fake = fake.file(path, text);
-            let report = tuning::table(&look(&fake), false, false);
+            let report = tuning::table(&run_checks(&fake), false, false);
             assert!(!report.contains('\x1b') && !report.contains('\0'), "{path} {text:?}");
         }
         match before {
@@ -244,8 +244,8 @@ fn tolerates_garbage_in_any_file() {
 
 #[test]
 fn table_fits_a_terminal_and_json_is_valid() {
-    for fake in [small_vm(), neglected_server(), container(), Fake::empty()] {
-        let findings = look(&fake);
+    for fake in [small_vm(), untuned_server(), container(), Fake::empty()] {
+        let findings = run_checks(&fake);
         let report = tuning::table(&findings, false, false);
         println!("{report}");
         for line in report.lines().filter(|line| !line.trim_start().starts_with("-> ")) {
@@ -263,7 +263,7 @@ fn table_fits_a_terminal_and_json_is_valid() {
 
 #[test]
 fn generates_systemd_and_sysctl_files() {
-    let findings = look(&neglected_server().file("sys/devices/system/cpu/isolated", "8-63\n"));
+    let findings = run_checks(&untuned_server().file("sys/devices/system/cpu/isolated", "8-63\n"));
     let files = tuning::systemd_files(&findings, "/opt/a b/100%/velodrome");
     let [(_, node), _, (_, tune), (_, sysctl)] = &files[..] else { panic!("{files:?}") };
     for line in [
@@ -294,7 +294,7 @@ fn generates_systemd_and_sysctl_files() {
         assert!(sysctl.lines().any(|found| found == line), "{line}:\n{sysctl}");
     }
     // A value that is better than wanted is kept.
-    let sysctl = tuning::sysctl_file(&look(&small_vm()));
+    let sysctl = tuning::sysctl_file(&run_checks(&small_vm()));
     assert!(sysctl.contains("-net.core.somaxconn = 65535\n"), "{sysctl}");
 }
 

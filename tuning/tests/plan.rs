@@ -17,9 +17,9 @@ fn check(host: &Host, cores: &str, shards: Option<usize>, expected: (&[usize], u
     println!("{cores:?} {shards:?}: {:?}", plan.notes);
     let actual = (&*plan.shard_cpus, plan.control_cpu, plan.shared);
     assert_eq!(actual, expected, "{cores:?} {shards:?}");
-    let says = |text: &str| plan.notes.iter().any(|note| note.contains(text));
-    assert_eq!(says("lower priority"), plan.shared);
-    assert_ne!(says("runs the other threads of the node"), plan.shared);
+    let mentions = |text: &str| plan.notes.iter().any(|note| note.contains(text));
+    assert_eq!(mentions("lower priority"), plan.shared);
+    assert_ne!(mentions("runs the other threads of the node"), plan.shared);
 }
 
 #[test]
@@ -115,11 +115,11 @@ fn a_quota_counts_as_whole_cpus() {
     check(&host("1600000"), "", None, (&[0, 1, 2, 3, 4, 5, 6], 7, false));
     check(&host("150000"), "", Some(2), (&[0, 1], 2, false));
     check(&host("150000"), "4", None, (&[4], 4, true));
-    let says =
+    let mentions =
         |shards, text: &str| plan(&host("150000"), "", shards).notes.join("\n").contains(text);
-    assert!(says(None, "quota is 1.5 of 8 CPUs"));
-    assert!(says(Some(2), "allows fewer CPUs (1)"));
-    assert!(!says(Some(1), "allows fewer"));
+    assert!(mentions(None, "quota is 1.5 of 8 CPUs"));
+    assert!(mentions(Some(2), "allows fewer CPUs (1)"));
+    assert!(!mentions(Some(1), "allows fewer"));
 }
 
 #[test]
@@ -134,16 +134,16 @@ fn the_shard_count_is_capped() {
 #[test]
 fn invalid_choices_are_rejected_with_the_valid_range() {
     let host = Fake::machine(4, 1, 1).read("0-2");
-    let refused = |cores: Option<CpuSet>, shards| {
+    let plan_error = |cores: Option<CpuSet>, shards| {
         let error = plan_shards(&host, cores, shards).expect_err("impossible");
         (error.to_string(), error)
     };
-    assert_eq!(refused(None, Some(0)).1, PlanError::NoShards);
-    let (text, error) = refused(None, Some(SHARDS_MAX + 1));
+    assert_eq!(plan_error(None, Some(0)).1, PlanError::NoShards);
+    let (text, error) = plan_error(None, Some(SHARDS_MAX + 1));
     assert_eq!(error, PlanError::TooManyShards(SHARDS_MAX + 1));
     assert!(text.contains("1 to 256, not 257"), "{text}");
-    assert_eq!(refused(Some(CpuSet::default()), None).1, PlanError::NoCores);
-    let (text, _) = refused(CpuSet::parse("1-4").ok(), None);
+    assert_eq!(plan_error(Some(CpuSet::default()), None).1, PlanError::NoCores);
+    let (text, _) = plan_error(CpuSet::parse("1-4").ok(), None);
     assert!(text.contains("cores 3-4 cannot be used: the process may use 0-2"), "{text}");
 }
 

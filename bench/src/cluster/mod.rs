@@ -4,8 +4,8 @@
 //! ratios within one round are meaningful.
 
 mod nodes;
-mod owned;
-mod pauses;
+mod ownership;
+mod stalls;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -19,21 +19,21 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use velodrome_net::Address;
 
-use crate::compare::{measure_soundly, median, ratio_cells};
+use crate::compare::{measure_checked, median, ratio_cells};
 use crate::load::{Plan, Target};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::{cpu_ns, resident_bytes};
-use crate::server::{Cores, Kind, LOOK_EVERY, Server, ask};
+use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
 use crate::signals;
 use crate::trace::Trace;
 use crate::units::{count, seconds};
-use nodes::{places, start_three};
-use owned::Owned;
+use nodes::{endpoints, start_three};
+use ownership::Ownership;
 
 const GET: &str = "-c 50 -P 16 --size 32 --read 1";
 const SET: &str = "-c 50 -P 16 --size 32 --read 0";
-const SET_ONE_AT_A_TIME: &str = "-c 1 -P 1 --size 32 --read 0";
+const SET_UNPIPELINED: &str = "-c 1 -P 1 --size 32 --read 0";
 /// The memory limit of the nodes that are overfilled.
 const FULL_BYTES: u64 = 64 << 20;
 
@@ -94,36 +94,37 @@ impl Cluster {
         let start = |name: &str, program: &Path, cores: &[usize], flags: &[String]| {
             Server::start(name, Kind::Velodrome, program, cores, flags)
         };
-        let alone = &start("standalone", &self.velodrome, core, &[])?;
+        let standalone = &start("standalone", &self.velodrome, core, &[])?;
         let [one, two, three] = &start_three(&self.velodrome, [self.cores.server_core; 3], &[])?;
         let columns =
             ["measured", "baseline", "unit", "measured", "baseline", "ratio", "range", "goal"];
         let mut table = Table::new("Three-node cluster", columns);
-        self.idle([one, two, three, alone])?.into_iter().for_each(|row| table.row(row));
+        self.idle([one, two, three, standalone])?.into_iter().for_each(|row| table.row(row));
 
         eprintln!("preloading the nodes");
         let all_keys = shuffled_keys(3 * self.keys);
-        let mut owned = Owned::new([one, two], all_keys.clone())?;
-        let [keys_of_one, keys_of_two] = &owned.keys.each_ref().map(|keys| only_requested(keys));
-        self.fill(one, keys_of_one)?;
-        self.fill(two, keys_of_two)?;
-        self.fill(alone, keys_of_one)?;
-        self.fill(alone, keys_of_two)?;
+        let mut ownership = Ownership::new([one, two], all_keys.clone())?;
+        let [keys_of_one, keys_of_two] =
+            &ownership.keys.each_ref().map(|keys| only_requested(keys));
+        self.preload(one, keys_of_one)?;
+        self.preload(two, keys_of_two)?;
+        self.preload(standalone, keys_of_one)?;
+        self.preload(standalone, keys_of_two)?;
 
         // The third node is a replica for all these keys and the primary for none.
         let items = (keys_of_one.keys.len() + keys_of_two.keys.len()) as f64;
-        let weights = [used_bytes(three)? / items, used_bytes(alone)? / items];
-        table.row(single(["item on a replica", "standalone"], "bytes", weights));
-        let filled = [resident_mib(three)?, resident_mib(alone)?];
-        table.row(single(["node with all keys", "standalone"], "MiB", filled));
+        let item_bytes = [used_bytes(three)? / items, used_bytes(standalone)? / items];
+        table.row(single_row(["item on a replica", "standalone"], "bytes", item_bytes));
+        let filled = [resident_mib(three)?, resident_mib(standalone)?];
+        table.row(single_row(["node with all keys", "standalone"], "MiB", filled));
 
-        let own_ports = ["--port-per-core".to_owned()];
-        let two_shards = &start("two shards", &self.velodrome, &two_cores, &own_ports)?;
+        let port_per_core = ["--port-per-core".to_owned()];
+        let two_shards = &start("two shards", &self.velodrome, &two_cores, &port_per_core)?;
         let other = self.against.as_ref();
         let other = other.map(|program| start("other build", program, core, &[]));
         let other = other.transpose()?;
-        for server in [three, alone, two_shards].into_iter().chain(&other) {
-            self.fill(server, &all_keys)?;
+        for server in [three, standalone, two_shards].into_iter().chain(&other) {
+            self.preload(server, &all_keys)?;
         }
 
         // The same workload on two servers, using the keys that one node owns.
@@ -136,49 +137,56 @@ impl Cluster {
             Row::new(["GET, forwarded", "GET on the primary"], 2.5, |[keys, _]| {
                 Ok([two, one].map(|to| self.side(to, keys, GET, &[one, two])))
             }),
-            Row::new(["GET on the primary", "standalone"], 1.03, both([two, alone], 1, GET)),
-            Row::new(["SET at ONE, two replicas", "standalone"], 2.0, both([one, alone], 0, SET)),
+            Row::new(["GET on the primary", "standalone"], 1.03, both([two, standalone], 1, GET)),
+            Row::new(
+                ["SET at ONE, two replicas", "standalone"],
+                2.0,
+                both([one, standalone], 0, SET),
+            ),
             Row::new(
                 ["SET at QUORUM, two replicas", "standalone"],
                 2.0,
-                both([two, alone], 1, SET),
+                both([two, standalone], 1, SET),
             ),
             Row {
                 by_latency: true,
                 ..Row::new(
                     ["SET at QUORUM, no pipelining", "standalone"],
                     f64::NAN,
-                    both([two, alone], 1, SET_ONE_AT_A_TIME),
+                    both([two, standalone], 1, SET_UNPIPELINED),
                 )
             },
             Row::new(["GET, two shards, port per core", "one shard"], 1.15, |[keys, _]| {
-                Ok([self.core_by_core(two_shards, keys)?, self.side(alone, keys, GET, &[alone])])
+                Ok([
+                    self.shard_by_shard(two_shards, keys)?,
+                    self.side(standalone, keys, GET, &[standalone]),
+                ])
             }),
         ];
         if let Some(other) = &other {
             rows.push(Row::new(
                 ["GET, standalone", "other build"],
                 1.02,
-                both([alone, other], 0, GET),
+                both([standalone, other], 0, GET),
             ));
             rows.push(Row::new(
                 ["SET, standalone", "other build"],
                 1.02,
-                both([alone, other], 0, SET),
+                both([standalone, other], 0, SET),
             ));
         }
         for round in 0..self.rounds {
             for row in &mut rows {
-                let measured = owned.unmoved(|keys| row.measure(keys, round % 2));
-                let found = measured.with_context(|| row.names.join(" vs "))?;
-                let (name, [it, beside]) = (row.names[0], found);
-                eprintln!("round {} of {}, {name}: {it:.0}, {beside:.0}", round + 1, self.rounds);
-                row.rounds.push(found);
+                let measured = ownership.measure_while_stable(|keys| row.measure(keys, round % 2));
+                let result = measured.with_context(|| row.names.join(" vs "))?;
+                let (name, [it, baseline]) = (row.names[0], result);
+                eprintln!("round {} of {}, {name}: {it:.0}, {baseline:.0}", round + 1, self.rounds);
+                row.rounds.push(result);
             }
         }
         rows.iter().for_each(|row| table.row(row.cells()));
-        table.row(self.kept()?);
-        self.pauses()?.into_iter().for_each(|row| table.row(row));
+        table.row(self.retained_items()?);
+        self.stalls()?.into_iter().for_each(|row| table.row(row));
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
 
@@ -187,62 +195,63 @@ impl Cluster {
     fn idle(&self, nodes: [&Server; 4]) -> Result<[[Cell; 8]; 2]> {
         eprintln!("measuring idle nodes for {} s", self.idle);
         let cpu_ns = || nodes.iter().map(|node| spent_ns(&[node])).collect::<Result<Vec<_>>>();
-        let (before, began) = (cpu_ns()?, Instant::now());
-        while began.elapsed().as_secs_f64() < self.idle {
+        let (before, started) = (cpu_ns()?, Instant::now());
+        while started.elapsed().as_secs_f64() < self.idle {
             signals::check()?;
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        let (after, took_ns) = (cpu_ns()?, began.elapsed().as_nanos() as f64);
+        let (after, took_ns) = (cpu_ns()?, started.elapsed().as_nanos() as f64);
         let percent = before
             .iter()
             .zip(after)
             .map(|(before, after)| (after - before) as f64 / took_ns * 100.0);
         let mib = nodes.iter().map(|node| resident_mib(node));
-        let beside =
-            |figures: Vec<f64>| [figures[..3].iter().copied().fold(0.0, f64::max), figures[3]];
+        let max_and_standalone =
+            |metrics: Vec<f64>| [metrics[..3].iter().copied().fold(0.0, f64::max), metrics[3]];
         let names = ["idle node", "standalone"];
         Ok([
-            single(names, "CPU %", beside(percent.collect())),
-            single(names, "MiB", beside(mib.collect::<Result<_>>()?)),
+            single_row(names, "CPU %", max_and_standalone(percent.collect())),
+            single_row(names, "MiB", max_and_standalone(mib.collect::<Result<_>>()?)),
         ])
     }
 
     /// The memory limit divided by the number of items retained once the cache is full.
-    fn kept(&self) -> Result<[Cell; 8]> {
+    fn retained_items(&self) -> Result<[Cell; 8]> {
         eprintln!("overfilling the cluster and a standalone node");
         let limit = format!("--max-memory={FULL_BYTES}");
         let core = self.cores.server_core;
         let [one, ..] = &start_three(&self.velodrome, [core; 3], &[&limit])?;
-        let alone =
+        let standalone =
             &Server::start("full node", Kind::Velodrome, &self.velodrome, &[core], &[limit])?;
         // Keys and values together take twice the memory limit.
         let keys = &shuffled_keys(FULL_BYTES / 40);
         let bytes_per_item = |node: &Server| {
-            self.fill(node, keys)?;
-            let items = ask(node.address(), &[b"CLUSTER", b"STATS"])?;
+            self.preload(node, keys)?;
+            let items = query(node.address(), &[b"CLUSTER", b"STATS"])?;
             let items: serde_json::Value = serde_json::from_str(&items)?;
             let items = items["nodes"].as_array().into_iter().flatten();
             let items: u64 = items.filter_map(|node| node["items"].as_u64()).sum();
             anyhow::Ok(FULL_BYTES as f64 / items as f64)
         };
-        let found = [bytes_per_item(one)?, bytes_per_item(alone)?];
-        let mut row = single(["memory limit per retained item", "standalone"], "bytes", found);
+        let result = [bytes_per_item(one)?, bytes_per_item(standalone)?];
+        let mut row = single_row(["memory limit per retained item", "standalone"], "bytes", result);
         // The cluster should retain at least 92 % as many items as a standalone node.
         row[7] = (1.0 / 0.92).into();
         Ok(row)
     }
 
     /// How long a key is unavailable for writes while a node joins or leaves.
-    fn pauses(&self) -> Result<[[Cell; 8]; 2]> {
+    fn stalls(&self) -> Result<[[Cell; 8]; 2]> {
         eprintln!("adding and removing a fourth node");
         let keys = &shuffled_keys(self.keys);
-        let fill = |node: &Server| self.fill(node, keys);
+        let preload = |node: &Server| self.preload(node, keys);
         let cores = [self.cores.server_core, self.cores.load_core];
-        let pauses = pauses::measure(&self.velodrome, cores, fill)?;
-        let row = |name, pause| single([name, "steady state"], "p99 ms", [pause, pauses.calm]);
+        let stalls = stalls::measure(&self.velodrome, cores, preload)?;
+        let row =
+            |name, stall| single_row([name, "steady state"], "p99 ms", [stall, stalls.steady]);
         Ok([
-            row("write stall during a join", pauses.join),
-            row("write stall during a leave", pauses.leave),
+            row("write stall during a join", stalls.join),
+            row("write stall during a leave", stalls.leave),
         ])
     }
 
@@ -255,9 +264,9 @@ impl Cluster {
     }
 
     /// Writes all keys.
-    fn fill(&self, to: &Server, keys: &Arc<Trace>) -> Result<()> {
+    fn preload(&self, to: &Server, keys: &Arc<Trace>) -> Result<()> {
         let (target, plan) = self.load(to.address().port(), keys, SET, self.cores.load_core);
-        plan.fill(&target).with_context(|| to.name.clone())
+        plan.preload(&target).with_context(|| to.name.clone())
     }
 
     fn side<'a>(
@@ -273,14 +282,14 @@ impl Cluster {
 
     /// Sends each of two shards the requests for its own keys, one shard at a time. The load
     /// generator runs on the idle shard's core, so both are measured alike on a two-core host.
-    fn core_by_core<'a>(&self, node: &'a Server, keys: &Arc<Trace>) -> Result<Side<'a>> {
+    fn shard_by_shard<'a>(&self, node: &'a Server, keys: &Arc<Trace>) -> Result<Side<'a>> {
         let mut cores = [self.cores.server_core, self.cores.load_core];
         // Shards are assigned to cores in ascending order.
         cores.sort_unstable();
-        let loads = places(node)?
-            .into_iter()
-            .zip(cores.into_iter().rev())
-            .map(|(place, core)| self.load(place.port, &place.part_of(keys), GET, core));
+        let loads =
+            endpoints(node)?.into_iter().zip(cores.into_iter().rev()).map(|(endpoint, core)| {
+                self.load(endpoint.port, &endpoint.requests_for(keys), GET, core)
+            });
         Ok(Side { loads: loads.collect(), nodes: vec![node] })
     }
 }
@@ -296,34 +305,34 @@ impl<'a> Row<'a> {
 
     /// Measures both sides, beginning with `first`.
     fn measure(&self, keys: &[Arc<Trace>; 2], first: usize) -> Result<[f64; 2]> {
-        let (sides, mut found) = ((self.sides)(keys)?, [0.0; 2]);
+        let (sides, mut result) = ((self.sides)(keys)?, [0.0; 2]);
         for side in [first, 1 - first] {
-            found[side] = sides[side].measure(self.by_latency)?;
+            result[side] = sides[side].measure(self.by_latency)?;
         }
-        Ok(found)
+        Ok(result)
     }
 
     fn cells(&self) -> [Cell; 8] {
-        let [name, beside] = self.names.map(Cell::from);
+        let [name, baseline] = self.names.map(Cell::from);
         let unit = if self.by_latency { "p50 µs" } else { "ns/op" };
         let [it, other] = [0, 1].map(|side| median(self.rounds.iter().map(|round| round[side])));
         let ratios = self.rounds.iter().map(|[it, other]| it / other);
         let [ratio, range, goal] = ratio_cells(ratios, self.goal);
-        [name, beside, unit.into(), it.into(), other.into(), ratio, range, goal]
+        [name, baseline, unit.into(), it.into(), other.into(), ratio, range, goal]
     }
 }
 
 impl Side<'_> {
     /// CPU time per request in nanoseconds, or the median latency in microseconds.
     fn measure(&self, by_latency: bool) -> Result<f64> {
-        let (before_ns, mut answered, mut p50_us) = (spent_ns(&self.nodes)?, 0, 0.0);
+        let (before_ns, mut completed, mut p50_us) = (spent_ns(&self.nodes)?, 0, 0.0);
         for (target, plan) in &self.loads {
-            let outcome = measure_soundly(plan, target, None)?;
-            answered += outcome.answered;
-            p50_us = outcome.figures.p50_us;
+            let outcome = measure_checked(plan, target, None)?;
+            completed += outcome.completed;
+            p50_us = outcome.metrics.p50_us;
         }
         let spent_ns = spent_ns(&self.nodes)? - before_ns;
-        Ok(if by_latency { p50_us } else { spent_ns as f64 / answered as f64 })
+        Ok(if by_latency { p50_us } else { spent_ns as f64 / completed as f64 })
     }
 }
 
@@ -343,10 +352,10 @@ fn only_requested(all: &Trace) -> Arc<Trace> {
 }
 
 /// A row for a single measurement, which has no range.
-fn single([name, beside]: [&str; 2], unit: &str, [it, other]: [f64; 2]) -> [Cell; 8] {
-    let figures = [it, other, it / other].map(Cell::from);
-    let [it, other, ratio] = figures;
-    [name.into(), beside.into(), unit.into(), it, other, ratio, "".into(), f64::NAN.into()]
+fn single_row([name, baseline]: [&str; 2], unit: &str, [it, other]: [f64; 2]) -> [Cell; 8] {
+    let metrics = [it, other, it / other].map(Cell::from);
+    let [it, other, ratio] = metrics;
+    [name.into(), baseline.into(), unit.into(), it, other, ratio, "".into(), f64::NAN.into()]
 }
 
 /// Total CPU time of these nodes so far.
@@ -361,7 +370,7 @@ fn resident_mib(node: &Server) -> Result<f64> {
 
 /// The node's `used_memory`: items plus index. RSS would also include the replication backlog.
 fn used_bytes(node: &Server) -> Result<f64> {
-    let info = ask(node.address(), &[b"INFO", b"memory"])?;
+    let info = query(node.address(), &[b"INFO", b"memory"])?;
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")?.parse().ok());
     used.context("INFO has no used_memory")
 }

@@ -10,35 +10,35 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::limits::JOIN_WAIT_MAX;
-use crate::server::{Kind, LOOK_EVERY, Server, ask};
+use crate::server::{Kind, POLL_INTERVAL, Server, query};
 use crate::signals;
 use crate::trace::Trace;
 use crate::workload::slot_of;
 
 /// An entry of `CLUSTER NODES`: a node, or one of its shards with `--port-per-core`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) port: u16,
     slots: Vec<RangeInclusive<u16>>,
 }
 
-impl Place {
+impl Endpoint {
     /// The requests for keys that this endpoint owns. Keys keep their indexes, from which their
     /// values are derived.
-    pub(super) fn part_of(&self, all: &Trace) -> Arc<Trace> {
-        let is_here: Vec<bool> = all.keys.iter().map(|key| self.has(key)).collect();
-        let requests = all.requests.iter().copied().filter(|it| is_here[*it as usize]).collect();
+    pub(super) fn requests_for(&self, all: &Trace) -> Arc<Trace> {
+        let is_owned: Vec<bool> = all.keys.iter().map(|key| self.owns(key)).collect();
+        let requests = all.requests.iter().copied().filter(|it| is_owned[*it as usize]).collect();
         Arc::new(Trace { keys: all.keys.clone(), requests, sizes: Vec::new() })
     }
 
-    fn has(&self, key: &[u8]) -> bool {
+    fn owns(&self, key: &[u8]) -> bool {
         let slot = slot_of(key);
         self.slots.iter().any(|range| range.contains(&slot))
     }
 
     /// Parses a line of CLUSTER NODES:
     /// `id host:port@bus flags - 0 0 epoch link first-last first-last …`
-    fn parse(line: &str) -> Option<Place> {
+    fn parse(line: &str) -> Option<Endpoint> {
         let mut words = line.split_ascii_whitespace().skip(1);
         let (_, port) = words.next()?.split_once('@')?.0.rsplit_once(':')?;
         let range = |word: &str| {
@@ -46,15 +46,15 @@ impl Place {
             Some(first.parse().ok()?..=last.parse().ok()?)
         };
         let slots = words.skip(6).map(range).collect::<Option<_>>()?;
-        Some(Place { port: port.parse().ok()?, slots })
+        Some(Endpoint { port: port.parse().ok()?, slots })
     }
 }
 
 /// The slot assignment as reported by `node`.
-pub(super) fn places(node: &Server) -> Result<Vec<Place>> {
-    let text = ask(node.address(), &[b"CLUSTER", b"NODES"])?;
-    let places = text.lines().map(Place::parse).collect::<Option<_>>();
-    places.with_context(|| format!("{} replied to CLUSTER NODES with {text:?}", node.name))
+pub(super) fn endpoints(node: &Server) -> Result<Vec<Endpoint>> {
+    let text = query(node.address(), &[b"CLUSTER", b"NODES"])?;
+    let endpoints = text.lines().map(Endpoint::parse).collect::<Option<_>>();
+    endpoints.with_context(|| format!("{} replied to CLUSTER NODES with {text:?}", node.name))
 }
 
 /// Starts three nodes and waits until every group is fully replicated. Writes to the first node's
@@ -79,33 +79,33 @@ pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> R
         Server::start(name, Kind::Velodrome, program, &[cores[index]], &flags)
     };
     let nodes = [start(0, "one", "one")?, start(1, "two", "quorum")?, start(2, "three", "quorum")?];
-    nodes.iter().try_for_each(await_calm)?;
+    nodes.iter().try_for_each(await_convergence)?;
     Ok(nodes)
 }
 
 /// Waits until the node sees a three-node cluster with no rebalancing pending.
-pub(super) fn await_calm(node: &Server) -> Result<()> {
+pub(super) fn await_convergence(node: &Server) -> Result<()> {
     let deadline = Instant::now() + JOIN_WAIT_MAX;
     // A node rejects this command until it has joined.
-    let status = || ask(node.address(), &[b"CLUSTER", b"STATUS"]);
-    let is_complete = |status: String| {
+    let status = || query(node.address(), &[b"CLUSTER", b"STATUS"]);
+    let is_converged = |status: String| {
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
-        status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3) && is_complete(&status)
+        status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3) && is_converged(&status)
     };
-    while !status().is_ok_and(is_complete) {
+    while !status().is_ok_and(is_converged) {
         signals::check()?;
         ensure!(Instant::now() < deadline, "the nodes did not form a cluster in time");
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
 /// Whether every group has a replication factor of three and no migration is pending.
-pub(super) fn is_complete(status: &Value) -> bool {
-    let copies = |node: &Value| node["copies"].as_u64().unwrap_or_default();
+pub(super) fn is_converged(status: &Value) -> bool {
+    let replicas = |node: &Value| node["copies"].as_u64().unwrap_or_default();
     let nodes = status["nodes"].as_array();
     nodes.is_some_and(|nodes| {
-        Some(nodes.iter().map(copies).sum()) == status["groups"].as_u64().map(|groups| groups * 3)
+        Some(nodes.iter().map(replicas).sum()) == status["groups"].as_u64().map(|groups| groups * 3)
     }) && status["groups_misplaced"] == 0
 }
 
@@ -115,23 +115,29 @@ mod tests {
 
     #[test]
     fn parses_port_and_slots_from_a_cluster_nodes_line() {
-        let place =
-            Place::parse("ab 127.0.0.1:7000@17000 myself,master - 0 0 5 connected 0-95 7 15495");
-        let place = place.unwrap();
-        assert_eq!((place.port, &place.slots[..]), (7000, &[0..=95, 7..=7, 15495..=15495][..]));
-        assert!(place.has(b"a") && !place.has(b"b"));
-        assert!(Place::parse("ab 127.0.0.1:7000@17000 master,fail - 0 0 5 disconnected").is_some());
-        assert!(Place::parse("ERR").is_none());
+        let endpoint =
+            Endpoint::parse("ab 127.0.0.1:7000@17000 myself,master - 0 0 5 connected 0-95 7 15495");
+        let endpoint = endpoint.unwrap();
+        assert_eq!(
+            (endpoint.port, &endpoint.slots[..]),
+            (7000, &[0..=95, 7..=7, 15495..=15495][..])
+        );
+        assert!(endpoint.owns(b"a") && !endpoint.owns(b"b"));
+        assert!(
+            Endpoint::parse("ab 127.0.0.1:7000@17000 master,fail - 0 0 5 disconnected").is_some()
+        );
+        assert!(Endpoint::parse("ERR").is_none());
     }
 
     #[test]
     fn cluster_is_converged_once_fully_replicated_and_balanced() {
-        let status = |copies: u32, misplaced: u32| {
-            let nodes = [copies, 512, 512].map(|copies| serde_json::json!({ "copies": copies }));
+        let status = |replicas: u32, misplaced: u32| {
+            let nodes =
+                [replicas, 512, 512].map(|replicas| serde_json::json!({ "copies": replicas }));
             serde_json::json!({ "groups": 512, "groups_misplaced": misplaced, "nodes": nodes })
         };
-        assert!(is_complete(&status(512, 0)));
-        assert!(!is_complete(&status(500, 0)) && !is_complete(&status(512, 3)));
-        assert!(!is_complete(&Value::Null));
+        assert!(is_converged(&status(512, 0)));
+        assert!(!is_converged(&status(500, 0)) && !is_converged(&status(512, 3)));
+        assert!(!is_converged(&Value::Null));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Each collection has a million elements, so most commands miss the CPU caches.
 
-mod weights;
+mod overhead;
 
 use std::path::{Path, PathBuf};
 
@@ -32,14 +32,14 @@ const COMMANDS: &[(&str, f64)] = &[
     ("LPOP list", 0.6),
     ("LRANGE list 0 99", 0.6),
     ("XADD stream * field #", 0.6),
-    (RENEWAL, 0.7),
+    (EXTEND_LOCK_SCRIPT, 0.7),
 ];
 /// A script that extends a lock if the client owns it: GET, compare, PEXPIRE. It contains no
 /// spaces, because spaces separate arguments.
-const RENEWAL: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]and(redis.call('pexpire',KEYS[1],ARGV[2]))or(0)) \
+const EXTEND_LOCK_SCRIPT: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]and(redis.call('pexpire',KEYS[1],ARGV[2]))or(0)) \
                        1 lock# token 900000";
 /// The commands that preload the collections.
-const FILLS: &[&str] = &[
+const PRELOAD_COMMANDS: &[&str] = &[
     "SET lock# token",
     "SADD set #",
     "HSET hash # value",
@@ -48,7 +48,7 @@ const FILLS: &[&str] = &[
     "XADD stream * field #",
 ];
 /// Preload requests per element. Random numbers repeat, so one request each would leave gaps.
-const FILLS_EACH: u64 = 3;
+const PRELOADS_PER_ELEMENT: u64 = 3;
 
 #[derive(Args, Debug)]
 pub struct Collections {
@@ -83,13 +83,13 @@ impl Collections {
     /// # Errors
     /// If a server fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
-        let commands: Vec<_> = COMMANDS.iter().filter(|(name, _)| self.is_wanted(name)).collect();
+        let commands: Vec<_> = COMMANDS.iter().filter(|(name, _)| self.is_selected(name)).collect();
         ensure!(
             !commands.is_empty() && self.rounds > 0,
             "nothing to compare; see --only and --rounds"
         );
         let servers = self.start()?;
-        servers.iter().try_for_each(|server| self.fill(server))?;
+        servers.iter().try_for_each(|server| self.preload(server))?;
         let peer = format!("{:?}", self.peer).to_lowercase();
         let title =
             format!("ns/op of commands on {} elements, pipeline {}", self.elements, self.pipeline);
@@ -100,14 +100,18 @@ impl Collections {
             for round in 0..self.rounds {
                 for step in 0..2 {
                     signals::check()?;
-                    let turn = (round + step) % 2;
-                    costs[turn].push(self.measure(&servers[turn], command)?);
+                    let server_index = (round + step) % 2;
+                    costs[server_index].push(self.measure(&servers[server_index], command)?);
                 }
             }
             let [own, other] = &costs;
             let medians = [own, other].map(|costs| Cell::from(median(costs.iter().copied())));
             let ratios = own.iter().zip(other).map(|(own, other)| own / other);
-            let name = if *command == RENEWAL { "EVAL: GET, compare, PEXPIRE" } else { command };
+            let name = if *command == EXTEND_LOCK_SCRIPT {
+                "EVAL: GET, compare, PEXPIRE"
+            } else {
+                command
+            };
             let name = [Cell::from(name.replace('#', "N").as_str())];
             let cells = ratio_cells(ratios, *goal);
             eprintln!("{command}: {}", cells[0]);
@@ -115,12 +119,12 @@ impl Collections {
         }
         let mut tables = vec![table];
         if self.only.is_empty() {
-            tables.push(weights::table(&peer, || self.start())?);
+            tables.push(overhead::table(&peer, || self.start())?);
         }
         self.output.write(&Record { tables, ..Record::new() })
     }
 
-    fn is_wanted(&self, command: &str) -> bool {
+    fn is_selected(&self, command: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|start| command.starts_with(start.as_str()))
     }
 
@@ -133,15 +137,15 @@ impl Collections {
         Ok([own, start("peer", self.peer, Path::new(self.peer.program()))?])
     }
 
-    fn fill(&self, server: &Server) -> Result<()> {
+    fn preload(&self, server: &Server) -> Result<()> {
         let name = &server.name;
         // Preload only the keys that the selected commands use.
         let key = |command: &str| command.split(' ').nth(1).unwrap_or_default().to_owned();
-        let is_used = |fill: &&&str| {
-            COMMANDS.iter().any(|(it, _)| self.is_wanted(it) && it.contains(&key(fill)))
+        let is_used = |preload: &&&str| {
+            COMMANDS.iter().any(|(it, _)| self.is_selected(it) && it.contains(&key(preload)))
         };
-        for command in FILLS.iter().filter(is_used) {
-            let requests = self.elements * FILLS_EACH;
+        for command in PRELOAD_COMMANDS.iter().filter(is_used) {
+            let requests = self.elements * PRELOADS_PER_ELEMENT;
             eprintln!("preloading {name}: {command}");
             let flags = self.flags(command, 64, requests);
             run(server, self.cores.load_core, &flags)
@@ -152,8 +156,8 @@ impl Collections {
 
     fn measure(&self, server: &Server, command: &str) -> Result<f64> {
         let flags = self.flags(command, self.pipeline, self.requests);
-        let found = measure_costs(server, self.cores.load_core, self.requests, &flags);
-        Ok(found.with_context(|| format!("{}: {command}", server.name))?.ns_per_op)
+        let result = measure_costs(server, self.cores.load_core, self.requests, &flags);
+        Ok(result.with_context(|| format!("{}: {command}", server.name))?.ns_per_op)
     }
 
     fn flags(&self, command: &str, pipeline: usize, requests: u64) -> String {

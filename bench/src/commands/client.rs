@@ -7,65 +7,65 @@ use std::time::Instant;
 use anyhow::{Result, anyhow, ensure};
 use velodrome_protocol::resp::{ReplyParser, encode_command};
 
-use crate::limits::ANSWER_WAIT_MAX;
+use crate::limits::REPLY_WAIT_MAX;
 use crate::server::Server;
 
 pub(super) struct Client {
     connections: Vec<TcpStream>,
-    block: Vec<u8>,
+    read_buffer: Vec<u8>,
     /// Replies per request: more than one for a transaction.
-    replies_each: usize,
+    replies_per_request: usize,
 }
 
 impl Client {
     pub(super) fn connect(
         server: &Server,
         connections: usize,
-        replies_each: usize,
+        replies_per_request: usize,
     ) -> Result<Client> {
         let connect = |_| {
             let stream = TcpStream::connect(server.address())?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(ANSWER_WAIT_MAX))?;
+            stream.set_read_timeout(Some(REPLY_WAIT_MAX))?;
             Ok(stream)
         };
         let connections = (0..connections).map(connect).collect::<Result<_>>()?;
-        Ok(Client { connections, block: vec![0; 256 << 10], replies_each })
+        Ok(Client { connections, read_buffer: vec![0; 256 << 10], replies_per_request })
     }
 
     /// Sends `requests` in batches of `pipeline`, round-robin over the connections. A connection
     /// gets its next batch once the previous one is complete.
     pub(super) fn exchange(&mut self, requests: &[Vec<u8>], pipeline: usize) -> Result<()> {
         let count = self.connections.len();
-        let mut owed = vec![0; count];
+        let mut in_flight = vec![0; count];
         let batches = requests.chunks(pipeline).chain(std::iter::repeat_n(&[][..], count));
         for (at, batch) in (0..count).cycle().zip(batches) {
-            self.receive(at, std::mem::replace(&mut owed[at], batch.len()))?;
+            self.receive(at, std::mem::replace(&mut in_flight[at], batch.len()))?;
             self.connections[at].write_all(&batch.concat())?;
         }
         Ok(())
     }
 
     fn receive(&mut self, at: usize, requests: usize) -> Result<()> {
-        let mut answers = requests * self.replies_each;
+        let mut pending_replies = requests * self.replies_per_request;
         let (mut parser, mut bytes, mut start) = (ReplyParser::new(), Vec::new(), 0);
-        while answers > 0 {
+        while pending_replies > 0 {
             let Some(skipped) = parser.skip(&bytes[start..]).map_err(|error| anyhow!("{error}"))?
             else {
-                let len = self.connections[at].read(&mut self.block)?;
+                let len = self.connections[at].read(&mut self.read_buffer)?;
                 ensure!(len > 0, "the server closed a connection");
-                bytes.extend_from_slice(&self.block[..len]);
+                bytes.extend_from_slice(&self.read_buffer[..len]);
                 continue;
             };
-            let answer = &bytes[start..start + skipped.consumed];
-            ensure!(!answer.starts_with(b"-"), "the server replied {}", answer.escape_ascii());
-            (start, answers) = (start + answer.len(), answers - 1);
+            let reply = &bytes[start..start + skipped.consumed];
+            ensure!(!reply.starts_with(b"-"), "the server replied {}", reply.escape_ascii());
+            (start, pending_replies) = (start + reply.len(), pending_replies - 1);
         }
         Ok(())
     }
 
     /// Whether the first connection is readable.
-    fn has_answer(&self) -> Result<bool> {
+    fn has_reply(&self) -> Result<bool> {
         let stream = &self.connections[0];
         stream.set_nonblocking(true)?;
         let peeked = stream.peek(&mut [0]);
@@ -76,21 +76,21 @@ impl Client {
 
 /// Measures head-of-line blocking: sends one request while a second client issues GETs until the
 /// reply starts to arrive. Returns the highest GET latency.
-pub(super) fn longest_wait_us(server: &Server, request: &[u8], replies: usize) -> Result<f64> {
+pub(super) fn max_stall_us(server: &Server, request: &[u8], replies: usize) -> Result<f64> {
     let (mut one, mut other) =
         (Client::connect(server, 1, replies)?, Client::connect(server, 1, 1)?);
     let mut read_us = |number: u32| {
-        let (mut read, began) = (Vec::new(), Instant::now());
+        let (mut read, started) = (Vec::new(), Instant::now());
         encode_command(&mut read, &[b"GET", format!("other:{number}").as_bytes()]);
-        other.exchange(&[read], 1).map(|()| began.elapsed().as_secs_f64() * 1e6)
+        other.exchange(&[read], 1).map(|()| started.elapsed().as_secs_f64() * 1e6)
     };
     // After this the server has accepted both connections.
     read_us(0)?;
     one.connections[0].write_all(request)?;
-    let (mut longest_us, began) = (0.0_f64, Instant::now());
+    let (mut longest_us, started) = (0.0_f64, Instant::now());
     for number in 1.. {
         longest_us = longest_us.max(read_us(number)?);
-        if one.has_answer()? || began.elapsed() > ANSWER_WAIT_MAX {
+        if one.has_reply()? || started.elapsed() > REPLY_WAIT_MAX {
             break;
         }
     }

@@ -15,11 +15,11 @@ use rand::seq::SliceRandom;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use velodrome_protocol::resp::encode_command;
 
-use self::client::{Client, longest_wait_us};
+use self::client::{Client, max_stall_us};
 use crate::compare::{median, ratio_cells};
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::cpu_ns;
-use crate::server::{Cores, Kind, LOOK_EVERY, Server};
+use crate::server::{Cores, Kind, POLL_INTERVAL, Server};
 use crate::signals;
 use crate::units::count;
 
@@ -27,7 +27,7 @@ const VALUE: &[u8] = b"a value with thirty-two bytes...";
 /// A rate limiter's transaction, as redis-py's `pipeline()` sends it.
 const TRANSACTION: &str = "MULTI INCR EXPIRE EXEC";
 /// Single-key commands, with the arguments that follow the key.
-const SINGLES: &[(&str, &[&[u8]])] = &[
+const SINGLE_KEY_COMMANDS: &[(&str, &[&[u8]])] = &[
     ("TTL", &[]),
     ("GETRANGE", &[b"4", b"19"]),
     ("APPEND", &[b"more"]),
@@ -35,7 +35,7 @@ const SINGLES: &[(&str, &[&[u8]])] = &[
     (TRANSACTION, &[]),
 ];
 /// Multi-key commands, with the arguments that follow each key. MSET restores what DEL removed.
-const MULTIPLES: &[(&str, &[&[u8]])] =
+const MULTI_KEY_COMMANDS: &[(&str, &[&[u8]])] =
     &[("MGET", &[]), ("EXISTS", &[]), ("DEL", &[]), ("MSET", &[VALUE])];
 /// Target CPU time per key for multi-key commands, as a fraction of the peer's.
 const GOAL: f64 = 0.5;
@@ -43,10 +43,10 @@ const GOAL: f64 = 0.5;
 const KEYS_MEASURED: usize = 100_000;
 /// Most polls while waiting for a server to finish background work, which is when its CPU use drops
 /// below 10 %.
-const LOOKS_MAX: usize = 100;
+const POLLS_MAX: usize = 100;
 /// Approximate number of keys in flight, over up to 50 connections with a pipeline depth of up to
 /// 16.
-const KEYS_AT_ONCE: usize = 8_000;
+const KEYS_IN_FLIGHT: usize = 8_000;
 
 #[derive(Args, Debug)]
 pub struct Commands {
@@ -75,7 +75,7 @@ pub struct Commands {
 #[derive(Clone, Copy)]
 struct Request {
     name: &'static str,
-    behind_key: &'static [&'static [u8]],
+    args_after_key: &'static [&'static [u8]],
     keys: usize,
 }
 
@@ -84,7 +84,7 @@ struct Request {
 struct Cost {
     ns_per_key: f64,
     /// The highest latency that another client sees while one such request runs.
-    wait_us: f64,
+    stall_us: f64,
 }
 
 impl Commands {
@@ -104,10 +104,10 @@ impl Commands {
         sched_setaffinity(None, &core).context("cannot run on --load-core")?;
 
         let mut keys: Vec<u64> = (0..self.keys).collect();
-        let fill = Request { name: "MSET", behind_key: &[VALUE], keys: 100 }.encode(&keys);
+        let preload = Request { name: "MSET", args_after_key: &[VALUE], keys: 100 }.encode(&keys);
         for server in &servers {
             eprintln!("preloading {}", server.name);
-            Client::connect(server, 1, 1)?.exchange(&fill, 16)?;
+            Client::connect(server, 1, 1)?.exchange(&preload, 16)?;
         }
         let mut rng = SmallRng::seed_from_u64(1);
         let peer = format!("{:?}", self.peer).to_lowercase();
@@ -115,8 +115,8 @@ impl Commands {
             ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "max stall µs", &peer];
         let mut table = Table::new(&format!("Commands on {} strings", self.keys), columns);
         for count in self.counts.iter().map(|count| *count as usize) {
-            let commands = if count == 1 { SINGLES } else { MULTIPLES };
-            let request = |&(name, behind_key)| Request { name, behind_key, keys: count };
+            let commands = if count == 1 { SINGLE_KEY_COMMANDS } else { MULTI_KEY_COMMANDS };
+            let request = |&(name, args_after_key)| Request { name, args_after_key, keys: count };
             let requests: Vec<Request> = commands.iter().map(request).collect();
             let mut rounds: Vec<Vec<[Cost; 2]>> = vec![Vec::new(); requests.len()];
             for round in 0..self.rounds {
@@ -125,7 +125,8 @@ impl Commands {
                 let drawn = &keys[..requests_each * count];
                 for (request, rounds) in requests.iter().zip(&mut rounds) {
                     let (encoded, first) = (request.encode(drawn), round % 2);
-                    let measure = |turn: usize| request.measure(&servers[turn], &encoded);
+                    let measure =
+                        |server_index: usize| request.measure(&servers[server_index], &encoded);
                     let mut costs = [measure(first)?, measure(1 - first)?];
                     costs.rotate_left(first);
                     rounds.push(costs);
@@ -152,7 +153,7 @@ impl Request {
             let mut words = vec![self.name.as_bytes()];
             for name in &names {
                 words.push(name.as_bytes());
-                words.extend(self.behind_key);
+                words.extend(self.args_after_key);
             }
             let mut request = Vec::new();
             encode_command(&mut request, &words);
@@ -167,29 +168,29 @@ impl Request {
         signals::check()?;
         let (last, rest) =
             requests.split_last().filter(|(_, rest)| !rest.is_empty()).context("too few --keys")?;
-        let at_once = (KEYS_AT_ONCE / self.keys).max(1);
-        let pipeline = at_once.min(16);
+        let in_flight = (KEYS_IN_FLIGHT / self.keys).max(1);
+        let pipeline = in_flight.min(16);
         let replies = self.name.split(' ').count();
-        let mut client = Client::connect(server, (at_once / pipeline).min(50), replies)?;
-        let before_ns = spent_at_rest_ns(server)?;
+        let mut client = Client::connect(server, (in_flight / pipeline).min(50), replies)?;
+        let before_ns = cpu_ns_when_idle(server)?;
         client
             .exchange(rest, pipeline)
             .with_context(|| format!("{}: {}", server.name, self.name))?;
         let ns_per_key =
-            (spent_at_rest_ns(server)? - before_ns) as f64 / (rest.len() * self.keys) as f64;
-        Ok(Cost { ns_per_key, wait_us: longest_wait_us(server, last, replies)? })
+            (cpu_ns_when_idle(server)? - before_ns) as f64 / (rest.len() * self.keys) as f64;
+        Ok(Cost { ns_per_key, stall_us: max_stall_us(server, last, replies)? })
     }
 
     fn cells(self, rounds: &[[Cost; 2]]) -> Vec<Cell> {
-        let both = |figure: fn(&Cost) -> f64| {
+        let both = |metric: fn(&Cost) -> f64| {
             [0, 1]
-                .map(|server| Cell::from(median(rounds.iter().map(|round| figure(&round[server])))))
+                .map(|server| Cell::from(median(rounds.iter().map(|round| metric(&round[server])))))
         };
         let ratios = rounds.iter().map(|[own, peer]| own.ns_per_key / peer.ns_per_key);
         let goal = if self.keys > 1 { GOAL } else { f64::NAN };
         let names = [self.name.into(), (self.keys as f64).into()].into_iter();
         let costs = both(|it| it.ns_per_key).into_iter().chain(ratio_cells(ratios, goal));
-        names.chain(costs).chain(both(|it| it.wait_us)).collect()
+        names.chain(costs).chain(both(|it| it.stall_us)).collect()
     }
 }
 
@@ -203,13 +204,13 @@ fn transaction(number: u64) -> Vec<u8> {
 }
 
 /// The server's CPU time once it has finished background work, such as freeing memory.
-fn spent_at_rest_ns(server: &Server) -> Result<u64> {
+fn cpu_ns_when_idle(server: &Server) -> Result<u64> {
     let spent_ns = || cpu_ns(server.pid()).context("the server exited");
     let mut last_ns = spent_ns()?;
-    for _ in 0..LOOKS_MAX {
-        std::thread::sleep(LOOK_EVERY);
+    for _ in 0..POLLS_MAX {
+        std::thread::sleep(POLL_INTERVAL);
         let before_ns = std::mem::replace(&mut last_ns, spent_ns()?);
-        if u128::from(last_ns.saturating_sub(before_ns)) < LOOK_EVERY.as_nanos() / 10 {
+        if u128::from(last_ns.saturating_sub(before_ns)) < POLL_INTERVAL.as_nanos() / 10 {
             break;
         }
     }
@@ -219,7 +220,7 @@ fn spent_at_rest_ns(server: &Server) -> Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::ask;
+    use crate::server::query;
 
     #[test]
     fn sends_each_request_once_and_fails_on_an_error_reply() {
@@ -229,18 +230,18 @@ mod tests {
         }
         let server = Server::start("it", kind, kind.program().as_ref(), &[0], &[]).unwrap();
         let keys: Vec<u64> = (0..10_000).collect();
-        let measure = |name, behind_key| {
-            let request = Request { name, behind_key, keys: 10 };
+        let measure = |name, args_after_key| {
+            let request = Request { name, args_after_key, keys: 10 };
             request.measure(&server, &request.encode(&keys))
         };
-        assert!(measure("MSET", &[VALUE]).unwrap().wait_us > 0.0);
-        let told = ask(server.address(), &[b"INFO", b"keyspace", b"commandstats"]).unwrap();
-        assert!(told.contains("keys=10000,") && told.contains("mset:calls=1000,"), "{told}");
-        let transaction = Request { name: TRANSACTION, behind_key: &[], keys: 1 };
+        assert!(measure("MSET", &[VALUE]).unwrap().stall_us > 0.0);
+        let info = query(server.address(), &[b"INFO", b"keyspace", b"commandstats"]).unwrap();
+        assert!(info.contains("keys=10000,") && info.contains("mset:calls=1000,"), "{info}");
+        let transaction = Request { name: TRANSACTION, args_after_key: &[], keys: 1 };
         transaction.measure(&server, &transaction.encode(&keys)).unwrap();
-        let told = ask(server.address(), &[b"INFO", b"keyspace"]).unwrap();
-        assert!(told.contains("keys=20000,expires=10000,"), "{told}");
-        let refusal = format!("{:#}", measure("GET", &[]).err().unwrap());
-        assert!(refusal.contains("wrong number of arguments"), "{refusal}");
+        let info = query(server.address(), &[b"INFO", b"keyspace"]).unwrap();
+        assert!(info.contains("keys=20000,expires=10000,"), "{info}");
+        let error = format!("{:#}", measure("GET", &[]).err().unwrap());
+        assert!(error.contains("wrong number of arguments"), "{error}");
     }
 }

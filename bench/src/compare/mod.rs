@@ -4,7 +4,7 @@
 //! round starts with a different server, so drift in machine speed affects all alike. Only ratios
 //! within one round are meaningful.
 
-mod ceiling;
+mod max_rate;
 pub(crate) mod redis_benchmark;
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
-use crate::load::{Figures, Outcome, Plan, Stage, Target, run};
+use crate::load::{Metrics, Outcome, Plan, Stage, Target, run};
 use crate::protocol::Protocol;
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
 use crate::server::tls::Certificate;
@@ -21,7 +21,7 @@ use crate::signals;
 use crate::units::{count, seconds};
 
 /// A measurement with a higher miss ratio than this, in percent, is invalid.
-const MISSING_PERCENT_MAX: f64 = 1.0;
+const MISS_PERCENT_MAX: f64 = 1.0;
 /// A rate fails only after this many attempts, because a virtual machine can be paused for a
 /// millisecond at any time.
 const TRIES: u32 = 5;
@@ -84,12 +84,12 @@ struct Load {
 
 impl Load {
     /// The target ratio against this kind of server; NaN if there is none.
-    fn goal_beside(&self, kind: Kind, in_its_protocol: bool) -> f64 {
+    fn goal_against(&self, kind: Kind, is_native_protocol: bool) -> f64 {
         match (kind, self.plan.pipeline) {
             (Kind::Redis | Kind::Valkey, _) => self.goal,
-            (Kind::Memcached, 1) if in_its_protocol => 0.9,
-            (Kind::Memcached, 16) if in_its_protocol => 0.35,
-            (Kind::Memcached, 64) if in_its_protocol => 0.2,
+            (Kind::Memcached, 1) if is_native_protocol => 0.9,
+            (Kind::Memcached, 16) if is_native_protocol => 0.35,
+            (Kind::Memcached, 64) if is_native_protocol => 0.2,
             _ => f64::NAN,
         }
     }
@@ -107,7 +107,7 @@ fn memcached_protocol(name: &str) -> Result<Protocol, String> {
 /// A workload with its results, by round and then by server.
 struct Row {
     load: Load,
-    rounds: Vec<Vec<Figures>>,
+    rounds: Vec<Vec<Metrics>>,
 }
 
 /// All workloads. Those that share a dataset are adjacent.
@@ -141,10 +141,10 @@ fn loads(scale: f64) -> Vec<Load> {
 }
 
 /// The TLS workloads. In the last, each connection does a full handshake and one read, then closes.
-fn encrypted_loads(scale: f64) -> Vec<Load> {
-    let is_wanted =
+fn tls_loads(scale: f64) -> Vec<Load> {
+    let is_selected =
         |load: &Load| load.name.ends_with("32 c50 P1") || load.name.ends_with("32 c50 P16");
-    let mut loads: Vec<Load> = loads(scale).into_iter().filter(is_wanted).collect();
+    let mut loads: Vec<Load> = loads(scale).into_iter().filter(is_selected).collect();
     let plan = Plan { connections: 8, reconnect_after: Some(1), ..loads[0].plan.clone() };
     loads.push(Load { name: "handshake c8".to_owned(), plan, goal: 1.0 });
     loads
@@ -160,15 +160,15 @@ pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
 }
 
 impl Row {
-    fn median(&self, server: usize, figure: fn(&Figures) -> f64) -> f64 {
-        median(self.rounds.iter().map(|round| figure(&round[server])))
+    fn median(&self, server: usize, metric: fn(&Metrics) -> f64) -> f64 {
+        median(self.rounds.iter().map(|round| metric(&round[server])))
     }
 
     /// The columns that compare the first server with the one at `peer`.
     fn cells(&self, peer: usize, goal: f64) -> Vec<Cell> {
-        let figures: [fn(&Figures) -> f64; 4] =
+        let metrics: [fn(&Metrics) -> f64; 4] =
             [|it| it.k_per_s, |it| it.p50_us, |it| it.p99_us, |it| it.ns_per_op];
-        let both = figures.into_iter().flat_map(|it| [self.median(0, it), self.median(peer, it)]);
+        let both = metrics.into_iter().flat_map(|it| [self.median(0, it), self.median(peer, it)]);
         let ratios = self.rounds.iter().map(|round| round[0].ns_per_op / round[peer].ns_per_op);
         let name = [Cell::from(self.load.name.as_str())];
         name.into_iter().chain(both.map(Cell::from)).chain(ratio_cells(ratios, goal)).collect()
@@ -185,11 +185,12 @@ impl Compare {
     /// # Errors
     /// If a server fails to start, sends a wrong reply or loses keys.
     pub fn run(&self) -> Result<()> {
-        let mut loads = if self.tls { encrypted_loads(self.scale) } else { loads(self.scale) };
+        let mut loads = if self.tls { tls_loads(self.scale) } else { loads(self.scale) };
         let has = |name: &str, words: &String| format!("{name} ").contains(&format!("{words} "));
         loads.retain(|load| {
-            let is_wanted = self.only.is_empty() || self.only.iter().any(|it| has(&load.name, it));
-            is_wanted && !(self.redis_benchmark && load.name.starts_with("ZIPF"))
+            let is_selected =
+                self.only.is_empty() || self.only.iter().any(|it| has(&load.name, it));
+            is_selected && !(self.redis_benchmark && load.name.starts_with("ZIPF"))
         });
         ensure!(
             !loads.is_empty() && self.rounds > 0,
@@ -200,7 +201,7 @@ impl Compare {
         }
         let certificate = self.tls.then(Certificate::new).transpose()?;
         let record = match self.p99 {
-            Some(p99) => self.ceilings(&loads, p99 * 1e6, certificate.as_ref())?,
+            Some(p99) => self.max_rates(&loads, p99 * 1e6, certificate.as_ref())?,
             None => self.rounds(loads, certificate.as_ref())?,
         };
         self.output.write(&record)
@@ -243,15 +244,18 @@ impl Compare {
             let cores = [self.cores.server_core, self.cores.load_core];
             let cores = if has_two { &cores[..] } else { &cores[..1] };
             let server = match (self.memcached, tls) {
-                (Some(it), _) => Server::start_speaking(it, &name, kind, &program, cores, flags)?,
-                (_, Some(it)) => Server::start_encrypted(it, &name, kind, &program, cores, flags)?,
+                (Some(it), _) => {
+                    Server::start_with_protocol(it, &name, kind, &program, cores, flags)?
+                }
+                (_, Some(it)) => Server::start_with_tls(it, &name, kind, &program, cores, flags)?,
                 (None, None) => Server::start(&name, kind, &program, cores, flags)?,
             };
             eprintln!("preloading {name} with {} keys", load.plan.workload.keys);
             if self.redis_benchmark {
-                redis_benchmark::fill(&server, load, self.cores.load_core)?;
+                redis_benchmark::preload(&server, load, self.cores.load_core)?;
             } else {
-                Plan { reconnect_after: None, ..load.plan.clone() }.fill(&Target::of(&server))?;
+                Plan { reconnect_after: None, ..load.plan.clone() }
+                    .preload(&Target::of(&server))?;
             }
             servers.push((kind, server));
         }
@@ -275,17 +279,18 @@ impl Compare {
             let mut group: Vec<Row> = group.into_iter().map(row).collect();
             for round in 0..self.rounds {
                 for row in &mut group {
-                    let mut found = vec![Figures::default(); servers.len()];
+                    let mut results = vec![Metrics::default(); servers.len()];
                     for step in 0..servers.len() {
-                        let turn = (round + step) % servers.len();
-                        found[turn] = self.measure(&row.load, &servers[turn].1)?;
+                        let server_index = (round + step) % servers.len();
+                        results[server_index] =
+                            self.measure(&row.load, &servers[server_index].1)?;
                     }
-                    let shown = servers.iter().zip(&found);
-                    let shown =
-                        shown.map(|(it, found)| format!("{} {:.0}k/s", it.1.name, found.k_per_s));
+                    let shown = servers.iter().zip(&results);
+                    let shown = shown
+                        .map(|(it, results)| format!("{} {:.0}k/s", it.1.name, results.k_per_s));
                     let shown = shown.collect::<Vec<_>>().join(", ");
                     eprintln!("round {} of {}, {}: {shown}", round + 1, self.rounds, row.load.name);
-                    row.rounds.push(found);
+                    row.rounds.push(results);
                 }
             }
             rows.extend(group);
@@ -294,33 +299,33 @@ impl Compare {
         Ok(record(&names, &rows, self.memcached.is_some()))
     }
 
-    fn measure(&self, load: &Load, server: &Server) -> Result<Figures> {
+    fn measure(&self, load: &Load, server: &Server) -> Result<Metrics> {
         if self.redis_benchmark {
             signals::check()?;
             return redis_benchmark::measure(server, load, self.cores.load_core);
         }
-        Ok(measure(load, server, self.rate)?.figures)
+        Ok(measure(load, server, self.rate)?.metrics)
     }
 
     /// Finds every server's highest rate with a p99 below `p99_us`, and records every step of the
     /// search.
-    fn ceilings(&self, loads: &[Load], p99_us: f64, tls: Option<&Certificate>) -> Result<Record> {
+    fn max_rates(&self, loads: &[Load], p99_us: f64, tls: Option<&Certificate>) -> Result<Record> {
         let title = format!("Highest rate with a p99 below {p99_us} µs");
-        let mut table = Table::new(&title, ["load", "server"].into_iter().chain(Figures::COLUMNS));
+        let mut table = Table::new(&title, ["load", "server"].into_iter().chain(Metrics::COLUMNS));
         let mut record = Record::new();
         for load in loads {
             let mut lines = Vec::new();
             for (_, server) in self.servers(load, tls)? {
-                let mut tried: Vec<(u64, Figures)> = Vec::new();
-                let highest = ceiling::search(|rate| {
-                    let (figures, is_served) = best(load, &server, rate, p99_us)?;
-                    let (name, p99) = (&server.name, figures.p99_us);
+                let mut tried: Vec<(u64, Metrics)> = Vec::new();
+                let highest = max_rate::search(|rate| {
+                    let (metrics, passes) = best(load, &server, rate, p99_us)?;
+                    let (name, p99) = (&server.name, metrics.p99_us);
                     eprintln!("{}, {name} at {rate}/s: p99 {p99:.0} µs", load.name);
-                    tried.push((rate, figures));
-                    Ok(is_served)
+                    tried.push((rate, metrics));
+                    Ok(passes)
                 })?;
                 let at = tried.iter().find(|(rate, _)| *rate == highest);
-                let cells = at.map_or_else(Figures::unknown, |(_, figures)| figures.cells());
+                let cells = at.map_or_else(Metrics::unknown, |(_, metrics)| metrics.cells());
                 let names = [load.name.as_str().into(), server.name.as_str().into()];
                 table.row(names.into_iter().chain(cells));
                 tried.sort_by_key(|(rate, _)| *rate);
@@ -337,32 +342,32 @@ impl Compare {
 
 /// Returns the first measurement that sent every request with a p99 below `p99_us`, and `true`. If
 /// none did, returns the one with the lowest p99, and `false`.
-fn best(load: &Load, server: &Server, rate: u64, p99_us: f64) -> Result<(Figures, bool)> {
-    let mut best = Figures { p99_us: f64::MAX, ..Figures::default() };
+fn best(load: &Load, server: &Server, rate: u64, p99_us: f64) -> Result<(Metrics, bool)> {
+    let mut best = Metrics { p99_us: f64::MAX, ..Metrics::default() };
     for _ in 0..TRIES {
         let outcome = measure(load, server, Some(rate))?;
-        if outcome.figures.p99_us < best.p99_us {
-            best = outcome.figures;
+        if outcome.metrics.p99_us < best.p99_us {
+            best = outcome.metrics;
         }
-        if outcome.unsent == 0 && outcome.figures.p99_us < p99_us {
-            return Ok((outcome.figures, true));
+        if outcome.unsent == 0 && outcome.metrics.p99_us < p99_us {
+            return Ok((outcome.metrics, true));
         }
     }
     Ok((best, false))
 }
 
 fn measure(load: &Load, server: &Server, rate: Option<u64>) -> Result<Outcome> {
-    let measured = measure_soundly(&load.plan, &Target::of(server), rate);
+    let measured = measure_checked(&load.plan, &Target::of(server), rate);
     measured.with_context(|| format!("{} on {}", load.name, server.name))
 }
 
 /// Measures once. Fails if the results are invalid because a reply was wrong or keys are missing.
-pub(crate) fn measure_soundly(plan: &Plan, target: &Target, rate: Option<u64>) -> Result<Outcome> {
+pub(crate) fn measure_checked(plan: &Plan, target: &Target, rate: Option<u64>) -> Result<Outcome> {
     let outcome = run(plan, target, Stage::Measure { rate }, &mut |_| {})?;
     outcome.check()?;
-    let missing = outcome.figures.missing_percent;
+    let missing = outcome.metrics.miss_percent;
     ensure!(
-        missing < MISSING_PERCENT_MAX,
+        missing < MISS_PERCENT_MAX,
         "{missing:.1} % of the reads missed; the server has lost keys"
     );
     Ok(outcome)
@@ -376,7 +381,7 @@ fn record(servers: &[(Kind, String)], rows: &[Row], as_memcached: bool) -> Recor
         let columns = ["load"].into_iter().chain(columns).chain(["ns/op ratio", "range", "goal"]);
         let mut table = Table::new(&format!("{} vs {name}", servers[0].1), columns);
         for row in rows {
-            table.row(row.cells(peer, row.load.goal_beside(*kind, as_memcached)));
+            table.row(row.cells(peer, row.load.goal_against(*kind, as_memcached)));
         }
         record.tables.push(table);
     }
@@ -402,10 +407,10 @@ mod tests {
     #[test]
     fn ratios_are_computed_per_round() {
         // In each round both servers are twice as slow as in the last. The ratio must not change.
-        let figures =
-            |ns_per_op| Figures { ns_per_op, k_per_s: 1e3 / ns_per_op, ..Figures::default() };
+        let metrics =
+            |ns_per_op| Metrics { ns_per_op, k_per_s: 1e3 / ns_per_op, ..Metrics::default() };
         let rounds =
-            [1.0, 2.0, 4.0].map(|slow| vec![figures(500.0 * slow), figures(1000.0 * slow)]);
+            [1.0, 2.0, 4.0].map(|slow| vec![metrics(500.0 * slow), metrics(1000.0 * slow)]);
         let rows = vec![Row { load: loads(1.0).swap_remove(4), rounds: rounds.into() }];
         let servers =
             [(Kind::Velodrome, "velodrome".to_owned()), (Kind::Redis, "redis".to_owned())];

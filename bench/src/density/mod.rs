@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Config, Deadline, Engine, Key, KeyHasher, Write};
+use velodrome_engine::{Config, Engine, ExpiryUpdate, Key, KeyHasher, Write};
 
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::resident_bytes;
@@ -27,7 +27,7 @@ const DAY_MS: u64 = 86_400_000;
 /// More than any case needs.
 const MEMORY_BYTES: u64 = 16 << 30;
 /// Writes between two maintenance passes.
-const UPKEEP_EVERY: u64 = 16;
+const WRITES_PER_MAINTENANCE: u64 = 16;
 /// A prime above every count. Multiplying by it, modulo the count, visits every item once.
 const PRIME: u64 = 4_294_967_311;
 
@@ -48,7 +48,7 @@ pub struct Density {
 
 /// Measures one case. Must run in a fresh process
 #[derive(Args, Clone, Debug)]
-pub struct Weigh {
+pub struct DensityCase {
     #[arg(value_parser = lengths)]
     size: RangeInclusive<u32>,
     #[arg(value_parser = count)]
@@ -69,7 +69,7 @@ impl Density {
         let own = std::env::current_exe()?;
         for size in &self.size {
             for items in ITEMS.map(|items| (items as f64 * self.scale) as u64) {
-                for (flag, has_deadlines) in [(None, "no"), (Some("--dated"), "yes")] {
+                for (flag, has_ttl) in [(None, "no"), (Some("--dated"), "yes")] {
                     signals::check()?;
                     let (items, turnovers) = (items.to_string(), self.turnovers.to_string());
                     let mut command = Command::new(&own);
@@ -81,11 +81,11 @@ impl Density {
                     );
                     let text = String::from_utf8(output.stdout)?;
                     let text = text.trim();
-                    eprintln!("{items} values of {size} bytes, TTL {has_deadlines}: {text}");
-                    let (fresh, turned) = text.split_once(' ').context("expected two numbers")?;
-                    let texts = [size.as_str(), &items, has_deadlines].map(Cell::from);
-                    let figures: [f64; 2] = [fresh.parse()?, turned.parse()?];
-                    table.row(texts.into_iter().chain(figures.map(Cell::from)));
+                    eprintln!("{items} values of {size} bytes, TTL {has_ttl}: {text}");
+                    let (fresh, churned) = text.split_once(' ').context("expected two numbers")?;
+                    let texts = [size.as_str(), &items, has_ttl].map(Cell::from);
+                    let metrics: [f64; 2] = [fresh.parse()?, churned.parse()?];
+                    table.row(texts.into_iter().chain(metrics.map(Cell::from)));
                 }
             }
         }
@@ -93,14 +93,14 @@ impl Density {
     }
 }
 
-impl Weigh {
+impl DensityCase {
     /// Prints the overhead per item in bytes, before and after churn.
     ///
     /// # Errors
     /// If memory cannot be allocated.
     pub fn run(&self) -> Result<()> {
-        let (fresh, turned) = self.measure()?;
-        println!("{fresh:.2} {turned:.2}");
+        let (fresh, churned) = self.measure()?;
+        println!("{fresh:.2} {churned:.2}");
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl Weigh {
         let hasher = KeyHasher::new([1, 2]);
         let config = Config::for_memory(MEMORY_BYTES, hasher.clone(), slot_of);
         let mut engine = Engine::new(config, ())?;
-        let weight = |engine: &mut Engine<()>, payload: u64| -> Result<f64> {
+        let overhead = |engine: &mut Engine<()>, payload: u64| -> Result<f64> {
             while engine.maintain(NOW_MS, 100).more {}
             let payload = payload + self.items * KEY_LEN as u64;
             Ok((resident()?.saturating_sub(before) as f64 - payload as f64) / self.items as f64)
@@ -119,17 +119,17 @@ impl Weigh {
         for number in 0..self.items {
             payload += self.set(&mut engine, number)?;
         }
-        let fresh = weight(&mut engine, payload)?;
+        let fresh = overhead(&mut engine, payload)?;
         for turnover in 0..self.turnovers {
-            for place in 0..self.items {
-                let old = turnover * self.items + place * PRIME % self.items;
+            for index in 0..self.items {
+                let old = turnover * self.items + index * PRIME % self.items;
                 let bytes = key_of(old);
                 ensure!(engine.delete(&key(&hasher, &bytes), NOW_MS), "an item is missing");
                 payload -= self.value_len(old) as u64;
                 payload += self.set(&mut engine, old + self.items)?;
             }
         }
-        Ok((fresh, weight(&mut engine, payload)?))
+        Ok((fresh, overhead(&mut engine, payload)?))
     }
 
     /// Writes an item. Returns the length of its value.
@@ -138,12 +138,13 @@ impl Weigh {
         let value = vec![7; len];
         let mut write = Write::plain(&value);
         if self.dated {
-            let deadline_ms = NOW_MS + 1000 + number.wrapping_mul(PRIME) % DAY_MS;
-            write.deadline = NonZeroU64::new(deadline_ms).map_or(Deadline::Never, Deadline::At);
+            let expires_at_ms = NOW_MS + 1000 + number.wrapping_mul(PRIME) % DAY_MS;
+            write.expiry =
+                NonZeroU64::new(expires_at_ms).map_or(ExpiryUpdate::Never, ExpiryUpdate::At);
         }
         let key = key(engine.hasher(), &bytes);
         engine.set(&key, write, NOW_MS)?;
-        if number.is_multiple_of(UPKEEP_EVERY) {
+        if number.is_multiple_of(WRITES_PER_MAINTENANCE) {
             engine.maintain(NOW_MS, 4);
         }
         Ok(len as u64)
@@ -171,8 +172,8 @@ mod tests {
 
     #[test]
     fn items_have_measurable_overhead() {
-        let case = Weigh { size: 1..=600, items: 100_000, turnovers: 2, dated: true };
-        let (fresh, turned) = case.measure().unwrap();
-        assert!(fresh > 20.0 && turned > 20.0, "{fresh} {turned}");
+        let case = DensityCase { size: 1..=600, items: 100_000, turnovers: 2, dated: true };
+        let (fresh, churned) = case.measure().unwrap();
+        assert!(fresh > 20.0 && churned > 20.0, "{fresh} {churned}");
     }
 }

@@ -17,7 +17,7 @@ use crate::limits::LOADED_WITHIN_MAX;
 use crate::load::{Outcome, Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::cpu_ns_of;
-use crate::server::{Cores, Kind, LOOK_EVERY, Server, ask};
+use crate::server::{Cores, Kind, POLL_INTERVAL, Server, query};
 use crate::signals;
 use crate::units::{count, seconds};
 
@@ -28,10 +28,10 @@ const MODES: [&str; 3] = ["off", "everysec", "always"];
 const PIPELINE: &str = "-c 50 -P 16 --size 32 --read 0 --keys 1m";
 const SINGLE: &str = "-c 50 -P 1 --size 32 --read 0 --keys 1m";
 /// Half of the commands during a snapshot are writes, so that a fork incurs copy-on-write.
-const BESIDE: &str = "-c 50 -P 1 --size 100 --read 0.5";
+const SNAPSHOT_WORKLOAD: &str = "-c 50 -P 1 --size 100 --read 0.5";
 /// The request rate during a snapshot, as a fraction of peak throughput.
-const SHARE: f64 = 0.2;
-const WEIGH_EVERY: Duration = Duration::from_millis(200);
+const LOAD_FRACTION: f64 = 0.2;
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug)]
 pub struct Durability {
@@ -58,7 +58,7 @@ pub struct Durability {
 
 /// Client-visible latency and resource use during one measurement.
 #[derive(Clone, Copy, Debug)]
-struct Felt {
+struct Impact {
     /// CPU time of the serving threads per command.
     cpu_ns: f64,
     /// The p99 latency of SET, as reported by the server.
@@ -72,7 +72,7 @@ impl Durability {
     /// If a server fails to start or sends a wrong reply.
     pub fn run(&self) -> Result<()> {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
-        let tables = vec![self.writes()?, self.starts()?, self.snapshots()?];
+        let tables = vec![self.writes()?, self.restarts()?, self.snapshots()?];
         self.output.write(&Record { tables, ..Record::new() })
     }
 
@@ -83,11 +83,11 @@ impl Durability {
     }
 
     /// Starts a server that stores its data in `data_dir`.
-    fn start(&self, kind: Kind, mode: &str, folder: &Path) -> Result<Server> {
-        let folder = fs::canonicalize(folder)?.display().to_string();
+    fn start(&self, kind: Kind, mode: &str, data_dir: &Path) -> Result<Server> {
+        let data_dir = fs::canonicalize(data_dir)?.display().to_string();
         let (program, dir) = match kind {
-            Kind::Velodrome => (self.velodrome.as_path(), format!("--data-dir={folder}")),
-            _ => (Path::new(kind.program()), format!("--dir {folder}")),
+            Kind::Velodrome => (self.velodrome.as_path(), format!("--data-dir={data_dir}")),
+            _ => (Path::new(kind.program()), format!("--dir {data_dir}")),
         };
         let mut flags: Vec<String> = dir.split(' ').map(str::to_owned).collect();
         if mode != MODES[0] {
@@ -99,7 +99,7 @@ impl Durability {
         Server::start(name_of(kind), kind, program, &[self.cores.server_core], &flags)
     }
 
-    fn folder(&self) -> Result<TempDir> {
+    fn data_dir(&self) -> Result<TempDir> {
         TempDir::with_prefix_in("velodrome-bench-", &self.dir).context("--dir")
     }
 
@@ -115,10 +115,10 @@ impl Durability {
             for round in 0..self.rounds {
                 for step in 0..4 {
                     let (mode, kind) = ((round + step) / 2 % 2, (round + step) % 2);
-                    let folder = self.folder()?;
-                    let server = self.start(KINDS[kind], modes[mode], folder.path())?;
+                    let data_dir = self.data_dir()?;
+                    let server = self.start(KINDS[kind], modes[mode], data_dir.path())?;
                     let outcome = measure(&self.plan(flags), &server, None)?;
-                    rates[mode][kind].push(outcome.figures.k_per_s);
+                    rates[mode][kind].push(outcome.metrics.k_per_s);
                 }
             }
             let ratio = |a: &[f64], b: &[f64]| median(a.iter().zip(b).map(|(a, b)| a / b));
@@ -126,36 +126,36 @@ impl Durability {
                 let [own, other] = of_mode.each_ref().map(|rates| median(rates.iter().copied()));
                 eprintln!("{mode}, {load}: {own:.0}k/s, Redis {other:.0}k/s");
                 let ratios = [ratio(&of_mode[0], &of_mode[1]), ratio(&of_mode[0], &rates[0][0])];
-                let figures = [own, other].into_iter().chain(ratios).map(Cell::from);
-                table.row([mode.into(), load.into()].into_iter().chain(figures));
+                let metrics = [own, other].into_iter().chain(ratios).map(Cell::from);
+                table.row([mode.into(), load.into()].into_iter().chain(metrics));
             }
         }
         Ok(table)
     }
 
     /// Measures how long a killed server takes to serve requests again.
-    fn starts(&self) -> Result<Table> {
+    fn restarts(&self) -> Result<Table> {
         let title = format!("Seconds to load {} keys from the append-only log", self.keys);
         let mut table = Table::new(&title, ["server", "seconds"]);
         for kind in KINDS {
-            let folder = self.folder()?;
-            let server = self.start(kind, MODES[1], folder.path())?;
+            let data_dir = self.data_dir()?;
+            let server = self.start(kind, MODES[1], data_dir.path())?;
             let mut plan = self.plan(PIPELINE);
             plan.workload.keys = self.keys;
-            plan.fill(&Target::of(&server))?;
+            plan.preload(&Target::of(&server))?;
             // Writes from the last second may not be on disk yet.
             thread::sleep(Duration::from_secs(2));
             drop(server);
             let mut times = Vec::new();
             for _ in 0..self.rounds {
-                let began = Instant::now();
-                let server = self.start(kind, MODES[1], folder.path())?;
-                while ask(server.address(), &[b"PING"]).is_err() {
+                let started = Instant::now();
+                let server = self.start(kind, MODES[1], data_dir.path())?;
+                while query(server.address(), &[b"PING"]).is_err() {
                     signals::check()?;
-                    ensure!(began.elapsed() < LOADED_WITHIN_MAX, "timed out loading the AOF");
-                    thread::sleep(LOOK_EVERY);
+                    ensure!(started.elapsed() < LOADED_WITHIN_MAX, "timed out loading the AOF");
+                    thread::sleep(POLL_INTERVAL);
                 }
-                times.push(began.elapsed().as_secs_f64());
+                times.push(started.elapsed().as_secs_f64());
             }
             let time = median(times.into_iter());
             eprintln!("{} loads {} keys in {time:.2} s", name_of(kind), self.keys);
@@ -168,21 +168,23 @@ impl Durability {
         let columns = ["server", "metric", "unit", "snapshot", "baseline", "ratio"];
         let mut table = Table::new("Impact of a snapshot", columns);
         for kind in KINDS {
-            let folder = self.folder()?;
-            let server = self.start(kind, MODES[1], folder.path())?;
-            let mut plan = self.plan(BESIDE);
+            let data_dir = self.data_dir()?;
+            let server = self.start(kind, MODES[1], data_dir.path())?;
+            let mut plan = self.plan(SNAPSHOT_WORKLOAD);
             plan.workload.keys = self.keys;
-            plan.fill(&Target::of(&server))?;
-            let peak = measure(&plan, &server, None)?.figures.k_per_s;
-            let rate = (peak * 1000.0 * SHARE) as u64;
-            let (mut quiet, mut saving) = (Vec::new(), Vec::new());
+            plan.preload(&Target::of(&server))?;
+            let peak = measure(&plan, &server, None)?.metrics.k_per_s;
+            let rate = (peak * 1000.0 * LOAD_FRACTION) as u64;
+            let (mut baseline, mut saving) = (Vec::new(), Vec::new());
             for _ in 0..self.rounds {
-                quiet.push(feel(&plan, &server, rate, false)?);
-                saving.push(feel(&plan, &server, rate, true)?);
+                baseline.push(measure_impact(&plan, &server, rate, false)?);
+                saving.push(measure_impact(&plan, &server, rate, true)?);
             }
-            let mut row = |name: &str, unit: &str, figure: fn(&Felt) -> f64| {
-                let [with, without] = [&saving, &quiet].map(|all| median(all.iter().map(figure)));
-                let ratio = median(saving.iter().zip(&quiet).map(|(a, b)| figure(a) / figure(b)));
+            let mut row = |name: &str, unit: &str, metric: fn(&Impact) -> f64| {
+                let [with, without] =
+                    [&saving, &baseline].map(|all| median(all.iter().map(metric)));
+                let ratio =
+                    median(saving.iter().zip(&baseline).map(|(a, b)| metric(a) / metric(b)));
                 eprintln!("{}, {name}: {with:.0} {unit} instead of {without:.0}", name_of(kind));
                 let texts = [name_of(kind), name, unit].map(Cell::from);
                 table.row(texts.into_iter().chain([with, without, ratio].map(Cell::from)));
@@ -206,43 +208,43 @@ fn measure(plan: &Plan, server: &Server, rate: Option<u64>) -> Result<Outcome> {
 }
 
 /// Sends commands at `rate`. With `saves`, the server writes snapshots back to back meanwhile.
-fn feel(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Result<Felt> {
-    let (node, pid, is_over, bytes) =
+fn measure_impact(plan: &Plan, server: &Server, rate: u64, saves: bool) -> Result<Impact> {
+    let (node, pid, is_done, bytes) =
         (server.address(), server.pid(), AtomicBool::new(false), AtomicU64::new(0));
-    ask(node, &[b"CONFIG", b"RESETSTAT"])?;
+    query(node, &[b"CONFIG", b"RESETSTAT"])?;
     // Redis serves clients on its main thread.
     let cpu = || cpu_ns_of(pid, "shard").filter(|ns| *ns > 0).or(cpu_ns_of(pid, "redis-server"));
     let before = cpu().context("the server has exited")?;
     let outcome = thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 bytes.fetch_max(memory_bytes(pid), Ordering::Relaxed);
                 if saves {
                     // BGSAVE fails while the previous snapshot is still being written.
-                    let _ = ask(node, &[b"BGSAVE"]);
+                    let _ = query(node, &[b"BGSAVE"]);
                 }
-                thread::sleep(WEIGH_EVERY);
+                thread::sleep(MEMORY_SAMPLE_INTERVAL);
             }
         });
         let outcome = measure(plan, server, Some(rate));
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         outcome
     })?;
     let cpu_ns = (cpu().context("the server has exited")? - before) as f64;
-    let felt = Felt {
-        cpu_ns: cpu_ns / outcome.answered as f64,
+    let impact = Impact {
+        cpu_ns: cpu_ns / outcome.completed as f64,
         p99_us: p99_of_set(node)?,
         mib: bytes.into_inner() as f64 / f64::from(1 << 20),
     };
-    while ask(node, &[b"INFO", b"persistence"])?.contains("rdb_bgsave_in_progress:1") {
+    while query(node, &[b"INFO", b"persistence"])?.contains("rdb_bgsave_in_progress:1") {
         signals::check()?;
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
-    Ok(felt)
+    Ok(impact)
 }
 
 fn p99_of_set(node: SocketAddr) -> Result<f64> {
-    let info = ask(node, &[b"INFO", b"latencystats"])?;
+    let info = query(node, &[b"INFO", b"latencystats"])?;
     let line = info.lines().find_map(|line| line.strip_prefix("latency_percentiles_usec_set:"));
     let p99 = line.and_then(|line| line.split(',').find_map(|part| part.strip_prefix("p99=")));
     Ok(p99.context("INFO latencystats has no p99 for SET")?.parse()?)
@@ -253,10 +255,10 @@ fn memory_bytes(pid: u32) -> u64 {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let children = children.unwrap_or_default();
     let children = children.split_ascii_whitespace().filter_map(|child| child.parse().ok());
-    let weigh = |pid: u32| -> Option<u64> {
+    let pss_bytes = |pid: u32| -> Option<u64> {
         let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
         let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
         Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024)
     };
-    std::iter::once(pid).chain(children).filter_map(weigh).sum()
+    std::iter::once(pid).chain(children).filter_map(pss_bytes).sum()
 }

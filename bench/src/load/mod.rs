@@ -4,7 +4,7 @@
 //! sends at a fixed rate regardless of the server, and measures latency from the time a request was
 //! due, which avoids coordinated omission. `compare` and `suite` use the same flags and code.
 
-mod figures;
+mod metrics;
 mod requests;
 mod stage;
 mod worker;
@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser};
 use velodrome_net::Address;
 
-pub use figures::Figures;
+pub use metrics::Metrics;
 pub use stage::{Outcome, Stage, run};
 
 use crate::limits::{CONNECTIONS_MAX, PIPELINE_MAX};
@@ -148,11 +148,11 @@ impl Plan {
     pub fn measure(
         &self,
         target: &Target,
-        watch: &mut dyn FnMut(&[Figures]),
+        watch: &mut dyn FnMut(&[Metrics]),
     ) -> Result<Vec<Outcome>> {
         self.check(target.protocol)?;
         if self.preload {
-            self.fill(target)?;
+            self.preload(target)?;
         }
         let rates = self.rate.iter().map(|rate| Some(*rate));
         let rates: Vec<_> = if self.rate.is_empty() { vec![None] } else { rates.collect() };
@@ -164,8 +164,8 @@ impl Plan {
     ///
     /// # Errors
     /// If the server is unreachable or rejects a write.
-    pub fn fill(&self, target: &Target) -> Result<()> {
-        run(self, target, Stage::Fill, &mut |_| {})?.check().context("preloading the server")
+    pub fn preload(&self, target: &Target) -> Result<()> {
+        run(self, target, Stage::Preload, &mut |_| {})?.check().context("preloading the server")
     }
 
     fn check(&self, protocol: Protocol) -> Result<()> {
@@ -177,7 +177,7 @@ impl Plan {
         within("threads", self.threads, self.connections)?;
         within("pipeline", self.pipeline, PIPELINE_MAX)?;
         let mix = self.workload.mix();
-        let unknown = |command: &Command| mix.has(*command) && !protocol.knows(*command);
+        let unknown = |command: &Command| mix.has(*command) && !protocol.supports(*command);
         if let Some(command) = Command::ALL.into_iter().find(unknown) {
             bail!("this protocol has no {}; see --mix", command.name());
         }
@@ -188,8 +188,8 @@ impl Plan {
 impl Outcome {
     /// Returns an error if any request failed, which invalidates the results.
     pub fn check(&self) -> Result<()> {
-        let trouble = self.trouble.as_deref().unwrap_or_default();
-        ensure!(self.failed == 0, "{} requests failed; the first: {trouble}", self.failed);
+        let first_error = self.first_error.as_deref().unwrap_or_default();
+        ensure!(self.failed == 0, "{} requests failed; the first: {first_error}", self.failed);
         Ok(())
     }
 }
@@ -199,7 +199,7 @@ impl Load {
     /// If the server cannot be reached, or a request failed.
     pub fn run(&self) -> Result<()> {
         let target = Target { pid: self.pid, ..self.url.clone() };
-        raise_descriptors(self.plan.connections as u64);
+        raise_fd_limit(self.plan.connections as u64);
         let outcomes = self.plan.measure(&target, &mut |seconds| {
             let (second, Some(it)) = (seconds.len(), seconds.last()) else { return };
             let (rate, p50, p99) = (it.k_per_s, it.p50_us, it.p99_us);
@@ -218,19 +218,19 @@ impl Load {
     }
 
     fn record(&self, outcomes: &[Outcome]) -> Record {
-        let mut table = Table::new("Load", ["load"].into_iter().chain(Figures::COLUMNS));
+        let mut table = Table::new("Load", ["load"].into_iter().chain(Metrics::COLUMNS));
         let mut record = Record::new();
         let rates = self.plan.rate.iter().map(|rate| format!("{rate}/s"));
         for (name, outcome) in rates.chain(["all".to_owned()]).zip(outcomes) {
-            table.row([name.as_str().into()].into_iter().chain(outcome.figures.cells()));
-            for (command, figures) in &outcome.commands {
-                table.row([(*command).into()].into_iter().chain(figures.cells()));
+            table.row([name.as_str().into()].into_iter().chain(outcome.metrics.cells()));
+            for (command, metrics) in &outcome.commands {
+                table.row([(*command).into()].into_iter().chain(metrics.cells()));
             }
             record.plots.extend(over_time(&name, &outcome.seconds));
         }
         record.tables.push(table);
-        let line = |name: &str, figure: fn(&Figures) -> f64| {
-            let points = outcomes.iter().map(|it| (it.figures.k_per_s, figure(&it.figures)));
+        let line = |name: &str, metric: fn(&Metrics) -> f64| {
+            let points = outcomes.iter().map(|it| (it.metrics.k_per_s, metric(&it.metrics)));
             Line { name: name.to_owned(), points: points.collect() }
         };
         let lines = vec![line("p50", |it| it.p50_us), line("p99", |it| it.p99_us)];
@@ -240,9 +240,9 @@ impl Load {
 }
 
 /// Throughput, latency and the server's resource use, second by second.
-fn over_time(name: &str, seconds: &[Figures]) -> Vec<Plot> {
-    let line = |name: &str, figure: fn(&Figures) -> f64| {
-        let points = seconds.iter().enumerate().map(|(at, it)| (at as f64 + 1.0, figure(it)));
+fn over_time(name: &str, seconds: &[Metrics]) -> Vec<Plot> {
+    let line = |name: &str, metric: fn(&Metrics) -> f64| {
+        let points = seconds.iter().enumerate().map(|(at, it)| (at as f64 + 1.0, metric(it)));
         Line { name: name.to_owned(), points: points.collect() }
     };
     let plot =
@@ -265,7 +265,7 @@ fn over_time(name: &str, seconds: &[Figures]) -> Vec<Plot> {
 }
 
 /// Raises the file descriptor limit. If that fails, opening the connections reports the error.
-pub fn raise_descriptors(connections: u64) {
+pub fn raise_fd_limit(connections: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let found = getrlimit(Resource::Nofile);
     let wanted = (connections + 256).min(found.maximum.unwrap_or(u64::MAX));

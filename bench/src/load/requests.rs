@@ -1,11 +1,11 @@
 //! Encodes requests and verifies their replies.
 
-use crate::protocol::{Answer, Command, Protocol, Request};
-use crate::workload::{Draws, MANY, Workload, write_value};
+use crate::protocol::{Command, Protocol, Reply, Request};
+use crate::workload::{Generator, MULTI_KEY_COUNT, Workload, write_value};
 
 /// A request that is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct InFlight {
     pub(super) command: Command,
     pub(super) key: u64,
     /// The time at which it was sent or, in an open loop, was due.
@@ -15,7 +15,7 @@ pub(super) struct Asked {
 /// The result of checking a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    Right,
+    Correct,
     /// The key, or one of the keys, does not exist.
     Missing,
     /// The reply is an error, has another key's value, or belongs to another request.
@@ -26,36 +26,45 @@ pub(super) enum Verdict {
 pub(super) struct Requests<'a> {
     workload: &'a Workload,
     protocol: Protocol,
-    draws: Draws<'a>,
+    generator: Generator<'a>,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl<'a> Requests<'a> {
-    pub(super) fn new(workload: &'a Workload, protocol: Protocol, draws: Draws<'a>) -> Self {
-        Requests { workload, protocol, draws, key: Vec::new(), value: Vec::new() }
+    pub(super) fn new(
+        workload: &'a Workload,
+        protocol: Protocol,
+        generator: Generator<'a>,
+    ) -> Self {
+        Requests { workload, protocol, generator, key: Vec::new(), value: Vec::new() }
     }
 
     /// Appends the next request to `out`: request number `preload` of the preload stage, or else
     /// one from the mix.
     #[inline]
-    pub(super) fn ask(&mut self, fill: Option<u64>, at_ns: u64, out: &mut Vec<u8>) -> Asked {
-        let wanted = match fill {
-            Some(index) => self.draws.fill(index),
-            None => self.draws.next_wanted(),
+    pub(super) fn encode_next(
+        &mut self,
+        preload: Option<u64>,
+        at_ns: u64,
+        out: &mut Vec<u8>,
+    ) -> InFlight {
+        let spec = match preload {
+            Some(index) => self.generator.preload(index),
+            None => self.generator.next_request(),
         };
         let (workload, protocol) = (self.workload, self.protocol);
         let (key, value) = (&mut self.key, &mut self.value);
-        workload.write_key(wanted.key, key);
-        match wanted.command {
+        workload.write_key(spec.key, key);
+        match spec.command {
             Command::Get => protocol.encode(&Request::Get(key), out),
-            Command::Set if wanted.is_counter => {
+            Command::Set if spec.is_counter => {
                 key.insert(0, b'c');
                 protocol.encode(&Request::Set(key, b"0", 0), out);
             }
             Command::Set => {
-                write_value(wanted.key, wanted.value_len, value);
-                protocol.encode(&Request::Set(key, value, wanted.ttl_s), out);
+                write_value(spec.key, spec.value_len, value);
+                protocol.encode(&Request::Set(key, value, spec.ttl_s), out);
             }
             Command::Delete => protocol.encode(&Request::Delete(key), out),
             Command::Incr => {
@@ -64,66 +73,68 @@ impl<'a> Requests<'a> {
             }
             Command::Mget | Command::Mset => {
                 let mut parts = Vec::new();
-                for number in workload.many(wanted.key) {
+                for number in workload.multi_keys(spec.key) {
                     workload.write_key(number, key);
                     parts.push(key.clone());
-                    if wanted.command == Command::Mset {
-                        write_value(number, wanted.value_len, value);
+                    if spec.command == Command::Mset {
+                        write_value(number, spec.value_len, value);
                         parts.push(value.clone());
                     }
                 }
                 let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
-                let request = match wanted.command {
+                let request = match spec.command {
                     Command::Mget => Request::Mget(&parts),
                     _ => Request::Mset(&parts),
                 };
                 protocol.encode(&request, out);
             }
         }
-        Asked { command: wanted.command, key: wanted.key, at_ns }
+        InFlight { command: spec.command, key: spec.key, at_ns }
     }
 
     /// Checks a reply against its request.
     #[inline]
-    pub(super) fn judge(&mut self, asked: Asked, answer: &Answer<'_>) -> Verdict {
-        let right = match (asked.command, answer) {
-            (Command::Get, Answer::Value(bytes)) => {
-                self.workload.is_value(asked.key, bytes, &mut self.value)
+    pub(super) fn verify(&mut self, request: InFlight, reply: &Reply<'_>) -> Verdict {
+        let is_correct = match (request.command, reply) {
+            (Command::Get, Reply::Value(bytes)) => {
+                self.workload.is_value(request.key, bytes, &mut self.value)
             }
-            (Command::Get | Command::Incr, Answer::Missing) => return Verdict::Missing,
-            (Command::Set | Command::Mset, Answer::Done) => true,
-            (Command::Delete, Answer::Number(0 | 1) | Answer::Missing) => true,
-            (Command::Incr, Answer::Number(count)) => *count >= 1,
-            (Command::Mget, Answer::Values(values)) if values.len() as u64 == MANY => {
-                return self.judge_many(asked.key, values);
+            (Command::Get | Command::Incr, Reply::Missing) => return Verdict::Missing,
+            (Command::Set | Command::Mset, Reply::Done) => true,
+            (Command::Delete, Reply::Number(0 | 1) | Reply::Missing) => true,
+            (Command::Incr, Reply::Number(count)) => *count >= 1,
+            (Command::Mget, Reply::Values(values)) if values.len() as u64 == MULTI_KEY_COUNT => {
+                return self.verify_values(request.key, values);
             }
-            (Command::Mget, Answer::Named(named)) => return self.judge_named(asked.key, named),
+            (Command::Mget, Reply::KeyedValues(named)) => {
+                return self.verify_keyed_values(request.key, named);
+            }
             _ => false,
         };
-        if right { Verdict::Right } else { Verdict::Wrong }
+        if is_correct { Verdict::Correct } else { Verdict::Wrong }
     }
 
-    fn judge_many(&mut self, first: u64, values: &[Option<&[u8]>]) -> Verdict {
-        for (number, value) in self.workload.many(first).zip(values) {
-            let is_its = |value| self.workload.is_value(number, value, &mut self.value);
-            if !value.is_none_or(is_its) {
+    fn verify_values(&mut self, first: u64, values: &[Option<&[u8]>]) -> Verdict {
+        for (number, value) in self.workload.multi_keys(first).zip(values) {
+            let is_expected = |value| self.workload.is_value(number, value, &mut self.value);
+            if !value.is_none_or(is_expected) {
                 return Verdict::Wrong;
             }
         }
-        if values.contains(&None) { Verdict::Missing } else { Verdict::Right }
+        if values.contains(&None) { Verdict::Missing } else { Verdict::Correct }
     }
 
     /// Verifies a memcached multi-get reply, which omits missing keys.
-    fn judge_named(&mut self, first: u64, named: &[(&[u8], &[u8])]) -> Verdict {
+    fn verify_keyed_values(&mut self, first: u64, named: &[(&[u8], &[u8])]) -> Verdict {
         let value_of = |number| {
             self.workload.write_key(number, &mut self.key);
             named.iter().find(|(name, _)| *name == self.key).map(|(_, value)| *value)
         };
-        let values: Vec<_> = self.workload.many(first).map(value_of).collect();
+        let values: Vec<_> = self.workload.multi_keys(first).map(value_of).collect();
         if values.iter().flatten().count() < named.len() {
             return Verdict::Wrong;
         }
-        self.judge_many(first, &values)
+        self.verify_values(first, &values)
     }
 }
 
@@ -141,38 +152,38 @@ mod tests {
             bytes
         };
         let own: Vec<Vec<u8>> = (3..13).map(value).collect();
-        let mut requests = Requests::new(&workload, Protocol::Resp, workload.draws(0, 1));
-        let mut check = |command, answer: Answer<'_>, expected| {
-            let found = requests.judge(Asked { command, key: 3, at_ns: 0 }, &answer);
-            assert_eq!(found, expected, "{command:?} {answer:?}");
+        let mut requests = Requests::new(&workload, Protocol::Resp, workload.generator(0, 1));
+        let mut check = |command, reply: Reply<'_>, expected| {
+            let found = requests.verify(InFlight { command, key: 3, at_ns: 0 }, &reply);
+            assert_eq!(found, expected, "{command:?} {reply:?}");
         };
-        check(Command::Get, Answer::Value(&own[0]), Verdict::Right);
-        check(Command::Get, Answer::Value(&own[1]), Verdict::Wrong);
-        check(Command::Get, Answer::Missing, Verdict::Missing);
-        check(Command::Get, Answer::Done, Verdict::Wrong);
-        check(Command::Get, Answer::Refused(b"ERR"), Verdict::Wrong);
-        check(Command::Set, Answer::Done, Verdict::Right);
-        check(Command::Set, Answer::Missing, Verdict::Wrong);
-        check(Command::Delete, Answer::Missing, Verdict::Right);
-        check(Command::Delete, Answer::Number(2), Verdict::Wrong);
-        check(Command::Incr, Answer::Number(0), Verdict::Wrong);
+        check(Command::Get, Reply::Value(&own[0]), Verdict::Correct);
+        check(Command::Get, Reply::Value(&own[1]), Verdict::Wrong);
+        check(Command::Get, Reply::Missing, Verdict::Missing);
+        check(Command::Get, Reply::Done, Verdict::Wrong);
+        check(Command::Get, Reply::Error(b"ERR"), Verdict::Wrong);
+        check(Command::Set, Reply::Done, Verdict::Correct);
+        check(Command::Set, Reply::Missing, Verdict::Wrong);
+        check(Command::Delete, Reply::Missing, Verdict::Correct);
+        check(Command::Delete, Reply::Number(2), Verdict::Wrong);
+        check(Command::Incr, Reply::Number(0), Verdict::Wrong);
 
         let all: Vec<Option<&[u8]>> = own.iter().map(|value| Some(&value[..])).collect();
         let (mut some, mut swapped) = (all.clone(), all.clone());
         some[4] = None;
         swapped.swap(0, 1);
-        check(Command::Mget, Answer::Values(all.clone()), Verdict::Right);
-        check(Command::Mget, Answer::Values(some), Verdict::Missing);
-        check(Command::Mget, Answer::Values(swapped), Verdict::Wrong);
-        check(Command::Mget, Answer::Values(all[1..].to_vec()), Verdict::Wrong);
+        check(Command::Mget, Reply::Values(all.clone()), Verdict::Correct);
+        check(Command::Mget, Reply::Values(some), Verdict::Missing);
+        check(Command::Mget, Reply::Values(swapped), Verdict::Wrong);
+        check(Command::Mget, Reply::Values(all[1..].to_vec()), Verdict::Wrong);
 
         let names: Vec<String> = (3..14).map(|number| format!("key:{number:020}")).collect();
         let named = |from: usize, to: usize| {
             let pairs =
                 names[from..to].iter().zip(&own).map(|(name, it)| (name.as_bytes(), &it[..]));
-            Answer::Named(pairs.collect())
+            Reply::KeyedValues(pairs.collect())
         };
-        check(Command::Mget, named(0, 10), Verdict::Right);
+        check(Command::Mget, named(0, 10), Verdict::Correct);
         check(Command::Mget, named(0, 4), Verdict::Missing);
         check(Command::Mget, named(1, 4), Verdict::Wrong);
         check(Command::Mget, named(10, 11), Verdict::Wrong);

@@ -9,20 +9,20 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use velodrome_net::mono_ns;
 
-use super::figures::{Cost, Figures, Tally};
-use super::worker::{End, Worker};
+use super::metrics::{Cost, Metrics, Tally};
+use super::worker::{Worker, WorkerResult};
 use super::{Plan, Target};
 use crate::server::process::{cpu_ns, resident_bytes};
 use crate::signals;
 
 /// Interval at which signals are checked.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a stage does.
 #[derive(Clone, Copy, Debug)]
 pub enum Stage {
     /// Writes every key once.
-    Fill,
+    Preload,
     /// Sends the command mix, in a closed loop or at a fixed rate.
     Measure { rate: Option<u64> },
 }
@@ -30,16 +30,16 @@ pub enum Stage {
 /// The result of a stage.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    pub figures: Figures,
+    pub metrics: Metrics,
     /// Latencies by command.
-    pub commands: Vec<(&'static str, Figures)>,
+    pub commands: Vec<(&'static str, Metrics)>,
     /// The metrics of each second.
-    pub seconds: Vec<Figures>,
-    pub answered: u64,
+    pub seconds: Vec<Metrics>,
+    pub completed: u64,
     /// Requests that got an error, a wrong reply or no reply.
     pub failed: u64,
     /// Why the first of them failed.
-    pub trouble: Option<String>,
+    pub first_error: Option<String>,
     /// Requests of an open loop that were due but could not be sent in time.
     pub unsent: u64,
     /// CPU utilisation of the busiest thread. Near 1 in a closed loop, the load generator is the
@@ -50,8 +50,8 @@ pub struct Outcome {
 /// Merges the threads' per-second tallies. A second is pending until every thread has reported it.
 struct Seconds {
     pending: VecDeque<(usize, Tally)>,
-    whole: Tally,
-    series: Vec<Figures>,
+    total: Tally,
+    series: Vec<Metrics>,
     cpu_ns: Option<u64>,
 }
 
@@ -59,17 +59,17 @@ impl Seconds {
     /// Adds one thread's counts for one second. Each thread reports its seconds in order, so they
     /// are also completed in order.
     fn add(&mut self, second: usize, tally: &Tally, threads: usize, pid: Option<u32>) -> bool {
-        let place = second - self.series.len();
-        self.pending.resize(self.pending.len().max(place + 1), Default::default());
-        self.pending[place].0 += 1;
-        self.pending[place].1.add(tally);
+        let index = second - self.series.len();
+        self.pending.resize(self.pending.len().max(index + 1), Default::default());
+        self.pending[index].0 += 1;
+        self.pending[index].1.add(tally);
         if self.pending[0].0 < threads {
             return false;
         }
         let (_, tally) = self.pending.pop_front().expect("the entry was just updated");
         let before_ns = std::mem::replace(&mut self.cpu_ns, pid.and_then(cpu_ns));
-        self.series.push(tally.figures(1.0, cost(before_ns, pid)));
-        self.whole.add(&tally);
+        self.series.push(tally.metrics(1.0, cost(before_ns, pid)));
+        self.total.add(&tally);
         true
     }
 }
@@ -89,27 +89,27 @@ pub fn run(
     plan: &Plan,
     target: &Target,
     stage: Stage,
-    watch: &mut dyn FnMut(&[Figures]),
+    watch: &mut dyn FnMut(&[Metrics]),
 ) -> Result<Outcome> {
     let threads = plan.threads;
-    let (stop, ready, (tell, told)) =
+    let (stop, ready, (sender, receiver)) =
         (AtomicBool::new(false), Barrier::new(threads + 1), channel());
     let work = |number| {
         let worker = Worker::connect(plan, target, stage, number, &stop);
         stop.fetch_or(worker.is_err(), Ordering::Relaxed);
         // Every thread must get here, even after an error, or the others would wait forever.
         ready.wait();
-        worker?.run(&tell)
+        worker?.run(&sender)
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> =
             (0..threads).map(|number| scope.spawn(move || work(number))).collect();
         ready.wait();
-        let (began_ns, before_ns) = (mono_ns(), target.pid.and_then(cpu_ns));
-        let (pending, whole, series) = (VecDeque::new(), Tally::default(), Vec::new());
-        let mut seconds = Seconds { pending, whole, series, cpu_ns: before_ns };
+        let (started_ns, before_ns) = (mono_ns(), target.pid.and_then(cpu_ns));
+        let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
+        let mut seconds = Seconds { pending, total, series, cpu_ns: before_ns };
         while !workers.iter().all(|worker| worker.is_finished()) {
-            match told.recv_timeout(LOOK_EVERY) {
+            match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok((second, tally)) => {
                     if seconds.add(second, &tally, threads, target.pid) {
                         watch(&seconds.series);
@@ -118,32 +118,33 @@ pub fn run(
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            stop.fetch_or(signals::came(), Ordering::Relaxed);
+            stop.fetch_or(signals::received(), Ordering::Relaxed);
         }
         let cost = cost(before_ns, target.pid);
-        let ends = workers.into_iter().map(|worker| match worker.join() {
-            Ok(end) => end,
+        let results = workers.into_iter().map(|worker| match worker.join() {
+            Ok(result) => result,
             Err(_) => bail!("a load generator thread panicked"),
         });
-        let ends = ends.collect::<Result<Vec<End>>>()?;
+        let results = results.collect::<Result<Vec<WorkerResult>>>()?;
         signals::check()?;
 
-        let mut whole = seconds.whole;
+        let mut total = seconds.total;
         // Add what came after the last full second, or in seconds that some threads did not reach.
-        told.try_iter().for_each(|(_, tally)| whole.add(&tally));
-        seconds.pending.iter().for_each(|(_, tally)| whole.add(tally));
-        ends.iter().for_each(|end| whole.add(&end.tally));
-        let ended_ns = ends.iter().map(|end| end.last_answer_ns).max().unwrap_or(began_ns);
-        let took_s = ended_ns.saturating_sub(began_ns).max(1) as f64 / 1e9;
-        let busy_ns = ends.iter().map(|end| end.busy_ns).max().unwrap_or(0);
+        receiver.try_iter().for_each(|(_, tally)| total.add(&tally));
+        seconds.pending.iter().for_each(|(_, tally)| total.add(tally));
+        results.iter().for_each(|result| total.add(&result.tally));
+        let ended_ns =
+            results.iter().map(|result| result.last_reply_ns).max().unwrap_or(started_ns);
+        let took_s = ended_ns.saturating_sub(started_ns).max(1) as f64 / 1e9;
+        let busy_ns = results.iter().map(|result| result.busy_ns).max().unwrap_or(0);
         Ok(Outcome {
-            figures: whole.figures(took_s, cost),
-            commands: whole.of_commands(took_s),
+            metrics: total.metrics(took_s, cost),
+            commands: total.of_commands(took_s),
             seconds: seconds.series,
-            answered: whole.answered,
-            failed: whole.failed,
-            trouble: whole.trouble,
-            unsent: whole.unsent,
+            completed: total.completed,
+            failed: total.failed,
+            first_error: total.first_error,
+            unsent: total.unsent,
             load_busy: busy_ns as f64 / 1e9 / took_s,
         })
     })
@@ -156,14 +157,14 @@ mod tests {
 
     #[test]
     fn a_second_completes_once_every_thread_has_reported_it() {
-        let (pending, whole, series) = (VecDeque::new(), Tally::default(), Vec::new());
-        let mut seconds = Seconds { pending, whole, series, cpu_ns: None };
+        let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
+        let mut seconds = Seconds { pending, total, series, cpu_ns: None };
         let mut tally = Tally::default();
         (0..1000).for_each(|_| tally.record(Command::Get, 1000));
-        let told = [(0, false), (1, false), (0, true), (1, true)];
-        for (second, is_whole) in told {
-            assert_eq!(seconds.add(second, &tally, 2, None), is_whole);
+        let reports = [(0, false), (1, false), (0, true), (1, true)];
+        for (second, is_complete) in reports {
+            assert_eq!(seconds.add(second, &tally, 2, None), is_complete);
         }
-        assert_eq!((seconds.series[1].k_per_s, seconds.whole.answered), (2.0, 4000));
+        assert_eq!((seconds.series[1].k_per_s, seconds.total.completed), (2.0, 4000));
     }
 }

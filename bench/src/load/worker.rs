@@ -15,17 +15,17 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use velodrome_net::{ConnId, Driver, DriverConfig, DriverKind, Event, Limits, Wait, mono_ns};
 
-use super::figures::Tally;
-use super::requests::{Asked, Requests, Verdict};
+use super::metrics::Tally;
+use super::requests::{InFlight, Requests, Verdict};
 use super::{Plan, Stage, Target};
 use crate::limits::{
-    BACKLOG_WAIT_MAX, CONNECT_WAIT_MAX, CONNECTING_MAX, FILL_BYTES_MAX, FILL_PIPELINE_MAX,
-    RECONNECT_PAUSE, REQUESTS_PER_ENTRY_MAX,
+    BACKLOG_WAIT_MAX, CONNECT_WAIT_MAX, CONNECTING_MAX, PRELOAD_BYTES_MAX, PRELOAD_PIPELINE_MAX,
+    RECONNECT_PAUSE, REQUESTS_PER_POLL_MAX,
 };
-use crate::protocol::{Answer, AnswerParser, Protocol};
+use crate::protocol::{Protocol, ProtocolParser, Reply};
 
 /// Longest sleep before a thread checks whether it must stop.
-const LOOK_EVERY_NS: u64 = 50_000_000;
+const POLL_INTERVAL_NS: u64 = 50_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
 pub(super) struct Worker<'a> {
@@ -38,17 +38,17 @@ pub(super) struct Worker<'a> {
     requests: Requests<'a>,
     connections: Vec<Connection>,
     /// Maps the driver's connection indices to positions in `connections`.
-    places: Vec<usize>,
+    index_by_conn_id: Vec<usize>,
     /// The schedule of an open loop.
     schedule: Option<Schedule>,
     /// Most requests in flight per connection.
     pipeline: usize,
     /// Requests that may still be sent; zero until the stage begins.
-    left: u64,
+    remaining: u64,
     sent: u64,
     until_ns: u64,
     now_ns: u64,
-    last_answer_ns: u64,
+    last_reply_ns: u64,
     connecting: usize,
     open: usize,
     /// Requests in flight.
@@ -61,10 +61,10 @@ pub(super) struct Worker<'a> {
 }
 
 /// The result of a thread.
-pub(super) struct End {
+pub(super) struct WorkerResult {
     /// Counts since the last full second.
     pub(super) tally: Tally,
-    pub(super) last_answer_ns: u64,
+    pub(super) last_reply_ns: u64,
     /// CPU time of the thread.
     pub(super) busy_ns: u64,
 }
@@ -73,11 +73,11 @@ struct Connection {
     /// `None` while the connection is lost.
     id: Option<ConnId>,
     is_open: bool,
-    parser: AnswerParser,
+    parser: ProtocolParser,
     /// The buffered prefix of an incomplete reply.
     rest: Vec<u8>,
-    asked: VecDeque<Asked>,
-    answered: u64,
+    in_flight: VecDeque<InFlight>,
+    completed: u64,
 }
 
 /// The due times of an open loop: a Poisson process that depends only on the rate, never on the
@@ -102,8 +102,15 @@ impl Schedule {
 
 impl Connection {
     fn new(protocol: Protocol) -> Connection {
-        let (rest, asked) = (Vec::new(), VecDeque::new());
-        Connection { id: None, is_open: false, parser: protocol.parser(), rest, asked, answered: 0 }
+        let (rest, in_flight) = (Vec::new(), VecDeque::new());
+        Connection {
+            id: None,
+            is_open: false,
+            parser: protocol.parser(),
+            rest,
+            in_flight,
+            completed: 0,
+        }
     }
 }
 
@@ -125,8 +132,8 @@ impl<'a> Worker<'a> {
         let limits = Limits { connections_max: count as u32 * 2 + 16, ..Limits::default() };
         // Waiting for more completions would add to the server's measured latency.
         let config = DriverConfig { limits, never_batch: true, ..DriverConfig::default() };
-        let draws = plan.workload.draws(number as u64, plan.threads as u64);
-        let fill_pipeline = FILL_BYTES_MAX / *plan.workload.size.end() as usize;
+        let generator = plan.workload.generator(number as u64, plan.threads as u64);
+        let preload_pipeline = PRELOAD_BYTES_MAX / *plan.workload.size.end() as usize;
         let mut worker = Worker {
             plan,
             target,
@@ -134,19 +141,19 @@ impl<'a> Worker<'a> {
             number: number as u64,
             stop,
             driver: Driver::new(config)?,
-            requests: Requests::new(&plan.workload, target.protocol, draws),
+            requests: Requests::new(&plan.workload, target.protocol, generator),
             connections: (0..count).map(|_| Connection::new(target.protocol)).collect(),
-            places: Vec::new(),
+            index_by_conn_id: Vec::new(),
             schedule: None,
             pipeline: match stage {
-                Stage::Fill => fill_pipeline.clamp(1, FILL_PIPELINE_MAX),
+                Stage::Preload => preload_pipeline.clamp(1, PRELOAD_PIPELINE_MAX),
                 Stage::Measure { .. } => plan.pipeline,
             },
-            left: 0,
+            remaining: 0,
             sent: 0,
             until_ns: u64::MAX,
             now_ns: mono_ns(),
-            last_answer_ns: 0,
+            last_reply_ns: 0,
             connecting: 0,
             open: 0,
             outstanding: 0,
@@ -168,9 +175,9 @@ impl<'a> Worker<'a> {
                 next += 1;
             }
             self.turn()?;
-            if let Some(trouble) = &self.tally.trouble {
+            if let Some(first_error) = &self.tally.first_error {
                 bail!(
-                    "cannot reach the server: {trouble}; is it running, and is the address correct?"
+                    "cannot reach the server: {first_error}; is it running, and is the address correct?"
                 );
             }
             let open = self.open;
@@ -180,21 +187,21 @@ impl<'a> Worker<'a> {
     }
 
     /// Runs the stage to its end, and reports the counts of every full second.
-    pub(super) fn run(mut self, tell: &Sender<(usize, Tally)>) -> Result<End> {
+    pub(super) fn run(mut self, sender: &Sender<(usize, Tally)>) -> Result<WorkerResult> {
         let busy_before_ns = thread_cpu_ns();
         self.begin();
         if self.schedule.is_none() {
-            for slot in 0..self.connections.len() {
-                self.ask_again(slot);
+            for index in 0..self.connections.len() {
+                self.send_batch(index);
                 self.flush_if_many()?;
             }
         }
         let (mut second, mut ends_ns) = (0, self.now_ns + SECOND_NS);
-        while !self.is_over() {
+        while !self.is_done() {
             self.turn()?;
             while self.now_ns >= ends_ns {
                 // The receiver is gone if the stage was stopped.
-                let _ = tell.send((second, std::mem::take(&mut self.tally)));
+                let _ = sender.send((second, std::mem::take(&mut self.tally)));
                 (second, ends_ns) = (second + 1, ends_ns + SECOND_NS);
             }
         }
@@ -203,18 +210,18 @@ impl<'a> Worker<'a> {
         }
         self.count_unsent();
         let busy_ns = thread_cpu_ns() - busy_before_ns;
-        Ok(End { tally: self.tally, last_answer_ns: self.last_answer_ns, busy_ns })
+        Ok(WorkerResult { tally: self.tally, last_reply_ns: self.last_reply_ns, busy_ns })
     }
 
     fn begin(&mut self) {
         let (plan, threads) = (self.plan, self.plan.threads);
         self.now_ns = mono_ns();
-        self.last_answer_ns = self.now_ns;
+        self.last_reply_ns = self.now_ns;
         let requests = match self.stage {
-            Stage::Fill => Some(plan.workload.fill_count()),
+            Stage::Preload => Some(plan.workload.preload_count()),
             Stage::Measure { .. } => plan.requests,
         };
-        self.left = requests.map_or(u64::MAX, |all| share(all, self.number as usize, threads));
+        self.remaining = requests.map_or(u64::MAX, |all| share(all, self.number as usize, threads));
         if requests.is_none() {
             self.until_ns = self.now_ns + (plan.duration * 1e9) as u64;
         }
@@ -228,16 +235,16 @@ impl<'a> Worker<'a> {
 
     /// Polls the kernel, handles all events, then sends the requests that are due.
     fn turn(&mut self) -> Result<()> {
-        self.enter(self.wait())?;
+        self.poll(self.wait())?;
         while let Some(event) = self.driver.next_event() {
-            self.take(event);
+            self.handle_event(event);
             self.flush_if_many()?;
         }
         self.send_due()
     }
 
     /// Polls the kernel. The clock is read once per poll.
-    fn enter(&mut self, wait: Wait) -> Result<()> {
+    fn poll(&mut self, wait: Wait) -> Result<()> {
         self.unflushed = 0;
         self.driver.poll(wait).context("the load generator's event loop failed")?;
         self.now_ns = mono_ns();
@@ -246,11 +253,11 @@ impl<'a> Worker<'a> {
 
     /// Submits pending requests once enough have accumulated, so that the server is not left idle.
     fn flush_if_many(&mut self) -> Result<()> {
-        if self.unflushed >= REQUESTS_PER_ENTRY_MAX { self.enter(Wait::Now) } else { Ok(()) }
+        if self.unflushed >= REQUESTS_PER_POLL_MAX { self.poll(Wait::Now) } else { Ok(()) }
     }
 
     fn wait(&self) -> Wait {
-        let latest_ns = self.now_ns + LOOK_EVERY_NS;
+        let latest_ns = self.now_ns + POLL_INTERVAL_NS;
         let Some(schedule) = self.schedule.as_ref().filter(|_| self.may_send()) else {
             return Wait::Until(Some(latest_ns));
         };
@@ -266,30 +273,30 @@ impl<'a> Worker<'a> {
         Wait::Until(Some((due_ns - spin_ns).min(latest_ns)))
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Received { conn, bytes } => {
-                if let Some(slot) = self.slot_of(conn) {
-                    self.received(slot, &bytes);
+                if let Some(index) = self.index_of(conn) {
+                    self.received(index, &bytes);
                 }
             }
             Event::Connected { conn } => {
-                if let Some(slot) = self.slot_of(conn) {
-                    self.connections[slot].is_open = true;
+                if let Some(index) = self.index_of(conn) {
+                    self.connections[index].is_open = true;
                     self.connecting -= 1;
                     self.open += 1;
-                    self.ask_again(slot);
+                    self.send_batch(index);
                 }
             }
             Event::ConnectFailed { conn, error } => {
-                if let Some(slot) = self.slot_of(conn) {
-                    self.lost(slot, format!("connecting failed: {error}"));
+                if let Some(index) = self.index_of(conn) {
+                    self.connection_lost(index, format!("connecting failed: {error}"));
                 }
             }
             Event::PeerClosed { conn, .. } => {
-                if let Some(slot) = self.slot_of(conn) {
+                if let Some(index) = self.index_of(conn) {
                     self.driver.abort(conn);
-                    self.lost(slot, "the server closed a connection".to_owned());
+                    self.connection_lost(index, "the server closed a connection".to_owned());
                 }
             }
             Event::Timer { token } => self.open_connection(token as usize),
@@ -298,90 +305,91 @@ impl<'a> Worker<'a> {
     }
 
     #[inline]
-    fn slot_of(&self, conn: ConnId) -> Option<usize> {
-        let slot = *self.places.get(conn.index())?;
-        (self.connections[slot].id == Some(conn)).then_some(slot)
+    fn index_of(&self, conn: ConnId) -> Option<usize> {
+        let index = *self.index_by_conn_id.get(conn.index())?;
+        (self.connections[index].id == Some(conn)).then_some(index)
     }
 
-    fn open_connection(&mut self, slot: usize) {
+    fn open_connection(&mut self, index: usize) {
         self.connecting += 1;
         let connected = match &self.target.tls {
             None => self.driver.connect(&self.target.address),
-            Some(tls) => (tls.begin().map_err(std::io::Error::other))
+            Some(tls) => (tls.new_session().map_err(std::io::Error::other))
                 .and_then(|session| self.driver.connect_encrypted(&self.target.address, session)),
         };
         match connected {
             Ok(id) => {
-                self.connections[slot].id = Some(id);
-                self.places.resize(self.places.len().max(id.index() + 1), 0);
-                self.places[id.index()] = slot;
+                self.connections[index].id = Some(id);
+                self.index_by_conn_id.resize(self.index_by_conn_id.len().max(id.index() + 1), 0);
+                self.index_by_conn_id[id.index()] = index;
             }
-            Err(error) => self.lost(slot, format!("connecting failed: {error}")),
+            Err(error) => self.connection_lost(index, format!("connecting failed: {error}")),
         }
     }
 
     /// Drops a lost connection and counts its in-flight requests as failed.
-    fn lost(&mut self, slot: usize, why: String) {
+    fn connection_lost(&mut self, index: usize, why: String) {
         let fresh = Connection::new(self.target.protocol);
-        let lost = std::mem::replace(&mut self.connections[slot], fresh);
-        match lost.is_open {
+        let connection_lost = std::mem::replace(&mut self.connections[index], fresh);
+        match connection_lost.is_open {
             true => self.open -= 1,
             false => self.connecting -= 1,
         }
-        let unanswered = lost.asked.len() as u64;
+        let unanswered = connection_lost.in_flight.len() as u64;
         self.outstanding -= unanswered;
         self.tally.fail(unanswered.max(1), why);
         if self.plan.reconnect {
             let pause_ns = RECONNECT_PAUSE.as_nanos() as u64;
-            self.driver.set_timer(mono_ns() + pause_ns, slot as u64);
+            self.driver.set_timer(mono_ns() + pause_ns, index as u64);
         }
     }
 
     /// Closes and reopens a connection that has no requests in flight.
-    fn renew(&mut self, slot: usize) {
+    fn reconnect(&mut self, index: usize) {
         let fresh = Connection::new(self.target.protocol);
-        let old = std::mem::replace(&mut self.connections[slot], fresh);
+        let old = std::mem::replace(&mut self.connections[index], fresh);
         self.open -= 1;
         self.driver.close(old.id.expect("a connection that received replies has an id"));
-        self.open_connection(slot);
+        self.open_connection(index);
     }
 
     fn may_send(&self) -> bool {
-        if self.left == 0 || self.stop.load(Ordering::Relaxed) {
+        if self.remaining == 0 || self.stop.load(Ordering::Relaxed) {
             return false;
         }
         match &self.schedule {
             // Requests that were due before the end are still sent after it, up to a limit.
             Some(schedule) => {
-                let patience_ns = BACKLOG_WAIT_MAX.as_nanos() as u64;
+                let grace_ns = BACKLOG_WAIT_MAX.as_nanos() as u64;
                 (schedule.next_ns as u64) < self.until_ns
-                    && self.now_ns < self.until_ns.saturating_add(patience_ns)
+                    && self.now_ns < self.until_ns.saturating_add(grace_ns)
             }
             None => self.now_ns < self.until_ns,
         }
     }
 
-    fn is_over(&self) -> bool {
-        let is_silent = || {
-            let silence_ns = self.now_ns.saturating_sub(self.last_answer_ns);
+    fn is_done(&self) -> bool {
+        let is_timed_out = || {
+            let silence_ns = self.now_ns.saturating_sub(self.last_reply_ns);
             self.outstanding > 0 && silence_ns as f64 > self.plan.timeout * 1e9
         };
-        let is_alone = self.open == 0 && self.connecting == 0 && !self.plan.reconnect;
+        let is_disconnected = self.open == 0 && self.connecting == 0 && !self.plan.reconnect;
         self.stop.load(Ordering::Relaxed)
             || self.outstanding == 0 && !self.may_send()
-            || is_alone
-            || is_silent()
+            || is_disconnected
+            || is_timed_out()
     }
 
     /// Closed loop: sends the next batch on a connection that has no requests in flight.
-    fn ask_again(&mut self, slot: usize) {
-        let connection = &self.connections[slot];
-        if self.schedule.is_some() || !connection.is_open || !connection.asked.is_empty() {
+    fn send_batch(&mut self, index: usize) {
+        let connection = &self.connections[index];
+        if self.schedule.is_some() || !connection.is_open || !connection.in_flight.is_empty() {
             return;
         }
         if self.may_send() {
             let at_ns = mono_ns();
-            (0..self.left.min(self.pipeline as u64)).for_each(|_| self.ask(slot, at_ns));
+            (0..self.remaining.min(self.pipeline as u64))
+                .for_each(|_| self.send_request(index, at_ns));
         }
     }
 
@@ -389,11 +397,11 @@ impl<'a> Worker<'a> {
     /// full.
     fn send_due(&mut self) -> Result<()> {
         while let Some(due_ns) = self.due_ns() {
-            let Some(slot) = self.connection_with_room() else { return Ok(()) };
-            self.ask(slot, due_ns);
+            let Some(index) = self.connection_with_capacity() else { return Ok(()) };
+            self.send_request(index, due_ns);
             self.schedule.as_mut().expect("a request was due, so there is a schedule").advance();
-            if self.connections[slot].asked.len() == self.pipeline {
-                self.cursor = slot + 1;
+            if self.connections[index].in_flight.len() == self.pipeline {
+                self.cursor = index + 1;
             }
             self.flush_if_many()?;
         }
@@ -407,11 +415,11 @@ impl<'a> Worker<'a> {
     }
 
     /// The next connection, starting at the cursor, that may send more.
-    fn connection_with_room(&self) -> Option<usize> {
+    fn connection_with_capacity(&self) -> Option<usize> {
         let count = self.connections.len();
-        (0..count).map(|step| (self.cursor + step) % count).find(|&slot| {
-            let connection = &self.connections[slot];
-            connection.is_open && connection.asked.len() < self.pipeline
+        (0..count).map(|step| (self.cursor + step) % count).find(|&index| {
+            let connection = &self.connections[index];
+            connection.is_open && connection.in_flight.len() < self.pipeline
         })
     }
 
@@ -419,84 +427,86 @@ impl<'a> Worker<'a> {
     fn count_unsent(&mut self) {
         let Some(schedule) = &mut self.schedule else { return };
         let end_ns = self.until_ns.min(self.now_ns) as f64;
-        while schedule.next_ns < end_ns && self.tally.unsent < self.left {
+        while schedule.next_ns < end_ns && self.tally.unsent < self.remaining {
             schedule.advance();
             self.tally.unsent += 1;
         }
     }
 
     #[inline]
-    fn ask(&mut self, slot: usize, at_ns: u64) {
-        let fill = matches!(self.stage, Stage::Fill)
+    fn send_request(&mut self, index: usize, at_ns: u64) {
+        let preload = matches!(self.stage, Stage::Preload)
             .then_some(self.sent * self.plan.threads as u64 + self.number);
-        let (connection, mut nowhere) = (&mut self.connections[slot], Vec::new());
+        let (connection, mut discarded) = (&mut self.connections[index], Vec::new());
         // A connection that the driver has aborted accepts no output. Its close event is still
         // pending.
-        let out = connection.id.and_then(|id| self.driver.output(id)).unwrap_or(&mut nowhere);
-        connection.asked.push_back(self.requests.ask(fill, at_ns, out));
+        let out = connection.id.and_then(|id| self.driver.output(id)).unwrap_or(&mut discarded);
+        connection.in_flight.push_back(self.requests.encode_next(preload, at_ns, out));
         self.sent += 1;
-        self.left -= 1;
+        self.remaining -= 1;
         self.outstanding += 1;
         self.unflushed += 1;
     }
 
     /// Handles every complete reply and buffers the remainder.
     #[inline]
-    fn received(&mut self, slot: usize, bytes: &[u8]) {
-        let mut rest = std::mem::take(&mut self.connections[slot].rest);
+    fn received(&mut self, index: usize, bytes: &[u8]) {
+        let mut rest = std::mem::take(&mut self.connections[index].rest);
         let taken = if rest.is_empty() {
-            self.take_answers(slot, bytes).map(|used| rest.extend_from_slice(&bytes[used..]))
+            self.handle_replies(index, bytes).map(|used| rest.extend_from_slice(&bytes[used..]))
         } else {
             rest.extend_from_slice(bytes);
-            self.take_answers(slot, &rest).map(|used| drop(rest.drain(..used)))
+            self.handle_replies(index, &rest).map(|used| drop(rest.drain(..used)))
         };
-        let connection = &mut self.connections[slot];
+        let connection = &mut self.connections[index];
         connection.rest = rest;
-        if let Err(trouble) = taken {
+        if let Err(first_error) = taken {
             self.driver.abort(connection.id.expect("a connection that received data has an id"));
-            return self.lost(slot, trouble);
+            return self.connection_lost(index, first_error);
         }
-        let is_worn = self.plan.reconnect_after.is_some_and(|after| connection.answered >= after);
-        if connection.asked.is_empty() && is_worn {
-            self.renew(slot);
+        let is_due_for_reconnect =
+            self.plan.reconnect_after.is_some_and(|after| connection.completed >= after);
+        if connection.in_flight.is_empty() && is_due_for_reconnect {
+            self.reconnect(index);
         } else {
-            self.ask_again(slot);
+            self.send_batch(index);
         }
     }
 
     /// Handles all complete replies. Returns the bytes consumed, or an error for an invalid reply.
     #[inline]
-    fn take_answers(&mut self, slot: usize, bytes: &[u8]) -> Result<usize, String> {
-        let (connection, mut used) = (&mut self.connections[slot], 0);
+    fn handle_replies(&mut self, index: usize, bytes: &[u8]) -> Result<usize, String> {
+        let (connection, mut used) = (&mut self.connections[index], 0);
         while used < bytes.len() {
-            let asked = *connection.asked.front().ok_or("received a reply without a request")?;
-            let next = connection.parser.next(&bytes[used..], asked.command);
-            let Some((len, answer)) = next.map_err(|error| error.to_string())? else { break };
+            let request =
+                *connection.in_flight.front().ok_or("received a reply without a request")?;
+            let next = connection.parser.next(&bytes[used..], request.command);
+            let Some((len, reply)) = next.map_err(|error| error.to_string())? else { break };
             used += len;
-            connection.asked.pop_front();
-            connection.answered += 1;
+            connection.in_flight.pop_front();
+            connection.completed += 1;
             self.outstanding -= 1;
-            self.last_answer_ns = self.now_ns;
-            self.tally.record(asked.command, self.now_ns.saturating_sub(asked.at_ns));
-            match self.requests.judge(asked, &answer) {
-                Verdict::Right => {}
+            self.last_reply_ns = self.now_ns;
+            self.tally.record(request.command, self.now_ns.saturating_sub(request.at_ns));
+            match self.requests.verify(request, &reply) {
+                Verdict::Correct => {}
                 Verdict::Missing => self.tally.missing += 1,
-                Verdict::Wrong => self.tally.fail(1, told(asked, &answer)),
+                Verdict::Wrong => self.tally.fail(1, describe_failure(request, &reply)),
             }
         }
         Ok(used)
     }
 }
 
-fn told(asked: Asked, answer: &Answer<'_>) -> String {
-    let shown: String = match answer {
-        Answer::Value(value) => {
+fn describe_failure(request: InFlight, reply: &Reply<'_>) -> String {
+    let shown: String = match reply {
+        Reply::Value(value) => {
             format!("{} bytes of an unexpected value; --preload rewrites every key", value.len())
         }
-        Answer::Refused(bytes) => bytes[..bytes.len().min(80)].escape_ascii().to_string(),
+        Reply::Error(bytes) => bytes[..bytes.len().min(80)].escape_ascii().to_string(),
         other => format!("{other:?}").chars().take(160).collect(),
     };
-    format!("{} of key {} returned {shown}", asked.command.name(), asked.key)
+    format!("{} of key {} returned {shown}", request.command.name(), request.key)
 }
 
 /// Thread `number`'s share of `total`.

@@ -12,7 +12,7 @@ use std::io::Write;
 
 use memchr::memmem;
 
-use super::{Answer, Command, LINE_LEN_MAX, NoAnswer, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
 
 const REST: &[u8] = b" HTTP/1.1\r\nHost: localhost\r\n";
 const RAW: &[u8] = b"application/octet-stream\r\n";
@@ -57,12 +57,12 @@ impl HttpParser {
         &mut self,
         bytes: &'a [u8],
         command: Command,
-    ) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
-        let refused = || NoAnswer::of(bytes);
+    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+        let invalid = || InvalidReply::of(bytes);
         let Some(end) = memmem::find(bytes, b"\r\n\r\n") else {
-            return if bytes.len() > LINE_LEN_MAX { Err(refused()) } else { Ok(None) };
+            return if bytes.len() > LINE_LEN_MAX { Err(invalid()) } else { Ok(None) };
         };
-        let head = std::str::from_utf8(&bytes[..end]).map_err(|_| refused())?;
+        let head = std::str::from_utf8(&bytes[..end]).map_err(|_| invalid())?;
         let mut lines = head.split("\r\n");
         let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3));
         let len = lines.find_map(|line| {
@@ -71,18 +71,18 @@ impl HttpParser {
                 .then(|| value.trim().parse::<usize>().ok())?
         });
         let (status, len) =
-            status.zip(len.filter(|len| *len <= VALUE_LEN_MAX)).ok_or_else(refused)?;
+            status.zip(len.filter(|len| *len <= VALUE_LEN_MAX)).ok_or_else(invalid)?;
         let start = end + 4;
         let Some(body) = bytes.get(start..start + len) else { return Ok(None) };
-        let answer = match (status, command) {
-            ("200", Command::Get) => Answer::Value(body),
-            ("200", Command::Delete) => Answer::Number(1),
-            ("200" | "201", Command::Set) => Answer::Done,
-            ("404", _) => Answer::Missing,
-            ("200" | "201", _) => Answer::Strange,
-            _ => Answer::Refused(body),
+        let reply = match (status, command) {
+            ("200", Command::Get) => Reply::Value(body),
+            ("200", Command::Delete) => Reply::Number(1),
+            ("200" | "201", Command::Set) => Reply::Done,
+            ("404", _) => Reply::Missing,
+            ("200" | "201", _) => Reply::Unexpected,
+            _ => Reply::Error(body),
         };
-        Ok(Some((start + len, answer)))
+        Ok(Some((start + len, reply)))
     }
 }
 
@@ -122,16 +122,16 @@ mod tests {
 
     #[test]
     fn parses_replies_split_at_any_byte() {
-        let cases: [(&str, Command, Answer<'_>); 5] = [
+        let cases: [(&str, Command, Reply<'_>); 5] = [
             (
                 "200 OK\r\nETag: \"1\"\r\ncontent-length: 3\r\n\r\nabc",
                 Command::Get,
-                Answer::Value(b"abc"),
+                Reply::Value(b"abc"),
             ),
-            ("404 Not Found\r\nContent-Length: 2\r\n\r\n{}", Command::Get, Answer::Missing),
-            ("201 Created\r\ncontent-length: 2\r\n\r\n{}", Command::Set, Answer::Done),
-            ("200 OK\r\ncontent-length: 2\r\n\r\n{}", Command::Delete, Answer::Number(1)),
-            ("403 Forbidden\r\ncontent-length: 2\r\n\r\nno", Command::Get, Answer::Refused(b"no")),
+            ("404 Not Found\r\nContent-Length: 2\r\n\r\n{}", Command::Get, Reply::Missing),
+            ("201 Created\r\ncontent-length: 2\r\n\r\n{}", Command::Set, Reply::Done),
+            ("200 OK\r\ncontent-length: 2\r\n\r\n{}", Command::Delete, Reply::Number(1)),
+            ("403 Forbidden\r\ncontent-length: 2\r\n\r\nno", Command::Get, Reply::Error(b"no")),
         ];
         for (rest, command, expected) in cases {
             let bytes = [b"HTTP/1.1 ", rest.as_bytes()].concat();

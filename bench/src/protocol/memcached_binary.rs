@@ -7,7 +7,7 @@
 //!
 //! Four commands of memcached's `doc/protocol-binary.txt`.
 
-use super::{Answer, Command, NoAnswer, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, Reply, Request, VALUE_LEN_MAX};
 
 const HEADER_LEN: usize = 24;
 const REQUEST: u8 = 0x80;
@@ -63,7 +63,7 @@ impl BinaryParser {
         &mut self,
         bytes: &'a [u8],
         command: Command,
-    ) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
+    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
             return Ok(None);
         };
@@ -72,23 +72,23 @@ impl BinaryParser {
         let value_from = usize::from(header[4]) + key_len;
         let too_long = body_len > VALUE_LEN_MAX + HEADER_LEN + usize::from(u16::MAX);
         if header[0] != RESPONSE || too_long || value_from > body_len {
-            return Err(NoAnswer::of(bytes));
+            return Err(InvalidReply::of(bytes));
         }
         let Some(body) = rest.get(..body_len) else { return Ok(None) };
         let value = &body[value_from..];
-        let answer = match (u16::from_be_bytes([header[6], header[7]]), header[1], command) {
-            (0, GET, Command::Get) => Answer::Value(value),
-            (0, SET, Command::Set) => Answer::Done,
-            (0, DELETE, Command::Delete) => Answer::Number(1),
+        let reply = match (u16::from_be_bytes([header[6], header[7]]), header[1], command) {
+            (0, GET, Command::Get) => Reply::Value(value),
+            (0, SET, Command::Set) => Reply::Done,
+            (0, DELETE, Command::Delete) => Reply::Number(1),
             (0, INCREMENT, Command::Incr) => match value.try_into() {
-                Ok(number) => Answer::Number(i64::from_be_bytes(number)),
-                Err(_) => Answer::Strange,
+                Ok(number) => Reply::Number(i64::from_be_bytes(number)),
+                Err(_) => Reply::Unexpected,
             },
-            (0, ..) => Answer::Strange,
-            (KEY_NOT_FOUND, ..) => Answer::Missing,
-            _ => Answer::Refused(value),
+            (0, ..) => Reply::Unexpected,
+            (KEY_NOT_FOUND, ..) => Reply::Missing,
+            _ => Reply::Error(value),
         };
-        Ok(Some((HEADER_LEN + body_len, answer)))
+        Ok(Some((HEADER_LEN + body_len, reply)))
     }
 }
 
@@ -117,13 +117,13 @@ mod tests {
     fn parses_replies_split_at_any_byte() {
         let seven = 7_i64.to_be_bytes();
         let cases = [
-            (response(GET, 0, &[0; 4], b"abc"), Command::Get, Answer::Value(b"abc")),
-            (response(GET, 1, &[], b"Not found"), Command::Get, Answer::Missing),
-            (response(SET, 0, &[], b""), Command::Set, Answer::Done),
-            (response(DELETE, 0, &[], b""), Command::Delete, Answer::Number(1)),
-            (response(INCREMENT, 0, &[], &seven), Command::Incr, Answer::Number(7)),
-            (response(SET, 3, &[], b"Too large."), Command::Set, Answer::Refused(b"Too large.")),
-            (response(SET, 0, &[], b""), Command::Get, Answer::Strange),
+            (response(GET, 0, &[0; 4], b"abc"), Command::Get, Reply::Value(b"abc")),
+            (response(GET, 1, &[], b"Not found"), Command::Get, Reply::Missing),
+            (response(SET, 0, &[], b""), Command::Set, Reply::Done),
+            (response(DELETE, 0, &[], b""), Command::Delete, Reply::Number(1)),
+            (response(INCREMENT, 0, &[], &seven), Command::Incr, Reply::Number(7)),
+            (response(SET, 3, &[], b"Too large."), Command::Set, Reply::Error(b"Too large.")),
+            (response(SET, 0, &[], b""), Command::Get, Reply::Unexpected),
         ];
         for (bytes, command, expected) in cases {
             for cut in 0..bytes.len() {

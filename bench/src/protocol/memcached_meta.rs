@@ -11,7 +11,7 @@
 
 use memchr::memchr;
 
-use super::{Answer, Command, LINE_LEN_MAX, NoAnswer, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
 
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let (mut len, mut ttl) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -42,41 +42,41 @@ impl MetaParser {
         &mut self,
         bytes: &'a [u8],
         command: Command,
-    ) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
-        let refused = || NoAnswer::of(bytes);
+    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+        let invalid = || InvalidReply::of(bytes);
         let Some(at) = memchr(b'\n', bytes) else {
             let too_long = bytes.len() > LINE_LEN_MAX;
-            return if too_long { Err(refused()) } else { Ok(None) };
+            return if too_long { Err(invalid()) } else { Ok(None) };
         };
-        let line = bytes[..at].strip_suffix(b"\r").ok_or_else(refused)?;
+        let line = bytes[..at].strip_suffix(b"\r").ok_or_else(invalid)?;
         let end = at + 1;
         let code = line.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let answer = match (code, command) {
+        let reply = match (code, command) {
             (b"VA", _) => {
                 let len = line.split(|byte| *byte == b' ').nth(1).and_then(number);
-                let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(refused)?;
+                let len = len.and_then(|len| usize::try_from(len).ok()).ok_or_else(invalid)?;
                 if len > VALUE_LEN_MAX {
-                    return Err(refused());
+                    return Err(invalid());
                 }
                 let Some(body) = bytes.get(end..end + len + 2) else { return Ok(None) };
-                let value = body.strip_suffix(b"\r\n").ok_or_else(refused)?;
-                return Ok(Some((end + len + 2, valued(value, command))));
+                let value = body.strip_suffix(b"\r\n").ok_or_else(invalid)?;
+                return Ok(Some((end + len + 2, value_reply(value, command))));
             }
-            (b"HD", Command::Set) => Answer::Done,
-            (b"HD", Command::Delete) => Answer::Number(1),
-            (b"EN" | b"NF", _) => Answer::Missing,
-            (b"NS" | b"ERROR" | b"CLIENT_ERROR" | b"SERVER_ERROR", _) => Answer::Refused(line),
-            _ => Answer::Strange,
+            (b"HD", Command::Set) => Reply::Done,
+            (b"HD", Command::Delete) => Reply::Number(1),
+            (b"EN" | b"NF", _) => Reply::Missing,
+            (b"NS" | b"ERROR" | b"CLIENT_ERROR" | b"SERVER_ERROR", _) => Reply::Error(line),
+            _ => Reply::Unexpected,
         };
-        Ok(Some((end, answer)))
+        Ok(Some((end, reply)))
     }
 }
 
-fn valued(value: &[u8], command: Command) -> Answer<'_> {
+fn value_reply(value: &[u8], command: Command) -> Reply<'_> {
     match command {
-        Command::Incr => number(value).map_or(Answer::Strange, Answer::Number),
-        Command::Get => Answer::Value(value),
-        _ => Answer::Strange,
+        Command::Incr => number(value).map_or(Reply::Unexpected, Reply::Number),
+        Command::Get => Reply::Value(value),
+        _ => Reply::Unexpected,
     }
 }
 
@@ -106,16 +106,16 @@ mod tests {
 
     #[test]
     fn parses_replies_split_at_any_byte() {
-        let cases: [(&[u8], Command, Answer<'_>); 9] = [
-            (b"VA 4 f0\r\nHD\r\n\r\n", Command::Get, Answer::Value(b"HD\r\n")),
-            (b"VA 0\r\n\r\n", Command::Get, Answer::Value(b"")),
-            (b"EN\r\n", Command::Get, Answer::Missing),
-            (b"HD\r\n", Command::Set, Answer::Done),
-            (b"HD\r\n", Command::Delete, Answer::Number(1)),
-            (b"NF\r\n", Command::Delete, Answer::Missing),
-            (b"VA 2\r\n17\r\n", Command::Incr, Answer::Number(17)),
-            (b"SERVER_ERROR out\r\n", Command::Set, Answer::Refused(b"SERVER_ERROR out")),
-            (b"HD\r\n", Command::Get, Answer::Strange),
+        let cases: [(&[u8], Command, Reply<'_>); 9] = [
+            (b"VA 4 f0\r\nHD\r\n\r\n", Command::Get, Reply::Value(b"HD\r\n")),
+            (b"VA 0\r\n\r\n", Command::Get, Reply::Value(b"")),
+            (b"EN\r\n", Command::Get, Reply::Missing),
+            (b"HD\r\n", Command::Set, Reply::Done),
+            (b"HD\r\n", Command::Delete, Reply::Number(1)),
+            (b"NF\r\n", Command::Delete, Reply::Missing),
+            (b"VA 2\r\n17\r\n", Command::Incr, Reply::Number(17)),
+            (b"SERVER_ERROR out\r\n", Command::Set, Reply::Error(b"SERVER_ERROR out")),
+            (b"HD\r\n", Command::Get, Reply::Unexpected),
         ];
         for (bytes, command, expected) in cases {
             for cut in 0..bytes.len() {

@@ -11,7 +11,7 @@
 
 use memchr::memchr;
 
-use super::{Answer, Command, LINE_LEN_MAX, NoAnswer, Request, VALUE_LEN_MAX};
+use super::{Command, InvalidReply, LINE_LEN_MAX, Reply, Request, VALUE_LEN_MAX};
 
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let mut digits = itoa::Buffer::new();
@@ -37,7 +37,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 pub struct TextParser {
     /// Length of the complete values of a `get` that have already been seen.
-    measured: usize,
+    scanned_len: usize,
 }
 
 /// One line of a reply.
@@ -57,9 +57,9 @@ impl TextParser {
         &mut self,
         bytes: &'a [u8],
         command: Command,
-    ) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
+    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
         loop {
-            let Some((line, end)) = line(bytes, self.measured)? else { return Ok(None) };
+            let Some((line, end)) = line(bytes, self.scanned_len)? else { return Ok(None) };
             match line {
                 Line::Value { from, len, .. } => {
                     let after = from + len + 2;
@@ -67,15 +67,15 @@ impl TextParser {
                         return Ok(None);
                     }
                     if &bytes[after - 2..after] != b"\r\n" {
-                        return Err(NoAnswer::of(&bytes[self.measured..]));
+                        return Err(InvalidReply::of(&bytes[self.scanned_len..]));
                     }
-                    self.measured = after;
+                    self.scanned_len = after;
                 }
                 Line::End => {
-                    self.measured = 0;
+                    self.scanned_len = 0;
                     return Ok(Some((end, values(&bytes[..end], command)?)));
                 }
-                Line::Other(_) if self.measured > 0 => return Err(NoAnswer::of(bytes)),
+                Line::Other(_) if self.scanned_len > 0 => return Err(InvalidReply::of(bytes)),
                 Line::Other(text) => return Ok(Some((end, word(text)))),
             }
         }
@@ -83,13 +83,13 @@ impl TextParser {
 }
 
 /// The line that begins at `start`, and where it ends.
-fn line(bytes: &[u8], start: usize) -> Result<Option<(Line<'_>, usize)>, NoAnswer> {
+fn line(bytes: &[u8], start: usize) -> Result<Option<(Line<'_>, usize)>, InvalidReply> {
     let rest = &bytes[start..];
-    let refused = || NoAnswer::of(rest);
+    let invalid = || InvalidReply::of(rest);
     let Some(at) = memchr(b'\n', rest) else {
-        return if rest.len() > LINE_LEN_MAX { Err(refused()) } else { Ok(None) };
+        return if rest.len() > LINE_LEN_MAX { Err(invalid()) } else { Ok(None) };
     };
-    let text = rest[..at].strip_suffix(b"\r").ok_or_else(refused)?;
+    let text = rest[..at].strip_suffix(b"\r").ok_or_else(invalid)?;
     let end = start + at + 1;
     if text == b"END" {
         return Ok(Some((Line::End, end)));
@@ -98,44 +98,44 @@ fn line(bytes: &[u8], start: usize) -> Result<Option<(Line<'_>, usize)>, NoAnswe
         return Ok(Some((Line::Other(text), end)));
     };
     let mut fields = value.split(|byte| *byte == b' ');
-    let key = fields.next().ok_or_else(refused)?;
-    let len = fields.nth(1).and_then(number).ok_or_else(refused)?;
-    let len = usize::try_from(len).ok().filter(|len| *len <= VALUE_LEN_MAX).ok_or_else(refused)?;
+    let key = fields.next().ok_or_else(invalid)?;
+    let len = fields.nth(1).and_then(number).ok_or_else(invalid)?;
+    let len = usize::try_from(len).ok().filter(|len| *len <= VALUE_LEN_MAX).ok_or_else(invalid)?;
     Ok(Some((Line::Value { key, from: end, len }, end)))
 }
 
 /// Builds the reply from the `VALUE` lines up to `END`.
-fn values(bytes: &[u8], command: Command) -> Result<Answer<'_>, NoAnswer> {
+fn values(bytes: &[u8], command: Command) -> Result<Reply<'_>, InvalidReply> {
     let (mut found, mut start) = (Vec::new(), 0);
     if command != Command::Mget {
         return Ok(match line(bytes, 0)? {
-            Some((Line::Value { from, len, .. }, _)) => Answer::Value(&bytes[from..from + len]),
-            _ => Answer::Missing,
+            Some((Line::Value { from, len, .. }, _)) => Reply::Value(&bytes[from..from + len]),
+            _ => Reply::Missing,
         });
     }
     while let Some((Line::Value { key, from, len }, _)) = line(bytes, start)? {
         found.push((key, &bytes[from..from + len]));
         start = from + len + 2;
     }
-    Ok(Answer::Named(found))
+    Ok(Reply::KeyedValues(found))
 }
 
-fn word(text: &[u8]) -> Answer<'_> {
+fn word(text: &[u8]) -> Reply<'_> {
     match text {
-        b"STORED" => Answer::Done,
-        b"DELETED" => Answer::Number(1),
-        b"NOT_FOUND" => Answer::Missing,
+        b"STORED" => Reply::Done,
+        b"DELETED" => Reply::Number(1),
+        b"NOT_FOUND" => Reply::Missing,
         _ => match number(text) {
-            Some(number) => Answer::Number(number),
-            None if is_refusal(text) => Answer::Refused(text),
-            None => Answer::Strange,
+            Some(number) => Reply::Number(number),
+            None if is_error(text) => Reply::Error(text),
+            None => Reply::Unexpected,
         },
     }
 }
 
-fn is_refusal(text: &[u8]) -> bool {
-    let refusals: [&[u8]; 4] = [b"ERROR", b"CLIENT_ERROR", b"SERVER_ERROR", b"NOT_STORED"];
-    refusals.iter().any(|refusal| text.starts_with(refusal))
+fn is_error(text: &[u8]) -> bool {
+    let prefixes: [&[u8]; 4] = [b"ERROR", b"CLIENT_ERROR", b"SERVER_ERROR", b"NOT_STORED"];
+    prefixes.iter().any(|prefix| text.starts_with(prefix))
 }
 
 fn number(text: &[u8]) -> Option<i64> {
@@ -165,20 +165,20 @@ mod tests {
 
     #[test]
     fn parses_replies_split_at_any_byte() {
-        let cases: [(&[u8], Command, Answer<'_>); 10] = [
-            (b"VALUE k 0 5\r\nEND\r\n\r\nEND\r\n", Command::Get, Answer::Value(b"END\r\n")),
-            (b"VALUE k 0 0\r\n\r\nEND\r\n", Command::Get, Answer::Value(b"")),
-            (b"END\r\n", Command::Get, Answer::Missing),
-            (b"STORED\r\n", Command::Set, Answer::Done),
-            (b"DELETED\r\n", Command::Delete, Answer::Number(1)),
-            (b"NOT_FOUND\r\n", Command::Delete, Answer::Missing),
-            (b"17\r\n", Command::Incr, Answer::Number(17)),
-            (b"SERVER_ERROR out\r\n", Command::Set, Answer::Refused(b"SERVER_ERROR out")),
-            (b"what\r\n", Command::Set, Answer::Strange),
+        let cases: [(&[u8], Command, Reply<'_>); 10] = [
+            (b"VALUE k 0 5\r\nEND\r\n\r\nEND\r\n", Command::Get, Reply::Value(b"END\r\n")),
+            (b"VALUE k 0 0\r\n\r\nEND\r\n", Command::Get, Reply::Value(b"")),
+            (b"END\r\n", Command::Get, Reply::Missing),
+            (b"STORED\r\n", Command::Set, Reply::Done),
+            (b"DELETED\r\n", Command::Delete, Reply::Number(1)),
+            (b"NOT_FOUND\r\n", Command::Delete, Reply::Missing),
+            (b"17\r\n", Command::Incr, Reply::Number(17)),
+            (b"SERVER_ERROR out\r\n", Command::Set, Reply::Error(b"SERVER_ERROR out")),
+            (b"what\r\n", Command::Set, Reply::Unexpected),
             (
                 b"VALUE a 0 1\r\nx\r\nVALUE b 0 1\r\ny\r\nEND\r\n",
                 Command::Mget,
-                Answer::Named(vec![(b"a", b"x"), (b"b", b"y")]),
+                Reply::KeyedValues(vec![(b"a", b"x"), (b"b", b"y")]),
             ),
         ];
         for (bytes, command, expected) in cases {

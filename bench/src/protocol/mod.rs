@@ -71,7 +71,7 @@ pub enum Request<'a> {
 
 /// One reply.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer<'a> {
+pub enum Reply<'a> {
     /// The request succeeded.
     Done,
     /// A value.
@@ -83,21 +83,21 @@ pub enum Answer<'a> {
     /// Values, in the order of the keys.
     Values(Vec<Option<&'a [u8]>>),
     /// The values that exist, with their keys.
-    Named(Vec<(&'a [u8], &'a [u8])>),
+    KeyedValues(Vec<(&'a [u8], &'a [u8])>),
     /// An error reply.
-    Refused(&'a [u8]),
+    Error(&'a [u8]),
     /// A reply of the wrong type for the request.
-    Strange,
+    Unexpected,
 }
 
 /// The bytes are not a valid reply, so the connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid reply: {0}")]
-pub struct NoAnswer(pub String);
+pub struct InvalidReply(pub String);
 
-impl NoAnswer {
-    fn of(bytes: &[u8]) -> NoAnswer {
-        NoAnswer(bytes[..bytes.len().min(64)].escape_ascii().to_string())
+impl InvalidReply {
+    fn of(bytes: &[u8]) -> InvalidReply {
+        InvalidReply(bytes[..bytes.len().min(64)].escape_ascii().to_string())
     }
 }
 
@@ -133,7 +133,7 @@ impl Protocol {
     }
 
     /// Whether the protocol has this command.
-    pub fn knows(self, command: Command) -> bool {
+    pub fn supports(self, command: Command) -> bool {
         match self {
             Protocol::Resp => true,
             Protocol::MemcachedText => command != Command::Mset,
@@ -160,20 +160,20 @@ impl Protocol {
     }
 
     /// A new parser for this protocol.
-    pub fn parser(self) -> AnswerParser {
+    pub fn parser(self) -> ProtocolParser {
         match self {
-            Protocol::Resp => AnswerParser::Resp(ReplyParser::new()),
-            Protocol::MemcachedText => AnswerParser::MemcachedText(TextParser::default()),
-            Protocol::MemcachedMeta => AnswerParser::MemcachedMeta(MetaParser),
-            Protocol::MemcachedBinary => AnswerParser::MemcachedBinary(BinaryParser),
-            Protocol::Http => AnswerParser::Http(HttpParser),
+            Protocol::Resp => ProtocolParser::Resp(ReplyParser::new()),
+            Protocol::MemcachedText => ProtocolParser::MemcachedText(TextParser::default()),
+            Protocol::MemcachedMeta => ProtocolParser::MemcachedMeta(MetaParser),
+            Protocol::MemcachedBinary => ProtocolParser::MemcachedBinary(BinaryParser),
+            Protocol::Http => ProtocolParser::Http(HttpParser),
         }
     }
 }
 
 /// Parser state for a partially received reply.
 #[derive(Debug)]
-pub enum AnswerParser {
+pub enum ProtocolParser {
     /// RESP.
     Resp(ReplyParser),
     /// memcached's text protocol.
@@ -186,7 +186,7 @@ pub enum AnswerParser {
     Http(HttpParser),
 }
 
-impl AnswerParser {
+impl ProtocolParser {
     /// Parses the reply to `command` at the start of `bytes`, and returns it with its length.
     /// Returns `None` if the reply is incomplete; call again with the same bytes and more.
     ///
@@ -197,13 +197,13 @@ impl AnswerParser {
         &mut self,
         bytes: &'a [u8],
         command: Command,
-    ) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
+    ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
         match self {
-            AnswerParser::Resp(parser) => resp::next(parser, bytes),
-            AnswerParser::MemcachedText(parser) => parser.next(bytes, command),
-            AnswerParser::MemcachedMeta(parser) => parser.next(bytes, command),
-            AnswerParser::MemcachedBinary(parser) => parser.next(bytes, command),
-            AnswerParser::Http(parser) => parser.next(bytes, command),
+            ProtocolParser::Resp(parser) => resp::next(parser, bytes),
+            ProtocolParser::MemcachedText(parser) => parser.next(bytes, command),
+            ProtocolParser::MemcachedMeta(parser) => parser.next(bytes, command),
+            ProtocolParser::MemcachedBinary(parser) => parser.next(bytes, command),
+            ProtocolParser::Http(parser) => parser.next(bytes, command),
         }
     }
 }

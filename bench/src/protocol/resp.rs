@@ -2,7 +2,7 @@
 
 use velodrome_protocol::resp::{ReplyKind, ReplyParser, Value, encode_command};
 
-use super::{Answer, NoAnswer, Request};
+use super::{InvalidReply, Reply, Request};
 
 #[inline]
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
@@ -30,34 +30,34 @@ fn encode_many(out: &mut Vec<u8>, name: &[u8], rest: &[&[u8]]) {
 pub(super) fn next<'a>(
     parser: &mut ReplyParser,
     bytes: &'a [u8],
-) -> Result<Option<(usize, Answer<'a>)>, NoAnswer> {
-    let skipped = parser.skip(bytes).map_err(|_| NoAnswer::of(bytes))?;
+) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+    let skipped = parser.skip(bytes).map_err(|_| InvalidReply::of(bytes))?;
     let Some(skipped) = skipped else { return Ok(None) };
     let reply = &bytes[..skipped.consumed];
-    let answer = match skipped.kind {
-        ReplyKind::Bulk { len } => Answer::Value(&reply[reply.len() - 2 - len..reply.len() - 2]),
+    let reply = match skipped.kind {
+        ReplyKind::Bulk { len } => Reply::Value(&reply[reply.len() - 2 - len..reply.len() - 2]),
         ReplyKind::Simple => match &reply[1..reply.len() - 2] {
-            b"OK" => Answer::Done,
-            _ => Answer::Strange,
+            b"OK" => Reply::Done,
+            _ => Reply::Unexpected,
         },
-        ReplyKind::Integer(number) => Answer::Number(number),
-        ReplyKind::Null => Answer::Missing,
-        ReplyKind::Error => Answer::Refused(&reply[1..reply.len() - 2]),
+        ReplyKind::Integer(number) => Reply::Number(number),
+        ReplyKind::Null => Reply::Missing,
+        ReplyKind::Error => Reply::Error(&reply[1..reply.len() - 2]),
         ReplyKind::Aggregate { .. } => aggregate(reply)?,
-        ReplyKind::Scalar | ReplyKind::Push => Answer::Strange,
+        ReplyKind::Scalar | ReplyKind::Push => Reply::Unexpected,
     };
-    Ok(Some((skipped.consumed, answer)))
+    Ok(Some((skipped.consumed, reply)))
 }
 
 /// Parses a reply with many values.
-fn aggregate(reply: &[u8]) -> Result<Answer<'_>, NoAnswer> {
-    let value = ReplyParser::new().next(reply).map_err(|_| NoAnswer::of(reply))?;
-    let Some((_, Value::Array(elements))) = value else { return Ok(Answer::Strange) };
+fn aggregate(reply: &[u8]) -> Result<Reply<'_>, InvalidReply> {
+    let value = ReplyParser::new().next(reply).map_err(|_| InvalidReply::of(reply))?;
+    let Some((_, Value::Array(elements))) = value else { return Ok(Reply::Unexpected) };
     let value = |element: &Value<'_>| matches!(element, Value::Bulk(_) | Value::Null);
     if !elements.iter().all(value) {
-        return Ok(Answer::Strange);
+        return Ok(Reply::Unexpected);
     }
-    Ok(Answer::Values(elements.iter().map(Value::as_bytes).collect()))
+    Ok(Reply::Values(elements.iter().map(Value::as_bytes).collect()))
 }
 
 #[cfg(test)]
@@ -86,16 +86,16 @@ mod tests {
 
     #[test]
     fn parses_replies_split_at_any_byte() {
-        let cases: [(&[u8], Answer<'_>); 9] = [
-            (b"$3\r\na\r\n\r\n", Answer::Value(b"a\r\n")),
-            (b"$-1\r\n", Answer::Missing),
-            (b"_\r\n", Answer::Missing),
-            (b"+OK\r\n", Answer::Done),
-            (b"+PONG\r\n", Answer::Strange),
-            (b":-7\r\n", Answer::Number(-7)),
-            (b"-ERR no\r\n", Answer::Refused(b"ERR no")),
-            (b"*2\r\n$1\r\na\r\n$-1\r\n", Answer::Values(vec![Some(b"a"), None])),
-            (b"*1\r\n:1\r\n", Answer::Strange),
+        let cases: [(&[u8], Reply<'_>); 9] = [
+            (b"$3\r\na\r\n\r\n", Reply::Value(b"a\r\n")),
+            (b"$-1\r\n", Reply::Missing),
+            (b"_\r\n", Reply::Missing),
+            (b"+OK\r\n", Reply::Done),
+            (b"+PONG\r\n", Reply::Unexpected),
+            (b":-7\r\n", Reply::Number(-7)),
+            (b"-ERR no\r\n", Reply::Error(b"ERR no")),
+            (b"*2\r\n$1\r\na\r\n$-1\r\n", Reply::Values(vec![Some(b"a"), None])),
+            (b"*1\r\n:1\r\n", Reply::Unexpected),
         ];
         for (bytes, expected) in cases {
             let mut parser = ReplyParser::new();

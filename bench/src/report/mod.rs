@@ -66,14 +66,16 @@ pub struct Report {
 impl Record {
     /// An empty record for this program, commit and host.
     pub fn new() -> Record {
-        let said = |program: &str, args: &[&str]| {
+        let stdout_of = |program: &str, args: &[&str]| {
             let output = Command::new(program).args(args).output();
             let output = output.map(|output| output.stdout).unwrap_or_default();
             String::from_utf8_lossy(&output).trim().to_owned()
         };
-        let changes =
-            said("git", &["--no-optional-locks", "status", "--porcelain", "--untracked-files=no"]);
-        let commit = said("git", &["rev-parse", "--short=7", "HEAD"]);
+        let changes = stdout_of(
+            "git",
+            &["--no-optional-locks", "status", "--porcelain", "--untracked-files=no"],
+        );
+        let commit = stdout_of("git", &["rev-parse", "--short=7", "HEAD"]);
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let cpu = cpuinfo.lines().find(|line| line.starts_with("model name"));
         let cpu = cpu.and_then(|line| line.split_once(": ")).map_or("unknown", |(_, name)| name);
@@ -81,9 +83,9 @@ impl Record {
         let args: Vec<String> = std::env::args().skip(1).collect();
         Record {
             command: format!("velodrome-bench {}", args.join(" ")),
-            date: said("date", &["+%F"]),
+            date: stdout_of("date", &["+%F"]),
             commit: commit + if changes.is_empty() { "" } else { "+" },
-            host: format!("{cpu}, {cpus} CPUs, Linux {}", said("uname", &["-r"])),
+            host: format!("{cpu}, {cpus} CPUs, Linux {}", stdout_of("uname", &["-r"])),
             ..Record::default()
         }
     }
@@ -112,25 +114,25 @@ impl Record {
     }
 
     /// The provenance of the results, as one line.
-    fn origin(&self) -> String {
+    fn provenance(&self) -> String {
         format!("`{}`, {}, commit {}, {}", self.command, self.date, self.commit, self.host)
     }
 
     fn html(&self) -> String {
         let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
-        let (title, origin) = (escape(&self.command), escape(&self.origin()));
+        let (title, provenance) = (escape(&self.command), escape(&self.provenance()));
         let tables: String = self.tables.iter().map(|table| escape(&table.to_string())).collect();
         let plots: String = self.plots.iter().filter_map(Plot::svg).collect();
         format!(
             "<!doctype html><meta charset=\"utf-8\"><title>{title}</title>\n\
-             <body style=\"font-family: sans-serif\"><p>{origin}\n<pre>{tables}</pre>\n{plots}\n"
+             <body style=\"font-family: sans-serif\"><p>{provenance}\n<pre>{tables}</pre>\n{plots}\n"
         )
     }
 
     /// Formats the tables and plots for a document. The plots are drawn next to the record at
     /// `path`.
-    fn markdown(&self, path: &Path, folder: &Path) -> Result<String> {
-        let mut text = format!("{}\n", self.origin());
+    fn markdown(&self, path: &Path, dir: &Path) -> Result<String> {
+        let mut text = format!("{}\n", self.provenance());
         for table in &self.tables {
             write!(text, "\n{table}")?;
         }
@@ -139,7 +141,7 @@ impl Record {
             let suffix = if number == 0 { String::new() } else { format!("-{}", number + 1) };
             let stem = path.file_stem().unwrap_or_default().to_string_lossy();
             let drawing = path.with_file_name(format!("{stem}{suffix}.svg"));
-            write_file(&folder.join(&drawing), &svg)?;
+            write_file(&dir.join(&drawing), &svg)?;
             write!(text, "\n![{title}]({})\n", drawing.display())?;
         }
         Ok(text)
@@ -167,22 +169,22 @@ impl Report {
         let name = self.document.display();
         let text =
             fs::read_to_string(&self.document).with_context(|| format!("cannot read {name}"))?;
-        let folder = self.document.parent().unwrap_or(Path::new(""));
-        write_file(&self.document, &renewed(&text, folder)?)
+        let dir = self.document.parent().unwrap_or(Path::new(""));
+        write_file(&self.document, &regenerate(&text, dir)?)
     }
 }
 
 /// The document with every section that references a record regenerated.
-fn renewed(text: &str, folder: &Path) -> Result<String> {
-    let mut parts = text.split(BEGIN);
-    let mut out = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
+fn regenerate(text: &str, dir: &Path) -> Result<String> {
+    let mut sections = text.split(BEGIN);
+    let mut out = sections.next().unwrap_or_default().to_owned();
+    for section in sections {
         let (path, rest) =
-            part.split_once(" -->").context("`<!-- begin` is not closed by ` -->`")?;
+            section.split_once(" -->").context("`<!-- begin` is not closed by ` -->`")?;
         let (_, after) = rest.split_once(END).with_context(|| format!("{path}: no `{END}`"))?;
         let record =
-            Record::read(&folder.join(path)).with_context(|| format!("cannot read {path}"))?;
-        let inside = record.for_publication().markdown(Path::new(path), folder)?;
+            Record::read(&dir.join(path)).with_context(|| format!("cannot read {path}"))?;
+        let inside = record.for_publication().markdown(Path::new(path), dir)?;
         write!(out, "{BEGIN}{path} -->\n{inside}{END}{after}")?;
     }
     Ok(out)
@@ -190,9 +192,8 @@ fn renewed(text: &str, folder: &Path) -> Result<String> {
 
 /// Writes a file, creating its parent directories.
 fn write_file(path: &Path, text: &str) -> Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    folder
-        .map_or(Ok(()), fs::create_dir_all)
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir.map_or(Ok(()), fs::create_dir_all)
         .and_then(|()| fs::write(path, text))
         .with_context(|| format!("cannot write {}", path.display()))
 }
@@ -212,21 +213,21 @@ mod tests {
 
     #[test]
     fn regenerates_marked_sections_and_keeps_the_rest() {
-        let folder = tempfile::tempdir().unwrap();
-        let output = Output { json: Some(folder.path().join("r/x.json")), html: None };
+        let dir = tempfile::tempdir().unwrap();
+        let output = Output { json: Some(dir.path().join("r/x.json")), html: None };
         output.write(&record()).unwrap();
         let text = "# A\n<!-- begin r/x.json -->\nold\n<!-- end -->\nB\n";
-        let found = renewed(text, folder.path()).unwrap();
+        let found = regenerate(text, dir.path()).unwrap();
         assert!(found.starts_with("# A\n<!-- begin r/x.json -->\n`velodrome-bench"), "{found}");
         assert!(found.contains("| a<b  |  12 |") && found.contains("![P](r/x.svg)"), "{found}");
         assert!(found.ends_with("<!-- end -->\nB\n") && !found.contains("old"));
-        assert!(fs::read_to_string(folder.path().join("r/x.svg")).unwrap().contains("velodrome"));
-        assert_eq!(renewed(&found, folder.path()).unwrap(), found);
+        assert!(fs::read_to_string(dir.path().join("r/x.svg")).unwrap().contains("velodrome"));
+        assert_eq!(regenerate(&found, dir.path()).unwrap(), found);
         for (text, expected) in [
             ("<!-- begin r/x.json -->\n", "no `<!-- end -->`"),
             ("<!-- begin r/y.json --><!-- end -->", "cannot read r/y.json"),
         ] {
-            let error = renewed(text, folder.path()).unwrap_err().to_string();
+            let error = regenerate(text, dir.path()).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -240,7 +241,7 @@ mod tests {
         let path = dir.path().join("x.json");
         Output { json: Some(path.clone()), html: None }.write(&stored).unwrap();
 
-        let document = renewed("<!-- begin x.json --><!-- end -->", dir.path()).unwrap();
+        let document = regenerate("<!-- begin x.json --><!-- end -->", dir.path()).unwrap();
         let expected = "**velodrome vs redis**\n\n\
                         | load       | max stall µs |\n\
                         |------------|-------------:|\n\

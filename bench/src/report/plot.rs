@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 const SIZE: (u32, u32) = (860, 320);
 /// Width of the legend, to the right of the axes.
-const NAMES_WIDTH: u32 = 130;
+const LEGEND_WIDTH: u32 = 130;
 const COLOURS: [RGBColor; 6] = [
     RGBColor(11, 114, 133),
     RGBColor(217, 72, 15),
@@ -17,7 +17,7 @@ const COLOURS: [RGBColor; 6] = [
     RGBColor(120, 120, 120),
 ];
 /// An axis is logarithmic if its largest value is at least this many times its smallest.
-const WIDE: f64 = 20.0;
+const LOG_SCALE_RATIO: f64 = 20.0;
 /// With fewer points, a table is easier to read than a plot.
 const POINTS_MIN: usize = 3;
 
@@ -54,7 +54,7 @@ impl Plot {
         let range = |of: fn(&(f64, f64)) -> f64| {
             let min = points().map(of).fold(f64::INFINITY, f64::min);
             let max = points().map(of).fold(f64::MIN_POSITIVE, f64::max);
-            (min, max, min > 0.0 && max / min > WIDE)
+            (min, max, min > 0.0 && max / min > LOG_SCALE_RATIO)
         };
         let (x_min, x_max, x_is_wide) = range(|point| point.0);
         let (y_min, y_max, y_is_wide) = range(|point| point.1);
@@ -86,7 +86,7 @@ impl Plot {
         Y: AsRangedCoord<Value = f64, CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>>,
     {
         area.fill(&WHITE)?;
-        let (left, right) = area.split_horizontally(SIZE.0 - NAMES_WIDTH);
+        let (left, right) = area.split_horizontally(SIZE.0 - LEGEND_WIDTH);
         let mut chart = ChartBuilder::on(&left)
             .caption(&self.title, ("sans-serif", 16))
             .margin(12)

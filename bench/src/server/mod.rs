@@ -14,13 +14,13 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use tempfile::TempDir;
 
-use crate::limits::{ANSWER_WAIT_MAX, MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, START_WAIT_MAX};
+use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
 use crate::protocol::Protocol;
 use crate::server::tls::{Certificate, TlsClient};
 use velodrome_protocol::resp::encode_command;
 
 /// Polling interval while waiting for a server.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The CPU cores that a benchmark uses.
 #[derive(Args, Clone, Copy, Debug)]
@@ -101,7 +101,7 @@ pub struct Server {
     tls: Option<TlsClient>,
     child: Child,
     /// Contains the server's output and its files.
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Server {
@@ -115,26 +115,26 @@ impl Server {
         kind: Kind,
         program: &Path,
         cores: &[usize],
-        more_flags: &[String],
+        extra_flags: &[String],
     ) -> Result<Server> {
-        Server::start_speaking(kind.protocol(), name, kind, program, cores, more_flags)
+        Server::start_with_protocol(kind.protocol(), name, kind, program, cores, extra_flags)
     }
 
     /// Like [`Server::start`], for a server that is benchmarked over `protocol`.
     ///
     /// # Errors
     /// Those of [`Server::start`].
-    pub fn start_speaking(
+    pub fn start_with_protocol(
         protocol: Protocol,
         name: &str,
         kind: Kind,
         program: &Path,
         cores: &[usize],
-        more_flags: &[String],
+        extra_flags: &[String],
     ) -> Result<Server> {
         let address = free_address()?;
-        let folder = TempDir::with_prefix("velodrome-bench-")?;
-        let output = File::create(folder.path().join("output"))?;
+        let dir = TempDir::with_prefix("velodrome-bench-")?;
+        let output = File::create(dir.path().join("output"))?;
         let cores: Vec<String> = cores.iter().map(usize::to_string).collect();
         let cores = cores.join(",");
         // The server runs in another directory, where a relative path would not work.
@@ -145,18 +145,17 @@ impl Server {
             .args(["-c", &cores])
             .arg(found)
             .args(kind.flags(protocol, address.port(), &cores).split(' '))
-            .args(more_flags)
+            .args(extra_flags)
             // Disable HTTP. A benchmark that needs it passes the flag, which overrides the
             // variable.
             .env("VELODROME_HTTP_PORT", "0")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .stdin(Stdio::null())
             .stderr(output.try_clone()?)
             .stdout(output)
             .spawn()
             .context("cannot run taskset; install util-linux")?;
-        let mut server =
-            Server { name: name.to_owned(), address, protocol, tls: None, child, folder };
+        let mut server = Server { name: name.to_owned(), address, protocol, tls: None, child, dir };
         server.wait()?;
         Ok(server)
     }
@@ -165,20 +164,20 @@ impl Server {
     ///
     /// # Errors
     /// Those of [`Server::start`].
-    pub fn start_encrypted(
+    pub fn start_with_tls(
         certificate: &Certificate,
         name: &str,
         kind: Kind,
         program: &Path,
         cores: &[usize],
-        more_flags: &[String],
+        extra_flags: &[String],
     ) -> Result<Server> {
         ensure!(
             kind.protocol() == Protocol::Resp && kind != Kind::Dragonfly,
             "{name} cannot be benchmarked with --tls"
         );
         let address = free_address()?;
-        let flags = [more_flags, &certificate.flags(address.port())].concat();
+        let flags = [extra_flags, &certificate.flags(address.port())].concat();
         let mut server = Server::start(name, kind, program, cores, &flags)?;
         (server.address, server.tls) = (address, Some(certificate.client()));
         server.wait()?;
@@ -188,13 +187,13 @@ impl Server {
     fn wait(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_WAIT_MAX;
         while TcpStream::connect(self.address).is_err() {
-            let ended = self.child.try_wait()?;
-            if ended.is_some() || Instant::now() > deadline {
-                let output = fs::read(self.folder.path().join("output")).unwrap_or_default();
+            let exit_status = self.child.try_wait()?;
+            if exit_status.is_some() || Instant::now() > deadline {
+                let output = fs::read(self.dir.path().join("output")).unwrap_or_default();
                 let tail = &output[output.len().saturating_sub(OUTPUT_TAIL_LEN_MAX)..];
                 bail!("{} did not start:\n{}", self.name, String::from_utf8_lossy(tail));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -233,18 +232,18 @@ fn free_address() -> Result<SocketAddr> {
 ///
 /// # Errors
 /// On an error reply or a timeout.
-pub fn ask(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
+pub fn query(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
     let (mut request, mut line) = (Vec::new(), String::new());
     encode_command(&mut request, words);
     let mut stream = TcpStream::connect(node)?;
-    stream.set_read_timeout(Some(ANSWER_WAIT_MAX))?;
+    stream.set_read_timeout(Some(REPLY_WAIT_MAX))?;
     stream.write_all(&request)?;
-    let mut answer = BufReader::new(stream);
-    answer.read_line(&mut line)?;
+    let mut reader = BufReader::new(stream);
+    reader.read_line(&mut line)?;
     ensure!(line.starts_with(['+', '$']), "the node replied {line:?}");
     let Some(len) = line.strip_prefix('$') else { return Ok(line) };
     let mut text = vec![0; len.trim_end().parse()?];
-    answer.read_exact(&mut text)?;
+    reader.read_exact(&mut text)?;
     Ok(String::from_utf8(text)?)
 }
 
@@ -254,11 +253,11 @@ mod tests {
 
     #[test]
     fn reports_a_missing_program_and_an_early_exit() {
-        let refused = |program: &str| {
+        let start_error = |program: &str| {
             let started = Server::start("it", Kind::Redis, Path::new(program), &[0], &[]);
             format!("{:#}", started.err().unwrap())
         };
-        assert!(refused("/nonexistent/x").contains("cannot find /nonexistent/x"));
-        assert!(refused("nonexistent").contains("it did not start:\ntaskset: "));
+        assert!(start_error("/nonexistent/x").contains("cannot find /nonexistent/x"));
+        assert!(start_error("nonexistent").contains("it did not start:\ntaskset: "));
     }
 }

@@ -13,10 +13,10 @@ pub fn cpu_ns_of(pid: u32, threads: &str) -> Option<u64> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     // A thread may have ended since the directory was listed.
     let texts = tasks.filter_map(|task| {
-        let folder = task.ok()?.path();
-        let name = fs::read_to_string(folder.join("comm")).ok()?;
+        let dir = task.ok()?.path();
+        let name = fs::read_to_string(dir.join("comm")).ok()?;
         if name.starts_with(threads) {
-            fs::read_to_string(folder.join("schedstat")).ok()
+            fs::read_to_string(dir.join("schedstat")).ok()
         } else {
             None
         }

@@ -15,7 +15,7 @@ const KEY: &str = "server.key";
 
 /// A self-signed certificate with a P-256 key. Dropping it removes its files.
 pub struct Certificate {
-    folder: TempDir,
+    dir: TempDir,
     client: TlsClient,
 }
 
@@ -27,21 +27,21 @@ impl Certificate {
     /// # Errors
     /// If its files cannot be written.
     pub fn new() -> Result<Certificate> {
-        let folder = TempDir::with_prefix("velodrome-bench-")?;
+        let dir = TempDir::with_prefix("velodrome-bench-")?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?;
-        fs::write(folder.path().join(CERTIFICATE), certificate.pem())?;
-        fs::write(folder.path().join(KEY), key.serialize_pem())?;
-        let config = velodrome_tls::client_config(&folder.path().join(CERTIFICATE), None);
+        fs::write(dir.path().join(CERTIFICATE), certificate.pem())?;
+        fs::write(dir.path().join(KEY), key.serialize_pem())?;
+        let config = velodrome_tls::client_config(&dir.path().join(CERTIFICATE), None);
         let mut config = Arc::unwrap_or_clone(config.map_err(|error| anyhow!(error))?);
         config.resumption = Resumption::disabled();
-        Ok(Certificate { folder, client: TlsClient(Arc::new(config)) })
+        Ok(Certificate { dir, client: TlsClient(Arc::new(config)) })
     }
 
     /// The flags that open a TLS port with this certificate; the same for Velodrome, Redis and
     /// Valkey.
     pub(super) fn flags(&self, port: u16) -> Vec<String> {
-        let file = |name| self.folder.path().join(name).display().to_string();
+        let file = |name| self.dir.path().join(name).display().to_string();
         let flags = [
             ("--tls-port", port.to_string()),
             ("--tls-cert-file", file(CERTIFICATE)),
@@ -57,7 +57,7 @@ impl Certificate {
 }
 
 impl TlsClient {
-    pub(crate) fn begin(&self) -> Result<Connection, rustls::Error> {
+    pub(crate) fn new_session(&self) -> Result<Connection, rustls::Error> {
         let name = NAME.try_into().expect("a valid server name");
         ClientConnection::new(self.0.clone(), name).map(Into::into)
     }

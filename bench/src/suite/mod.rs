@@ -12,9 +12,9 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use velodrome_protocol::resp::encode_command;
 
-use crate::load::{Figures, Plan, Target, raise_descriptors};
+use crate::load::{Metrics, Plan, Target, raise_fd_limit};
 use crate::report::{Cell, Output, Record, Table};
-use crate::server::{Kind, Server, ask};
+use crate::server::{Kind, Server, query};
 use crate::units::seconds;
 
 #[derive(Args, Debug)]
@@ -46,7 +46,7 @@ pub struct Suite {
 
 /// A disturbance that runs concurrently with the workload.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Beside {
+enum Disturbance {
     Nothing,
     /// A client requests many values and reads none of them.
     StalledReader,
@@ -57,18 +57,25 @@ enum Beside {
 /// A scenario keeps its name, so that old and new records can be compared.
 struct Scenario {
     name: &'static str,
-    what: &'static str,
+    description: &'static str,
     shards: usize,
     max_memory: &'static str,
     /// Flags of `velodrome-bench load`, appended to [`DEFAULT_LOAD`].
     load: &'static str,
-    beside: Beside,
+    disturbance: Disturbance,
 }
 
-const USUAL_LOAD: &str = "-c 50 --keys 1m --size 32 --read 1 -d 5s";
+const DEFAULT_LOAD: &str = "-c 50 --keys 1m --size 32 --read 1 -d 5s";
 
-const fn scenario(name: &'static str, what: &'static str, load: &'static str) -> Scenario {
-    Scenario { name, what, shards: 1, max_memory: "4gb", load, beside: Beside::Nothing }
+const fn scenario(name: &'static str, description: &'static str, load: &'static str) -> Scenario {
+    Scenario {
+        name,
+        description,
+        shards: 1,
+        max_memory: "4gb",
+        load,
+        disturbance: Disturbance::Nothing,
+    }
 }
 
 const SCENARIOS: &[Scenario] = &[
@@ -88,7 +95,7 @@ const SCENARIOS: &[Scenario] = &[
         "--preload -c 8 --keys 64 --size 1mib --read 0.9",
     ),
     Scenario {
-        beside: Beside::StalledReader,
+        disturbance: Disturbance::StalledReader,
         ..scenario(
             "slow-reader",
             "reads while one client stalls",
@@ -126,7 +133,7 @@ const SCENARIOS: &[Scenario] = &[
     },
     scenario("index-growth", "new keys only", "-P 16 --keys 50m --draw sequential --read 0"),
     Scenario {
-        beside: Beside::Flush,
+        disturbance: Disturbance::Flush,
         ..scenario(
             "flushall-20m",
             "reads while 20 million keys are flushed",
@@ -149,7 +156,7 @@ const TURNS: [(&str, &str); 2] =
 
 impl Scenario {
     fn plan(&self) -> Plan {
-        Plan::of(&format!("{USUAL_LOAD} {}", self.load))
+        Plan::of(&format!("{DEFAULT_LOAD} {}", self.load))
     }
 }
 
@@ -161,15 +168,16 @@ impl Suite {
         if let Some(name) = self.only.iter().find(|name| !names.contains(&name.as_str())) {
             bail!("unknown scenario `{name}`; expected one of {}", names.join(", "));
         }
-        raise_descriptors(10_000);
+        raise_fd_limit(10_000);
         let turns = TURNS.map(|(_, column)| column);
-        let columns = ["scenario", "description"].into_iter().chain(Figures::COLUMNS).chain(turns);
+        let columns = ["scenario", "description"].into_iter().chain(Metrics::COLUMNS).chain(turns);
         let mut table = Table::new("Single-node scenarios", columns);
-        let is_wanted = |name: &str| self.only.is_empty() || self.only.iter().any(|it| it == name);
-        for scenario in SCENARIOS.iter().filter(|scenario| is_wanted(scenario.name)) {
-            eprintln!("{}: {}", scenario.name, scenario.what);
-            let found = self.measure(scenario).with_context(|| scenario.name.to_owned())?;
-            table.row([scenario.name.into(), scenario.what.into()].into_iter().chain(found));
+        let is_selected =
+            |name: &str| self.only.is_empty() || self.only.iter().any(|it| it == name);
+        for scenario in SCENARIOS.iter().filter(|scenario| is_selected(scenario.name)) {
+            eprintln!("{}: {}", scenario.name, scenario.description);
+            let cells = self.measure(scenario).with_context(|| scenario.name.to_owned())?;
+            table.row([scenario.name.into(), scenario.description.into()].into_iter().chain(cells));
         }
         self.output.write(&Record { tables: vec![table], ..Record::new() })
     }
@@ -188,26 +196,26 @@ impl Suite {
         plan.duration = self.seconds.unwrap_or(plan.duration);
         plan.workload.keys = ((plan.workload.keys as f64 * self.scale) as u64).max(1);
         if std::mem::take(&mut plan.preload) {
-            plan.fill(&target)?;
+            plan.preload(&target)?;
         }
-        ask(node, &[b"CONFIG", b"RESETSTAT"])?;
-        let stalled = match scenario.beside {
-            Beside::StalledReader => Some(stall(node)?),
+        query(node, &[b"CONFIG", b"RESETSTAT"])?;
+        let stalled = match scenario.disturbance {
+            Disturbance::StalledReader => Some(stall(node)?),
             _ => None,
         };
-        let flush = (scenario.beside == Beside::Flush).then(|| flush_soon(node));
+        let flush = (scenario.disturbance == Disturbance::Flush).then(|| flush_soon(node));
         let outcomes = plan.measure(&target, &mut |_| {})?;
         drop(stalled);
         flush.map_or(Ok(()), |flush| flush.join().expect("the FLUSHALL thread does not panic"))?;
 
         let outcome = outcomes.last().expect("there is at least one measurement");
         outcome.check()?;
-        let info = ask(node, &[b"INFO", b"turns"])?;
+        let info = query(node, &[b"INFO", b"turns"])?;
         let info: HashMap<&str, &str> =
             info.lines().filter_map(|line| line.split_once(':')).collect();
         let turn = |(field, _): (&str, &str)| info.get(field)?.parse::<f64>().ok();
         let turns = TURNS.map(|it| Cell::from(turn(it).unwrap_or(f64::NAN)));
-        Ok(outcome.figures.cells().into_iter().chain(turns).collect())
+        Ok(outcome.metrics.cells().into_iter().chain(turns).collect())
     }
 }
 
@@ -225,7 +233,7 @@ fn stall(node: SocketAddr) -> Result<TcpStream> {
 fn flush_soon(node: SocketAddr) -> JoinHandle<Result<()>> {
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(200));
-        ask(node, &[b"FLUSHALL"]).map(drop)
+        query(node, &[b"FLUSHALL"]).map(drop)
     })
 }
 

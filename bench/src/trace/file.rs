@@ -56,12 +56,12 @@ impl Trace {
     fn decode(bytes: &mut dyn BufRead, format: Format) -> Result<Trace> {
         let (mut trace, mut numbers, mut line) = (Trace::default(), HashMap::new(), Vec::new());
         while !bytes.fill_buf()?.is_empty() {
-            let place = trace.requests.len() + 1;
+            let request_number = trace.requests.len() + 1;
             let record = match format {
                 Format::Text => {
                     line.clear();
                     bytes.read_until(b'\n', &mut line)?;
-                    of_text(&line)
+                    parse_line(&line)
                 }
                 Format::U32be => record(bytes).map(|it| (digits(u32::from_be_bytes(it)), None)),
                 Format::U64be => record(bytes).map(|it| (digits(u64::from_be_bytes(it)), None)),
@@ -72,12 +72,15 @@ impl Trace {
                 }),
             };
             let (key, size) = record.with_context(|| {
-                format!("request {place} is truncated or malformed; see --format")
+                format!("request {request_number} is truncated or malformed; see --format")
             })?;
             if key.is_empty() {
                 continue;
             }
-            ensure!(place <= TRACE_REQUESTS_MAX, "more than {TRACE_REQUESTS_MAX} requests");
+            ensure!(
+                request_number <= TRACE_REQUESTS_MAX,
+                "more than {TRACE_REQUESTS_MAX} requests"
+            );
             let number = *numbers.entry(key).or_insert_with_key(|key| {
                 trace.keys.push(key.clone());
                 trace.sizes.extend(size);
@@ -116,7 +119,7 @@ fn digits(id: impl ToString) -> Box<[u8]> {
 }
 
 /// Parses a line. The key is empty if the line has none.
-fn of_text(line: &[u8]) -> Result<(Box<[u8]>, Option<u32>)> {
+fn parse_line(line: &[u8]) -> Result<(Box<[u8]>, Option<u32>)> {
     let line = std::str::from_utf8(line)?.trim_end();
     let mut fields = line.split([' ', '\t', ',']);
     let key = fields.next().unwrap_or_default();
@@ -135,8 +138,8 @@ mod tests {
     const KEYS: [u32; 6] = [5, 1 << 20, 5, 6, 5, 6];
 
     fn read(name: &str, bytes: &[u8], format: Format) -> Result<Trace, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         Trace::read(&path, format).map_err(|error| format!("{error:#}"))
     }

@@ -11,7 +11,7 @@ mod engines;
 #[allow(dead_code, unreachable_pub)]
 mod exact;
 mod file;
-mod forecast;
+mod hit_ratio;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -27,10 +27,10 @@ pub use file::{Format, Trace};
 use crate::report::{Cell, Line, Output, Plot, Record, Table};
 use crate::signals;
 use crate::units::{count, lengths};
-use engines::{Bound, Engines};
+use engines::{Capacity, Engines};
 
 /// Requests between two checks for signals.
-const REQUESTS_PER_LOOK: usize = 1 << 14;
+const REQUESTS_PER_SIGNAL_CHECK: usize = 1 << 14;
 
 #[derive(Args, Debug)]
 pub struct Replay {
@@ -77,7 +77,7 @@ struct Objects {
 
 /// Percentage of requests, and of bytes, that missed the cache.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Missed {
+struct MissRatios {
     objects: f64,
     bytes: f64,
 }
@@ -117,9 +117,9 @@ impl Objects {
     }
 
     /// Sends all requests to a cache, in order.
-    fn replay(&self, mut access: impl FnMut(u32) -> bool) -> Result<Missed> {
+    fn replay(&self, mut access: impl FnMut(u32) -> bool) -> Result<MissRatios> {
         let (mut misses, mut bytes, mut bytes_missed) = (0, 0, 0);
-        for part in self.trace.requests.chunks(REQUESTS_PER_LOOK) {
+        for part in self.trace.requests.chunks(REQUESTS_PER_SIGNAL_CHECK) {
             signals::check()?;
             for &object in part {
                 let is_missed = u64::from(!access(object));
@@ -130,7 +130,7 @@ impl Objects {
         }
         let percent = |part: u64, all: u64| part as f64 * 100.0 / all as f64;
         let requests = self.trace.requests.len() as u64;
-        Ok(Missed { objects: percent(misses, requests), bytes: percent(bytes_missed, bytes) })
+        Ok(MissRatios { objects: percent(misses, requests), bytes: percent(bytes_missed, bytes) })
     }
 }
 
@@ -153,9 +153,9 @@ impl Replay {
         let format = self.format.unwrap_or_else(|| Format::of(&self.file));
         let trace = Trace::read(&self.file, format)?;
         // If items are counted, the sizes of objects do not matter.
-        let usual = if by_bytes { 50..=5000 } else { 8..=8 };
+        let default_sizes = if by_bytes { 50..=5000 } else { 8..=8 };
         let has_sizes = by_bytes && !trace.sizes.is_empty();
-        let sizes = self.size.clone().or((!has_sizes).then_some(usual));
+        let sizes = self.size.clone().or((!has_sizes).then_some(default_sizes));
         let objects = Objects::new(trace, sizes.as_ref());
         let record = self.replay(&objects, by_bytes)?;
         self.output.write(&record)
@@ -165,10 +165,10 @@ impl Replay {
         let names = self.columns();
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let name = name.split('.').next().unwrap_or_default();
-        let bound = if by_bytes { Bound::Bytes } else { Bound::Items };
+        let capacity = if by_bytes { Capacity::Bytes } else { Capacity::Items };
         let sizes = self.items.iter().chain(&self.bytes);
         if self.forecast {
-            let tables = sizes.map(|size| forecast::compare(name, objects, bound(*size)));
+            let tables = sizes.map(|size| hit_ratio::compare(name, objects, capacity(*size)));
             return Ok(Record { tables: tables.collect::<Result<_>>()?, ..Record::new() });
         }
         let (requests, keys) = (objects.trace.requests.len(), objects.count());
@@ -183,15 +183,19 @@ impl Replay {
             names.iter().map(|name| Line { name: name.clone(), points: Vec::new() }).collect();
         for &size in sizes {
             let shown = if by_bytes { size as f64 / f64::from(1 << 20) } else { size as f64 };
-            let missed = self.at(objects, bound(size))?;
-            let row = |of: fn(&Missed) -> f64| {
-                [shown].into_iter().chain(missed.iter().map(of)).map(Cell::from).collect::<Vec<_>>()
+            let miss_ratios = self.at(objects, capacity(size))?;
+            let row = |of: fn(&MissRatios) -> f64| {
+                [shown]
+                    .into_iter()
+                    .chain(miss_ratios.iter().map(of))
+                    .map(Cell::from)
+                    .collect::<Vec<_>>()
             };
             of_objects.row(row(|it| it.objects));
             of_bytes.row(row(|it| it.bytes));
             lines
                 .iter_mut()
-                .zip(&missed)
+                .zip(&miss_ratios)
                 .for_each(|(line, it)| line.points.push((shown, it.objects)));
         }
         // The lines of a policy and its exact simulation would cover each other.
@@ -212,15 +216,15 @@ impl Replay {
     }
 
     /// The miss ratios at one capacity, one per column.
-    fn at(&self, objects: &Objects, bound: Bound) -> Result<Vec<Missed>> {
+    fn at(&self, objects: &Objects, capacity: Capacity) -> Result<Vec<MissRatios>> {
         let mut found = Vec::new();
         for policy in &self.policies {
             let mut engines =
-                Engines::new(objects, *policy, bound, self.shards, KeyHasher::new([1, 2]))?;
+                Engines::new(objects, *policy, capacity, self.shards, KeyHasher::new([1, 2]))?;
             found.push(objects.replay(|object| engines.access(object))?);
-            let (size, overhead) = match bound {
-                Bound::Items(items) => (items, None),
-                Bound::Bytes(bytes) => (bytes, Some(engines.overhead_bytes())),
+            let (size, overhead) = match capacity {
+                Capacity::Items(items) => (items, None),
+                Capacity::Bytes(bytes) => (bytes, Some(engines.overhead_bytes())),
             };
             let Some(mut exact) = exact::exact(policy.name(), size).filter(|_| self.exact) else {
                 continue;
@@ -247,19 +251,19 @@ mod tests {
         Objects::new(Trace { keys, requests, sizes: Vec::new() }, Some(&sizes))
     }
 
-    fn missed(flags: &str, objects: &Objects, bound: Bound) -> Vec<Missed> {
+    fn miss_ratios(flags: &str, objects: &Objects, capacity: Capacity) -> Vec<MissRatios> {
         #[derive(Parser)]
         struct Flags {
             #[command(flatten)]
             replay: Replay,
         }
         let flags = format!("trace FILE --exact --policies lru {flags}");
-        Flags::parse_from(flags.split_ascii_whitespace()).replay.at(objects, bound).unwrap()
+        Flags::parse_from(flags.split_ascii_whitespace()).replay.at(objects, capacity).unwrap()
     }
 
     #[test]
     fn small_cache_matches_exact_lru() {
-        let found = missed("", &objects(20_000, 1000.0, 8..=8), Bound::Items(100));
+        let found = miss_ratios("", &objects(20_000, 1000.0, 8..=8), Capacity::Items(100));
         assert_eq!(found[0], found[1]);
     }
 
@@ -268,9 +272,9 @@ mod tests {
         let small = objects(100_000, 20_000.0, 8..=8);
         let mixed = objects(60_000, 30_000.0, 50..=5000);
         for flags in ["--shards 1", "--shards 4"] {
-            let found = missed(flags, &small, Bound::Items(2000));
+            let found = miss_ratios(flags, &small, Capacity::Items(2000));
             assert!((found[0].objects - found[1].objects).abs() < 2.0, "{found:?}");
-            let found = missed(flags, &mixed, Bound::Bytes(12 << 20));
+            let found = miss_ratios(flags, &mixed, Capacity::Bytes(12 << 20));
             assert!((found[0].bytes - found[1].bytes).abs() < 3.0, "{found:?}");
         }
     }

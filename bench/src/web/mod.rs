@@ -16,16 +16,16 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::compare::{median, ratio_cells};
-use crate::limits::ANSWER_WAIT_MAX;
+use crate::limits::REPLY_WAIT_MAX;
 use crate::load::{Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::cpu_ns_of;
-use crate::server::{Cores, Kind, Server, ask};
+use crate::server::{Cores, Kind, Server, query};
 use crate::units::seconds;
 
 const MIX: &str = "-c 50 -P 1 --size 100 --read 0.9 --keys 100k";
 /// The request rate, as a fraction of peak throughput.
-const SHARE: f64 = 0.2;
+const LOAD_FRACTION: f64 = 0.2;
 /// HTTP connections that send requests back to back.
 const FLOODERS: usize = 32;
 const SCRAPE_EVERY: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub struct Web {
 
 /// The result of one measurement.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct Sample {
     /// CPU time of the shard per command.
     cpu_ns: f64,
     /// The p99 latency of GET as reported by the node, including queueing.
@@ -75,34 +75,38 @@ impl Web {
         let mut plan = Plan::of(MIX);
         (plan.duration, plan.cores) = (self.seconds, vec![self.cores.load_core]);
         let target = Target::of(node);
-        plan.fill(&target)?;
+        plan.preload(&target)?;
         let peak = run(&plan, &target, Stage::Measure { rate: None }, &mut |_| {})?;
-        let rate = (peak.figures.k_per_s * 1000.0 * SHARE) as u64;
+        let rate = (peak.metrics.k_per_s * 1000.0 * LOAD_FRACTION) as u64;
         eprintln!(
             "peak throughput {:.0}k/s; measuring at {}k/s",
-            peak.figures.k_per_s,
+            peak.metrics.k_per_s,
             rate / 1000
         );
 
-        let mut rounds: Vec<[Found; 2]> = Vec::new();
+        let mut rounds: Vec<[Sample; 2]> = Vec::new();
         for round in 0..self.rounds {
-            let mut found = [None; 2];
+            let mut samples = [None; 2];
             for step in 0..2 {
                 let flooded = (round + step) % 2;
-                found[flooded] = Some(self.measure(node, &plan, rate, http, flooded == 1)?);
+                samples[flooded] = Some(self.measure(node, &plan, rate, http, flooded == 1)?);
             }
-            let [Some(quiet), Some(flooded)] = found else { unreachable!("both were measured") };
-            eprintln!("round {} of {}: {quiet:.0?}, {flooded:.0?}", round + 1, self.rounds);
-            rounds.push([quiet, flooded]);
+            let [Some(baseline), Some(flooded)] = samples else {
+                unreachable!("both were measured")
+            };
+            eprintln!("round {} of {}: {baseline:.0?}, {flooded:.0?}", round + 1, self.rounds);
+            rounds.push([baseline, flooded]);
         }
         let columns = ["metric", "unit", "flooded", "quiet", "ratio", "range", "goal"];
         let mut table = Table::new("Redis clients during an HTTP flood", columns);
-        let mut row = |name: &str, unit: &str, goal: f64, figure: fn(&Found) -> f64| {
-            let [quiet, flooded] = [0, 1].map(|at| median(rounds.iter().map(|it| figure(&it[at]))));
-            let ratios = rounds.iter().map(|[quiet, flooded]| figure(flooded) / figure(quiet));
+        let mut row = |name: &str, unit: &str, goal: f64, metric: fn(&Sample) -> f64| {
+            let [baseline, flooded] =
+                [0, 1].map(|at| median(rounds.iter().map(|it| metric(&it[at]))));
+            let ratios =
+                rounds.iter().map(|[baseline, flooded]| metric(flooded) / metric(baseline));
             let [ratio, range, goal] = ratio_cells(ratios, goal);
             let (name, unit): (Cell, Cell) = (name.into(), unit.into());
-            table.row([name, unit, flooded.into(), quiet.into(), ratio, range, goal]);
+            table.row([name, unit, flooded.into(), baseline.into(), ratio, range, goal]);
         };
         row("CPU time of the shard", "ns/op", 1.1, |it| it.cpu_ns);
         row("p99 of GET on the node", "µs", 1.5, |it| it.p99_us);
@@ -119,17 +123,18 @@ impl Web {
         rate: u64,
         http: SocketAddr,
         is_flooded: bool,
-    ) -> Result<Found> {
-        ask(node.address(), &[b"CONFIG", b"RESETSTAT"])?;
-        let (stop, answered) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    ) -> Result<Sample> {
+        query(node.address(), &[b"CONFIG", b"RESETSTAT"])?;
+        let (stop, completed) = (&AtomicBool::new(false), &AtomicU64::new(0));
         let shard_ns = || cpu_ns_of(node.pid(), "shard-").context("the node has exited");
         thread::scope(|threads| {
             if is_flooded {
                 for _ in 0..FLOODERS {
-                    threads
-                        .spawn(move || flood(http, "/cache/key:1", Duration::ZERO, stop, answered));
+                    threads.spawn(move || {
+                        flood(http, "/cache/key:1", Duration::ZERO, stop, completed)
+                    });
                 }
-                threads.spawn(move || flood(http, "/metrics", SCRAPE_EVERY, stop, answered));
+                threads.spawn(move || flood(http, "/metrics", SCRAPE_EVERY, stop, completed));
             }
             let before_ns = shard_ns()?;
             let outcome =
@@ -137,10 +142,10 @@ impl Web {
             let spent_ns = shard_ns()? - before_ns;
             stop.store(true, Ordering::Relaxed);
             let outcome = outcome?;
-            Ok(Found {
-                cpu_ns: spent_ns as f64 / outcome.answered as f64,
+            Ok(Sample {
+                cpu_ns: spent_ns as f64 / outcome.completed as f64,
                 p99_us: p99_us(http)?,
-                http_per_s: answered.load(Ordering::Relaxed) as f64 / self.seconds,
+                http_per_s: completed.load(Ordering::Relaxed) as f64 / self.seconds,
             })
         })
     }
@@ -149,33 +154,34 @@ impl Web {
 /// The p99 latency of GET as reported by the node, including queueing.
 fn p99_us(http: SocketAddr) -> Result<f64> {
     let mut stream = TcpStream::connect(http)?;
-    stream.set_read_timeout(Some(ANSWER_WAIT_MAX))?;
+    stream.set_read_timeout(Some(REPLY_WAIT_MAX))?;
     stream.write_all(b"GET /latency HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (_, body) = answer.split_once("\r\n\r\n").context("invalid HTTP response from /latency")?;
-    let answer: Value = serde_json::from_str(body)?;
-    let commands = answer["commands"].as_array().context("/latency has no list of commands")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (_, body) =
+        response.split_once("\r\n\r\n").context("invalid HTTP response from /latency")?;
+    let response: Value = serde_json::from_str(body)?;
+    let commands = response["commands"].as_array().context("/latency has no list of commands")?;
     let get = commands.iter().find(|command| command["name"] == "get");
     get.and_then(|get| get["total"]["p99Us"].as_f64()).context("/latency has no p99 for GET")
 }
 
 /// Requests `path` in a loop until `stop` is set.
-fn flood(http: SocketAddr, path: &str, pause: Duration, stop: &AtomicBool, answered: &AtomicU64) {
+fn flood(http: SocketAddr, path: &str, pause: Duration, stop: &AtomicBool, completed: &AtomicU64) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    let mut piece = vec![0; 1 << 20];
+    let mut buffer = vec![0; 1 << 20];
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(http) else { continue };
         // Without a timeout, a hung node would block the benchmark forever.
-        if stream.set_read_timeout(Some(ANSWER_WAIT_MAX)).is_err() {
+        if stream.set_read_timeout(Some(REPLY_WAIT_MAX)).is_err() {
             continue;
         }
         while !stop.load(Ordering::Relaxed) {
-            let asked = stream.write_all(request.as_bytes());
-            if asked.is_err() || !matches!(stream.read(&mut piece), Ok(1..)) {
+            let sent = stream.write_all(request.as_bytes());
+            if sent.is_err() || !matches!(stream.read(&mut buffer), Ok(1..)) {
                 break;
             }
-            answered.fetch_add(1, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
             thread::sleep(pause);
         }
     }

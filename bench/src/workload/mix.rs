@@ -23,7 +23,7 @@ impl Mix {
 
     /// Parses `get=90,set=10` or `get,set`.
     pub fn parse(text: &str) -> Result<Mix, String> {
-        let refused = || {
+        let invalid = || {
             let known = Command::ALL.map(Command::name).join(", ");
             format!(
                 "`{text}` is not a comma-separated list of COMMAND=WEIGHT; commands are {known}"
@@ -35,7 +35,7 @@ impl Mix {
             Some((command, weight.parse().ok()?))
         };
         let weights = text.split(',').map(weight).collect::<Option<Vec<_>>>();
-        weights.and_then(Mix::weighted).ok_or_else(refused)
+        weights.and_then(Mix::weighted).ok_or_else(invalid)
     }
 
     fn weighted(mut weights: Vec<(Command, u32)>) -> Option<Mix> {
@@ -68,8 +68,9 @@ mod tests {
         let mix = Mix::parse("get=7,set=2,delete=1,incr=0").unwrap();
         let mut rng = SmallRng::seed_from_u64(1);
         let drawn: Vec<Command> = (0..20_000).map(|_| mix.draw(&mut rng)).collect();
-        let share =
-            |wanted| drawn.iter().filter(|command| **command == wanted).count() as f64 / 20_000.0;
+        let share = |expected| {
+            drawn.iter().filter(|command| **command == expected).count() as f64 / 20_000.0
+        };
         assert!((share(Command::Get) - 0.7).abs() < 0.02);
         assert!((share(Command::Delete) - 0.1).abs() < 0.02);
         assert!(!mix.has(Command::Incr) && !Mix::reads(1.0).has(Command::Set));

@@ -22,7 +22,7 @@ use crate::trace::{Format, Trace};
 use crate::units::{count, lengths, ttl};
 
 /// Number of keys in one MGET or MSET.
-pub const MANY: u64 = 10;
+pub const MULTI_KEY_COUNT: u64 = 10;
 /// A prime above every number of keys. Multiplying by it, modulo that number, permutes the keys.
 const PRIME: u64 = 0x9e37_79b1_85eb_ca87;
 
@@ -33,8 +33,8 @@ pub struct Workload {
     #[arg(long, default_value = "1000", value_parser = count)]
     pub keys: u64,
     /// Key distribution: uniform, zipf, zipf:EXPONENT or sequential
-    #[arg(long, default_value = "uniform", value_parser = Draw::parse)]
-    pub draw: Draw,
+    #[arg(long, default_value = "uniform", value_parser = KeyDistribution::parse)]
+    pub draw: KeyDistribution,
     /// Replay the keys of a recorded trace in order instead: text with one key per line, or
     /// libCacheSim's oracleGeneral format
     #[arg(long, value_name = "FILE", value_parser = read_trace)]
@@ -56,7 +56,7 @@ pub struct Workload {
 
 /// The key distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Draw {
+pub enum KeyDistribution {
     Uniform,
     /// The most frequent key is `rank^exponent` times as frequent as the key of that rank.
     Zipf(f64),
@@ -66,7 +66,7 @@ pub enum Draw {
 
 /// One request, before it is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RequestSpec {
     pub command: Command,
     /// The number of the key, or of the first of several.
     pub key: u64,
@@ -77,13 +77,13 @@ pub struct Wanted {
 }
 
 /// One thread's sequence of requests.
-pub struct Draws<'a> {
+pub struct Generator<'a> {
     workload: &'a Workload,
     mix: Mix,
     rng: SmallRng,
     zipf: Option<Zipf<f64>>,
     /// The next request of a trace, or the next key in order.
-    place: u64,
+    position: u64,
     threads: u64,
 }
 
@@ -97,15 +97,15 @@ fn read_trace(path: &str) -> Result<Arc<Trace>, String> {
     Trace::read(path, Format::of(path)).map(Arc::new).map_err(|error| format!("{error:#}"))
 }
 
-impl Draw {
-    fn parse(text: &str) -> Result<Draw, String> {
+impl KeyDistribution {
+    fn parse(text: &str) -> Result<KeyDistribution, String> {
         let exponent = text.strip_prefix("zipf:").map(str::parse::<f64>);
         match (text, exponent) {
-            ("uniform", _) => Ok(Draw::Uniform),
-            ("sequential", _) => Ok(Draw::Sequential),
-            ("zipf", _) => Ok(Draw::Zipf(0.99)),
+            ("uniform", _) => Ok(KeyDistribution::Uniform),
+            ("sequential", _) => Ok(KeyDistribution::Sequential),
+            ("zipf", _) => Ok(KeyDistribution::Zipf(0.99)),
             (_, Some(Ok(exponent))) if exponent > 0.0 && exponent <= 10.0 => {
-                Ok(Draw::Zipf(exponent))
+                Ok(KeyDistribution::Zipf(exponent))
             }
             _ => Err(format!("`{text}` is not uniform, zipf, zipf:EXPONENT or sequential")),
         }
@@ -114,13 +114,13 @@ impl Draw {
 
 impl Workload {
     /// The requests of thread number `thread` out of `threads`.
-    pub fn draws(&self, thread: u64, threads: u64) -> Draws<'_> {
+    pub fn generator(&self, thread: u64, threads: u64) -> Generator<'_> {
         let zipf = match self.draw {
-            Draw::Zipf(exponent) => Zipf::new(self.key_count() as f64, exponent).ok(),
+            KeyDistribution::Zipf(exponent) => Zipf::new(self.key_count() as f64, exponent).ok(),
             _ => None,
         };
         let rng = SmallRng::seed_from_u64(thread);
-        Draws { workload: self, mix: self.mix(), rng, zipf, place: thread, threads }
+        Generator { workload: self, mix: self.mix(), rng, zipf, position: thread, threads }
     }
 
     pub fn mix(&self) -> Mix {
@@ -132,7 +132,7 @@ impl Workload {
     }
 
     /// Number of requests that write every key once, and every counter if there are any.
-    pub fn fill_count(&self) -> u64 {
+    pub fn preload_count(&self) -> u64 {
         self.key_count() * if self.mix().has(Command::Incr) { 2 } else { 1 }
     }
 
@@ -159,9 +159,9 @@ impl Workload {
     }
 
     /// The keys of an MGET or MSET that begins with key `first`.
-    pub fn many(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
+    pub fn multi_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
         let count = self.key_count();
-        (first..first + MANY).map(move |number| number % count)
+        (first..first + MULTI_KEY_COUNT).map(move |number| number % count)
     }
 }
 
@@ -178,19 +178,19 @@ pub fn write_value(number: u64, len: usize, into: &mut Vec<u8>) {
     SmallRng::seed_from_u64(number ^ (len as u64) << 40).fill_bytes(into);
 }
 
-impl Draws<'_> {
+impl Generator<'_> {
     /// The next request.
     #[inline]
-    pub fn next_wanted(&mut self) -> Wanted {
+    pub fn next_request(&mut self) -> RequestSpec {
         let command = self.mix.draw(&mut self.rng);
         let key = self.next_key();
-        self.wanted(command, key)
+        self.spec(command, key)
     }
 
     /// Preload request number `index`.
-    pub fn fill(&mut self, index: u64) -> Wanted {
+    pub fn preload(&mut self, index: u64) -> RequestSpec {
         let keys = self.workload.key_count();
-        Wanted { is_counter: index >= keys, ..self.wanted(Command::Set, index % keys) }
+        RequestSpec { is_counter: index >= keys, ..self.spec(Command::Set, index % keys) }
     }
 
     #[inline]
@@ -202,26 +202,26 @@ impl Draws<'_> {
             let rank = zipf.sample(&mut self.rng) as u64;
             return (u128::from(rank) * u128::from(PRIME) % u128::from(count)) as u64;
         }
-        if self.workload.trace.is_none() && self.workload.draw == Draw::Uniform {
+        if self.workload.trace.is_none() && self.workload.draw == KeyDistribution::Uniform {
             return self.rng.random_range(0..count);
         }
-        let place = self.place;
-        self.place += self.threads;
+        let position = self.position;
+        self.position += self.threads;
         match &self.workload.trace {
-            Some(trace) => trace.requests[place as usize % trace.requests.len()].into(),
-            None => place % count,
+            Some(trace) => trace.requests[position as usize % trace.requests.len()].into(),
+            None => position % count,
         }
     }
 
     #[inline]
-    fn wanted(&mut self, command: Command, key: u64) -> Wanted {
-        let mut wanted = Wanted { command, key, value_len: 0, ttl_s: 0, is_counter: false };
+    fn spec(&mut self, command: Command, key: u64) -> RequestSpec {
+        let mut spec = RequestSpec { command, key, value_len: 0, ttl_s: 0, is_counter: false };
         if matches!(command, Command::Set | Command::Mset) {
-            wanted.value_len = self.rng.random_range(self.workload.size.clone()) as usize;
+            spec.value_len = self.rng.random_range(self.workload.size.clone()) as usize;
             let ttl = self.workload.ttl.clone();
-            wanted.ttl_s = ttl.map_or(0, |range| self.rng.random_range(range));
+            spec.ttl_s = ttl.map_or(0, |range| self.rng.random_range(range));
         }
-        wanted
+        spec
     }
 }
 
@@ -240,15 +240,15 @@ mod tests {
     fn requests_are_deterministic_per_thread() {
         let workload = workload("--keys 100 --mix get,set,incr --size 10-20 --ttl 3s-5s");
         let take = |thread| {
-            let mut draws = workload.draws(thread, 2);
-            (0..50).map(|_| draws.next_wanted()).collect::<Vec<_>>()
+            let mut generator = workload.generator(thread, 2);
+            (0..50).map(|_| generator.next_request()).collect::<Vec<_>>()
         };
         assert_eq!(take(0), take(0));
         assert_ne!(take(0), take(1));
-        for wanted in take(0) {
-            let is_written = wanted.command == Command::Set;
-            assert_eq!((10..=20).contains(&wanted.value_len), is_written, "{wanted:?}");
-            assert_eq!((3..=5).contains(&wanted.ttl_s), is_written, "{wanted:?}");
+        for spec in take(0) {
+            let is_written = spec.command == Command::Set;
+            assert_eq!((10..=20).contains(&spec.value_len), is_written, "{spec:?}");
+            assert_eq!((3..=5).contains(&spec.ttl_s), is_written, "{spec:?}");
         }
     }
 
@@ -257,8 +257,9 @@ mod tests {
         for draw in ["uniform", "zipf:0.5", "sequential"] {
             for keys in [1, 2, 97] {
                 let workload = workload(&format!("--draw {draw} --keys {keys}"));
-                let mut draws = workload.draws(0, 1);
-                let seen: HashSet<u64> = (0..20_000).map(|_| draws.next_wanted().key).collect();
+                let mut generator = workload.generator(0, 1);
+                let seen: HashSet<u64> =
+                    (0..20_000).map(|_| generator.next_request().key).collect();
                 assert_eq!(seen, (0..keys).collect(), "{draw}");
             }
         }
@@ -267,10 +268,10 @@ mod tests {
     #[test]
     fn preload_writes_every_value_and_counter_once() {
         let workload = workload("--keys 100 --mix get,incr");
-        let mut draws = workload.draws(0, 1);
-        assert_eq!(workload.fill_count(), 200);
-        assert!(!draws.fill(99).is_counter);
-        let counter = draws.fill(100);
+        let mut generator = workload.generator(0, 1);
+        assert_eq!(workload.preload_count(), 200);
+        assert!(!generator.preload(99).is_counter);
+        let counter = generator.preload(100);
         assert!(counter.is_counter && counter.key == 0 && counter.command == Command::Set);
     }
 
@@ -296,6 +297,9 @@ mod tests {
         let (workload, mut key) = (workload("--keys 100"), Vec::new());
         workload.write_key(42, &mut key);
         assert_eq!(key, b"key:00000000000000000042");
-        assert_eq!(workload.many(95).collect::<Vec<_>>(), [95, 96, 97, 98, 99, 0, 1, 2, 3, 4]);
+        assert_eq!(
+            workload.multi_keys(95).collect::<Vec<_>>(),
+            [95, 96, 97, 98, 99, 0, 1, 2, 3, 4]
+        );
     }
 }

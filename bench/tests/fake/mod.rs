@@ -20,9 +20,9 @@ pub enum Fault {
     /// Every n-th read returns a wrong value.
     WrongValue(u64),
     /// Closes every connection after this many commands.
-    Death(u64),
+    Crash(u64),
     /// Stops replying after this many commands.
-    Silence(u64),
+    Hang(u64),
     /// After this many commands, pauses once for this many milliseconds.
     Pause(u64, u64),
     /// Rejects writes with an OOM error.
@@ -73,16 +73,16 @@ fn serve(mut stream: TcpStream, fault: Fault, state: &Mutex<State>) {
             let mut state = state.lock().unwrap();
             state.commands += 1;
             match fault {
-                Fault::Death(after) if state.commands > after => return,
-                Fault::Silence(after) if state.commands > after => {}
+                Fault::Crash(after) if state.commands > after => return,
+                Fault::Hang(after) if state.commands > after => {}
                 Fault::Pause(after, ms) if state.commands == after => {
                     // All connections wait for the lock meanwhile.
                     std::thread::sleep(Duration::from_millis(ms));
                 }
                 _ => {}
             }
-            if !matches!(fault, Fault::Silence(after) if state.commands > after) {
-                state.answer(
+            if !matches!(fault, Fault::Hang(after) if state.commands > after) {
+                state.reply(
                     fault,
                     args.args(&bytes[used..]),
                     &mut Encoder::new(&mut out, Proto::Resp2),
@@ -99,7 +99,7 @@ fn serve(mut stream: TcpStream, fault: Fault, state: &Mutex<State>) {
 }
 
 impl State {
-    fn answer(&mut self, fault: Fault, args: Args<'_>, out: &mut Encoder<'_>) {
+    fn reply(&mut self, fault: Fault, args: Args<'_>, out: &mut Encoder<'_>) {
         match args.get(0) {
             b"SET" if fault == Fault::Full => out.error("OOM out of memory"),
             b"GET" => self.get(fault, args.get(1), out),

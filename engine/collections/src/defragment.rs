@@ -42,7 +42,7 @@ pub trait Relocator {
     fn moved(&mut self, from: Allocation, to: Allocation);
 
     /// Whether this step's work budget is exhausted.
-    fn is_spent(&self) -> bool;
+    fn is_exhausted(&self) -> bool;
 }
 
 /// Replaces `value` with the result of `copy`, if the relocator decides to move its allocation.

@@ -10,15 +10,15 @@
 //!
 //! Random choices are resolved before encoding, so replaying an edit is deterministic.
 
-use crate::row::{Kind, Layout, Row, push_number, take_number};
+use crate::row::{Kind, Layout, Row, push_varint, take_varint};
 
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 const INSERT: u8 = 3;
 const CUT: u8 = 4;
-const DATE: u8 = 5;
+const EXPIRE: u8 = 5;
 /// Enough for the edits of most commands.
-const USUAL_LEN: usize = 128;
+const INITIAL_CAPACITY: usize = 128;
 
 /// An ordered batch of edits to one collection.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ impl Edits {
     /// An empty batch.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
-        Self { kind, bytes: Vec::with_capacity(USUAL_LEN), adds: false }
+        Self { kind, bytes: Vec::with_capacity(INITIAL_CAPACITY), adds: false }
     }
 
     /// The type of the collection being edited.
@@ -67,10 +67,10 @@ impl Edits {
     }
 
     /// Sets a field's expiry time in Unix milliseconds, or removes it if 0.
-    pub fn date(&mut self, field: &[u8], deadline_ms: u64) {
+    pub fn set_expiry(&mut self, field: &[u8], expires_at_ms: u64) {
         self.adds = true;
-        self.bytes.push(DATE);
-        push_number(deadline_ms, &mut self.bytes);
+        self.bytes.push(EXPIRE);
+        push_varint(expires_at_ms, &mut self.bytes);
         Row::named(field).push(Layout::Named, &mut self.bytes);
     }
 
@@ -81,18 +81,18 @@ impl Edits {
     }
 
     /// Inserts a list element before the one that currently has this rank.
-    pub fn insert(&mut self, place: u64, element: &[u8]) {
+    pub fn insert(&mut self, rank: u64, element: &[u8]) {
         self.adds = true;
         self.bytes.push(INSERT);
-        push_number(place, &mut self.bytes);
+        push_varint(rank, &mut self.bytes);
         Row::named(element).push(Layout::Named, &mut self.bytes);
     }
 
     /// Removes `count` rows starting at this rank.
-    pub fn cut(&mut self, place: u64, count: u64) {
+    pub fn cut(&mut self, rank: u64, count: u64) {
         self.bytes.push(CUT);
-        push_number(place, &mut self.bytes);
-        push_number(count, &mut self.bytes);
+        push_varint(rank, &mut self.bytes);
+        push_varint(count, &mut self.bytes);
     }
 }
 
@@ -103,30 +103,30 @@ pub(crate) enum Edit<'a> {
     Remove(&'a [u8]),
     Insert(u64, Row<'a>),
     Cut(u64, u64),
-    Date(u64, &'a [u8]),
+    Expire(u64, &'a [u8]),
 }
 
 impl<'a> Edit<'a> {
     /// Decodes the first edit in `bytes`. Returns it with the remaining bytes.
     pub(crate) fn take(kind: Kind, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (what, rest) = bytes.split_first()?;
-        match *what {
+        let (opcode, rest) = bytes.split_first()?;
+        match *opcode {
             PUT => Row::take(kind.into(), rest).map(|(row, rest)| (Self::Put(row), rest)),
             REMOVE => {
                 Row::take(Layout::Named, rest).map(|(row, rest)| (Self::Remove(row.name), rest))
             }
             INSERT => {
-                let (place, rest) = take_number(rest)?;
-                Row::take(Layout::Named, rest).map(|(row, rest)| (Self::Insert(place, row), rest))
+                let (rank, rest) = take_varint(rest)?;
+                Row::take(Layout::Named, rest).map(|(row, rest)| (Self::Insert(rank, row), rest))
             }
             CUT => {
-                let (place, rest) = take_number(rest)?;
-                take_number(rest).map(|(count, rest)| (Self::Cut(place, count), rest))
+                let (rank, rest) = take_varint(rest)?;
+                take_varint(rest).map(|(count, rest)| (Self::Cut(rank, count), rest))
             }
-            DATE => {
-                let (deadline_ms, rest) = take_number(rest)?;
+            EXPIRE => {
+                let (expires_at_ms, rest) = take_varint(rest)?;
                 let (row, rest) = Row::take(Layout::Named, rest)?;
-                Some((Self::Date(deadline_ms, row.name), rest))
+                Some((Self::Expire(expires_at_ms, row.name), rest))
             }
             _ => None,
         }

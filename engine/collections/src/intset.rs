@@ -2,7 +2,7 @@
 
 use core::cmp::Ordering;
 
-use crate::collection::{INTEGERS, INTEGERS_MAX};
+use crate::collection::{INTSET, INTSET_LEN_MAX};
 use crate::row::{Kind, Layout, Rows};
 
 /// Sorts the flat form of an intset; `None` if it is not an intset or already sorted. Earlier
@@ -10,21 +10,20 @@ use crate::row::{Kind, Layout, Rows};
 #[must_use]
 pub fn sorted_intset(flat: &[u8]) -> Option<Vec<u8>> {
     let rows = Rows::of(Kind::Set, flat);
-    if flat.first() != Some(&INTEGERS) || rows.is_sorted_by(|a, b| compare(a.name, b.name).is_le())
-    {
+    if flat.first() != Some(&INTSET) || rows.is_sorted_by(|a, b| compare(a.name, b.name).is_le()) {
         return None;
     }
     let mut rows: Vec<_> = rows.collect();
     rows.sort_unstable_by(|a, b| compare(a.name, b.name));
     let mut sorted = Vec::with_capacity(flat.len());
-    sorted.push(INTEGERS);
+    sorted.push(INTSET);
     rows.iter().for_each(|row| row.push(Layout::Named, &mut sorted));
     Some(sorted)
 }
 
 /// Sorts the members of a set if Redis would encode them as an intset.
 pub fn sort_if_intset<T>(members: &mut [T], name: impl Fn(&T) -> &[u8]) {
-    if members.len() as u64 <= INTEGERS_MAX && members.iter().all(|it| is_integer(name(it))) {
+    if members.len() as u64 <= INTSET_LEN_MAX && members.iter().all(|it| is_integer(name(it))) {
         members.sort_unstable_by(|a, b| compare(name(a), name(b)));
     }
 }

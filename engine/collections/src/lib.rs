@@ -30,6 +30,6 @@ pub use collection::{Collection, FLAT_LEN_MAX};
 pub use defragment::{Allocation, Relocator, defragment};
 pub use edit::Edits;
 pub use intset::{sort_if_intset, sorted_intset};
-pub use row::{Kind, Row, Rows, flat, pack};
+pub use row::{Kind, Row, Rows, encode_strings, flat};
 pub use slices::{Builder, Slices};
 pub use view::View;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use crate::defragment::{ARC_HEADER_LEN, Allocation, Relocator, relocate, size_class};
 use crate::intset;
 use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, is_same};
-use crate::tree::{Order, PAGE_LEN_MAX, Rules, compare, hash_in};
+use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare, hash_in};
 
 /// A page shorter than 1/N of the maximum is merged with its neighbour.
-const LEAST_SHARE: usize = 4;
+const MERGE_SHARE: usize = 4;
 
 /// The rank after the last row, which can be located without a scan.
 pub(crate) const END: usize = usize::MAX;
@@ -21,12 +21,12 @@ pub(crate) const END: usize = usize::MAX;
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     used: usize,
-    room: Arc<[u8]>,
+    buffer: Arc<[u8]>,
 }
 
 /// One operation on a page.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum PageOp<'a> {
     /// Replaces the row with the same name, or else inserts in order.
     Put(Row<'a>),
     /// Replaces an existing row with another.
@@ -55,80 +55,81 @@ impl Page {
 
     fn of_parts(parts: &[&[u8]]) -> Self {
         let len = parts.iter().map(|part| part.len()).sum();
-        let mut room: Arc<[u8]> = core::iter::repeat_n(0, room_for(len)).collect();
-        let (bytes, mut used) = (Arc::make_mut(&mut room), 0);
+        let mut buffer: Arc<[u8]> = core::iter::repeat_n(0, capacity_for(len)).collect();
+        let (bytes, mut used) = (Arc::make_mut(&mut buffer), 0);
         for part in parts {
             bytes[used..used + part.len()].copy_from_slice(part);
             used += part.len();
         }
-        Self { used, room }
+        Self { used, buffer }
     }
 
     #[inline]
     pub(crate) fn rows(&self) -> &[u8] {
-        &self.room[..self.used]
+        &self.buffer[..self.used]
     }
 
     pub(crate) fn memory(&self) -> usize {
-        ARC_HEADER_LEN + self.room.len()
+        ARC_HEADER_LEN + self.buffer.len()
     }
 
     /// Moves the page if the relocator selects it and it is not shared.
     pub(crate) fn defragment(&mut self, relocator: &mut impl Relocator) {
-        let copy = |room: &mut Arc<[u8]>| match Arc::strong_count(room) {
-            1 => Arc::from(&**room),
-            _ => Arc::clone(room),
+        let copy = |buffer: &mut Arc<[u8]>| match Arc::strong_count(buffer) {
+            1 => Arc::from(&**buffer),
+            _ => Arc::clone(buffer),
         };
-        relocate(&mut self.room, Allocation::of_arc, copy, relocator);
+        relocate(&mut self.buffer, Allocation::of_arc, copy, relocator);
     }
 
     /// Replaces a byte range of the encoded rows.
     fn splice(&mut self, part: Range<usize>, with: &[u8]) {
         let used = self.used;
         let (end, len) = (part.start + with.len(), used - part.len() + with.len());
-        let wanted = room_for(len);
-        if let Some(room) = Arc::get_mut(&mut self.room)
-            && len <= room.len()
-            && room.len() <= 2 * wanted
+        let wanted = capacity_for(len);
+        if let Some(buffer) = Arc::get_mut(&mut self.buffer)
+            && len <= buffer.len()
+            && buffer.len() <= 2 * wanted
         {
             if end != part.end {
-                room.copy_within(part.end..used, end);
+                buffer.copy_within(part.end..used, end);
             }
-            room[part.start..end].copy_from_slice(with);
+            buffer[part.start..end].copy_from_slice(with);
         } else {
-            *self = Self::of_parts(&[&self.room[..part.start], with, &self.room[part.end..used]]);
+            *self =
+                Self::of_parts(&[&self.buffer[..part.start], with, &self.buffer[part.end..used]]);
         }
         self.used = len;
     }
 
     /// Applies an operation. Returns the change in the number of rows, and where the page was
     /// changed.
-    pub(crate) fn change(&mut self, rules: Rules, step: &Step<'_>) -> (i64, Side) {
-        let layout = rules.layout;
+    pub(crate) fn change(&mut self, config: TreeConfig, op: &PageOp<'_>) -> (i64, Side) {
+        let layout = config.layout;
         let mut row = Vec::new();
-        let (part, rows) = match step {
-            Step::Put(new) => {
+        let (part, rows) = match op {
+            PageOp::Put(new) => {
                 new.push(layout, &mut row);
-                match place_for(rules, self.rows(), new) {
+                match position_for(config, self.rows(), new) {
                     (part, true) => (part, 0),
                     (part, false) => (part, 1),
                 }
             }
-            Step::Replace(old, new) => {
+            PageOp::Replace(old, new) => {
                 new.push(layout, &mut row);
                 let Some(part) = find(layout, self.rows(), old) else { return (0, Side::Middle) };
                 (part, 0)
             }
-            Step::Insert(at, new) => {
+            PageOp::Insert(at, new) => {
                 new.push(layout, &mut row);
                 let at = offset_of(layout, self.rows(), *at);
                 (at..at, 1)
             }
-            Step::Remove(old) => match find(layout, self.rows(), old) {
+            PageOp::Remove(old) => match find(layout, self.rows(), old) {
                 Some(part) => (part, -1),
                 None => return (0, Side::Middle),
             },
-            Step::Cut(from, until) => {
+            PageOp::Cut(from, until) => {
                 let part =
                     offset_of(layout, self.rows(), *from)..offset_of(layout, self.rows(), *until);
                 (part, *from as i64 - *until as i64)
@@ -145,7 +146,7 @@ impl Page {
 
     /// Whether the page is short enough to merge with its neighbour.
     pub(crate) fn is_small(&self) -> bool {
-        self.used < PAGE_LEN_MAX / LEAST_SHARE
+        self.used < PAGE_LEN_MAX / MERGE_SHARE
     }
 
     /// Appends the rows of the next page, if they fit with capacity to spare. Returns whether they
@@ -161,13 +162,13 @@ impl Page {
 
 /// Splits rows into pages, each with its number of rows. If they overflowed one page because of an
 /// insertion at one side, the pages at the other side are full.
-pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64)> {
-    let is_hashed = rules.order == Order::Hash;
-    let (mut rows, mut rest) = (Vec::new(), Rows { layout: rules.layout, rest: bytes });
+pub(crate) fn pages_of(config: TreeConfig, bytes: &[u8], side: Side) -> Vec<(Page, u64)> {
+    let is_hashed = config.order == Order::Hash;
+    let (mut rows, mut rest) = (Vec::new(), Rows { layout: config.layout, rest: bytes });
     while let before = rest.rest
         && let Some(row) = rest.next()
     {
-        rows.push((rules.hash_of(&row), &before[..before.len() - rest.rest.len()]));
+        rows.push((config.hash_of(&row), &before[..before.len() - rest.rest.len()]));
     }
     let len_max = PAGE_LEN_MAX;
     if is_hashed {
@@ -204,16 +205,16 @@ pub(crate) fn pages_of(rules: Rules, bytes: &[u8], side: Side) -> Vec<(Page, u64
 }
 
 /// The capacity of a page for `len` bytes, rounded up to fill the allocator's size class.
-fn room_for(len: usize) -> usize {
+fn capacity_for(len: usize) -> usize {
     size_class(len + ARC_HEADER_LEN) - ARC_HEADER_LEN
 }
 
 /// The byte range at which a row belongs, and whether it replaces a row with the same name.
-fn place_for(rules: Rules, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
+fn position_for(config: TreeConfig, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
     let end = rows.len()..rows.len();
-    match (rules.order, rules.layout) {
+    match (config.order, config.layout) {
         (Order::Name | Order::Score, layout) => {
-            let is_from = |other: &Row<'_>| compare(rules.order, other, new).is_ge();
+            let is_from = |other: &Row<'_>| compare(config.order, other, new).is_ge();
             match seek(layout, rows, is_from) {
                 Some((old, part)) if layout == Layout::Pairs && old.name == new.name => {
                     (part, true)
@@ -223,7 +224,7 @@ fn place_for(rules: Rules, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
             }
         }
         (_, Layout::Scores) => (end, false),
-        (_, layout) if rules.is_intset && intset::is_integer(new.name) => {
+        (_, layout) if config.is_intset && intset::is_integer(new.name) => {
             match seek(layout, rows, |other| intset::compare(other.name, new.name).is_ge()) {
                 Some((old, part)) if old.name == new.name => (part, true),
                 Some((_, part)) => (part.start..part.start, false),
@@ -235,10 +236,10 @@ fn place_for(rules: Rules, rows: &[u8], new: &Row<'_>) -> (Range<usize>, bool) {
 }
 
 /// How many rows of a sorted set or a stream come before `row`.
-pub(crate) fn count_before(rules: Rules, bytes: &[u8], row: &Row<'_>) -> u64 {
+pub(crate) fn count_before(config: TreeConfig, bytes: &[u8], row: &Row<'_>) -> u64 {
     let mut before = 0;
-    seek(rules.layout, bytes, |other| {
-        let is_before = compare(rules.order, other, row).is_lt();
+    seek(config.layout, bytes, |other| {
+        let is_before = compare(config.order, other, row).is_lt();
         before += u64::from(is_before);
         !is_before
     });
@@ -260,7 +261,7 @@ pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<
 /// The index rows with this hash. They have a fixed length, which makes the search faster than for
 /// other rows.
 pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_>, Range<usize>)> {
-    let rows = fetched(bytes).as_chunks::<SCORES_ROW_LEN>().0.iter().enumerate();
+    let rows = prefetched(bytes).as_chunks::<SCORES_ROW_LEN>().0.iter().enumerate();
     rows.filter(move |(_, row)| row[..4] == hash.to_le_bytes()).filter_map(|(at, row)| {
         Some((Row::take(Layout::Scores, row)?.0, at * SCORES_ROW_LEN..(at + 1) * SCORES_ROW_LEN))
     })
@@ -273,7 +274,7 @@ fn seek<'a>(
     bytes: &'a [u8],
     mut is_wanted: impl FnMut(&Row<'a>) -> bool,
 ) -> Option<(Row<'a>, Range<usize>)> {
-    let mut rows = Rows { layout, rest: fetched(bytes) };
+    let mut rows = Rows { layout, rest: prefetched(bytes) };
     loop {
         let at = bytes.len() - rows.rest.len();
         let row = rows.next()?;
@@ -289,19 +290,19 @@ fn seek<'a>(
 /// This cuts a lookup among a million fields by 25 %, though not in sorted sets. Prefetching the
 /// pages of a whole batch gains nothing more.
 #[inline(always)]
-fn fetched(bytes: &[u8]) -> &[u8] {
+fn prefetched(bytes: &[u8]) -> &[u8] {
     let lines = bytes[..bytes.len().min(PAGE_LEN_MAX)].as_chunks::<64>().0;
     core::hint::black_box(lines.iter().fold(0, |all, line| all | line[63]));
     bytes
 }
 
 /// The byte offset of the row with this rank.
-fn offset_of(layout: Layout, bytes: &[u8], place: usize) -> usize {
-    if place == END {
+fn offset_of(layout: Layout, bytes: &[u8], rank: usize) -> usize {
+    if rank == END {
         return bytes.len();
     }
     let mut rows = Rows { layout, rest: bytes };
-    for _ in 0..place {
+    for _ in 0..rank {
         if rows.next().is_none() {
             break;
         }

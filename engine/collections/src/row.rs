@@ -59,7 +59,7 @@ impl Kind {
 }
 
 /// Marks a hash field that has a TTL.
-const DATED: [u8; 2] = [0x80, 0];
+const HAS_EXPIRY: [u8; 2] = [0x80, 0];
 /// Length of a row that has a hash and a score.
 pub(crate) const SCORES_ROW_LEN: usize = 12;
 
@@ -111,13 +111,13 @@ impl<'a> Row<'a> {
 
     /// A hash field that expires at this time in Unix milliseconds; 0 means never.
     #[must_use]
-    pub fn dated(name: &'a [u8], value: &'a [u8], deadline_ms: u64) -> Self {
-        Self { name, value, score: deadline_ms as f64 }
+    pub fn with_expiry(name: &'a [u8], value: &'a [u8], expires_at_ms: u64) -> Self {
+        Self { name, value, score: expires_at_ms as f64 }
     }
 
     /// When this field of a hash expires; 0 if it does not.
     #[must_use]
-    pub fn deadline_ms(&self) -> u64 {
+    pub fn expires_at_ms(&self) -> u64 {
         self.score as u64
     }
 
@@ -130,18 +130,18 @@ impl<'a> Row<'a> {
     pub(crate) fn push(&self, layout: Layout, out: &mut Vec<u8>) {
         out.reserve(self.name.len() + self.value.len() + SCORES_ROW_LEN);
         match layout {
-            Layout::Named => push_number(self.name.len() as u64, out),
+            Layout::Named => push_varint(self.name.len() as u64, out),
             Layout::Pairs => {
                 if self.score > 0.0 {
-                    out.extend_from_slice(&DATED);
-                    push_number(self.deadline_ms(), out);
+                    out.extend_from_slice(&HAS_EXPIRY);
+                    push_varint(self.expires_at_ms(), out);
                 }
-                push_number(self.name.len() as u64, out);
-                push_number(self.value.len() as u64, out);
+                push_varint(self.name.len() as u64, out);
+                push_varint(self.value.len() as u64, out);
             }
             Layout::Scored => {
                 out.extend_from_slice(&self.score.to_le_bytes());
-                push_number(self.name.len() as u64, out);
+                push_varint(self.name.len() as u64, out);
             }
             Layout::Scores => {}
         }
@@ -166,7 +166,7 @@ impl<'a> Row<'a> {
                 let (first, rest) = bytes.split_first()?;
                 let (score, name_len, rest) = match *first {
                     short @ ..0x80 => (0.0, usize::from(short), rest),
-                    _ => take_long_or_dated(bytes)?,
+                    _ => take_long_or_expiring(bytes)?,
                 };
                 let (value_len, rest) = take_len(rest)?;
                 let (name, rest) = rest.split_at_checked(name_len)?;
@@ -192,12 +192,12 @@ impl<'a> Row<'a> {
 /// common case of a short name without a TTL fast.
 #[cold]
 #[inline(never)]
-fn take_long_or_dated(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
-    let (deadline_ms, rest) = match bytes.strip_prefix(&DATED) {
-        Some(rest) => take_number(rest)?,
+fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
+    let (expires_at_ms, rest) = match bytes.strip_prefix(&HAS_EXPIRY) {
+        Some(rest) => take_varint(rest)?,
         None => (0, bytes),
     };
-    take_len(rest).map(|(len, rest)| (deadline_ms as f64, len, rest))
+    take_len(rest).map(|(len, rest)| (expires_at_ms as f64, len, rest))
 }
 
 /// Whether two names are equal. Names of equal length usually differ at the end, so that is
@@ -215,7 +215,7 @@ fn take_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
 }
 
 /// Appends a LEB128 varint.
-pub(crate) fn push_number(mut number: u64, out: &mut Vec<u8>) {
+pub(crate) fn push_varint(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -224,7 +224,7 @@ pub(crate) fn push_number(mut number: u64, out: &mut Vec<u8>) {
 }
 
 /// Decodes a varint written by [`push_varint`].
-pub(crate) fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(10).enumerate() {
         number |= u64::from(byte & 0x7f).checked_shl(7 * at as u32)?;
@@ -239,7 +239,7 @@ pub(crate) fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 fn take_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match bytes.split_first()? {
         (first, rest) if *first < 0x80 => Some((usize::from(*first), rest)),
-        _ => take_number(bytes).map(|(len, rest)| (len as usize, rest)),
+        _ => take_varint(bytes).map(|(len, rest)| (len as usize, rest)),
     }
 }
 
@@ -253,7 +253,7 @@ pub struct Rows<'a> {
 impl<'a> Rows<'a> {
     /// Iterates over the strings encoded by [`encode_strings`].
     #[must_use]
-    pub fn packed(bytes: &'a [u8]) -> Self {
+    pub fn of_strings(bytes: &'a [u8]) -> Self {
         Self { layout: Layout::Named, rest: bytes }
     }
 
@@ -277,9 +277,9 @@ impl<'a> Iterator for Rows<'a> {
 
 /// Encodes length-prefixed strings, such as the fields and values of a stream entry.
 #[must_use]
-pub fn pack<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub fn encode_strings<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    texts.for_each(|text| Row::named(text).push(Layout::Named, &mut bytes));
+    strings.for_each(|text| Row::named(text).push(Layout::Named, &mut bytes));
     bytes
 }
 
@@ -331,9 +331,9 @@ mod tests {
     fn varints_have_up_to_64_bits() {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             let mut bytes = Vec::new();
-            push_number(number, &mut bytes);
-            assert_eq!(take_number(&bytes), Some((number, &b""[..])));
+            push_varint(number, &mut bytes);
+            assert_eq!(take_varint(&bytes), Some((number, &b""[..])));
         }
-        assert_eq!(take_number(&[0xff; 12]), None);
+        assert_eq!(take_varint(&[0xff; 12]), None);
     }
 }

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::collection::{COMPACT_PAGE_LEN_MAX, Collection, TABLE, rules_of, scores_rules};
+use crate::collection::{COMPACT_PAGE_LEN_MAX, Collection, TABLE, scores_config, tree_config};
 use crate::page::{Side, pages_of};
 use crate::row::Kind;
-use crate::tree::{CHILDREN_MAX, Child, Rules, Tree};
+use crate::tree::{CHILDREN_MAX, Child, Tree, TreeConfig};
 
 /// A cursor over the pages of a snapshot of a collection.
 ///
@@ -50,8 +50,8 @@ impl Slices {
 pub struct Builder {
     kind: Kind,
     seed: u64,
-    rows: Trunk,
-    index: Trunk,
+    rows: TreeBuilder,
+    index: TreeBuilder,
     /// The rows in arrival order, while they are few enough for a listpack or an intset, whose
     /// order must be preserved.
     compact: Option<Vec<u8>>,
@@ -61,9 +61,9 @@ impl Builder {
     /// An empty builder. `seed` is that of [`Collection::read`].
     #[must_use]
     pub fn new(kind: Kind, seed: u64) -> Self {
-        let (rows, index) = (rules_of(kind, TABLE, seed), scores_rules(kind, seed));
+        let (rows, index) = (tree_config(kind, TABLE, seed), scores_config(kind, seed));
         let compact = matches!(kind, Kind::Hash | Kind::Set).then(Vec::new);
-        Self { kind, seed, rows: Trunk::new(rows), index: Trunk::new(index), compact }
+        Self { kind, seed, rows: TreeBuilder::new(rows), index: TreeBuilder::new(index), compact }
     }
 
     /// Appends the next slice.
@@ -93,8 +93,8 @@ impl Builder {
 
 /// Bulk-loads a tree from pages in ascending order.
 #[derive(Debug)]
-struct Trunk {
-    rules: Rules,
+struct TreeBuilder {
+    config: TreeConfig,
     /// The nodes that have no parent yet, by level: pages first, then branches.
     levels: Vec<Vec<Child>>,
     bytes: u64,
@@ -102,15 +102,15 @@ struct Trunk {
     is_in_order: bool,
 }
 
-impl Trunk {
-    fn new(rules: Rules) -> Self {
-        Self { rules, levels: Vec::new(), bytes: 0, memory: 0, is_in_order: true }
+impl TreeBuilder {
+    fn new(config: TreeConfig) -> Self {
+        Self { config, levels: Vec::new(), bytes: 0, memory: 0, is_in_order: true }
     }
 
     fn push(&mut self, rows: &[u8]) {
-        for page in pages_of(self.rules, rows, Side::End) {
+        for page in pages_of(self.config, rows, Side::End) {
             self.bytes += page.0.rows().len() as u64;
-            self.add(0, Child::of(self.rules, page));
+            self.add(0, Child::of(self.config, page));
         }
     }
 

@@ -11,7 +11,7 @@ use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
 use crate::defragment::{ARC_HEADER_LEN, Allocation, Relocator, relocate, size_class};
-use crate::page::{END, Page, Side, Step, pages_of};
+use crate::page::{END, Page, PageOp, Side, pages_of};
 use crate::row::{Layout, Row, Rows};
 
 /// Maximum children of a branch.
@@ -31,7 +31,7 @@ pub(crate) enum Order {
 
 /// The row encoding and ordering of a tree.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub(crate) struct TreeConfig {
     pub(crate) layout: Layout,
     pub(crate) order: Order,
     /// A secret seed, to resist hash flooding.
@@ -42,7 +42,7 @@ pub(crate) struct Rules {
     pub(crate) is_intset: bool,
 }
 
-impl Rules {
+impl TreeConfig {
     /// The hash that selects a row's page, if pages are ordered by hash.
     #[inline]
     pub(crate) fn hash_of(self, row: &Row<'_>) -> u32 {
@@ -55,12 +55,12 @@ impl Rules {
 
     /// The seek target for a member, a field or a name.
     #[inline]
-    pub(crate) fn way_to<'a>(self, row: Row<'a>) -> Way<'a> {
-        if self.order == Order::Hash { Way::Hash(self.hash_of(&row)) } else { Way::Row(row) }
+    pub(crate) fn seek_to<'a>(self, row: Row<'a>) -> Seek<'a> {
+        if self.order == Order::Hash { Seek::Hash(self.hash_of(&row)) } else { Seek::Row(row) }
     }
 
     /// The separator key of a row.
-    fn mark_of(self, row: &Row<'_>) -> Mark {
+    fn separator_of(self, row: &Row<'_>) -> Separator {
         match self.order {
             Order::Position => (0, 0),
             Order::Hash => (self.hash_of(row).into(), 0),
@@ -113,11 +113,11 @@ pub(crate) fn hash(seed: u64, name: &[u8]) -> u32 {
 
 /// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
 /// row of the child has a lower separator, and no preceding row a higher one.
-type Mark = (u64, u64);
+type Separator = (u64, u64);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
-    mark: Mark,
+    separator: Separator,
     pub(crate) rows: u64,
     node: Node,
 }
@@ -130,7 +130,7 @@ enum Node {
 
 /// The target of a descent through the tree.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Way<'a> {
+pub(crate) enum Seek<'a> {
     /// The row with this rank.
     Rank(u64),
     /// Between the row with this rank and the one before it.
@@ -142,7 +142,7 @@ pub(crate) enum Way<'a> {
 
 /// The page that a descent reached.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found<'a> {
+pub(crate) struct FoundPage<'a> {
     pub(crate) rows: &'a [u8],
     /// How many rows come before the page.
     pub(crate) before: u64,
@@ -152,7 +152,7 @@ pub(crate) struct Found<'a> {
 
 /// What an edit changed in the tree's totals.
 #[derive(Debug, Default)]
-struct Tally {
+struct Delta {
     rows: i64,
     bytes: i64,
     memory: i64,
@@ -170,18 +170,18 @@ pub(crate) struct Tree {
 
 impl Tree {
     /// Builds a tree from encoded rows. Rows of a list or a sorted set must already be in order.
-    pub(crate) fn of(rules: Rules, rows: &[u8]) -> Self {
-        if rows.len() <= rules.page_len_max {
+    pub(crate) fn of(config: TreeConfig, rows: &[u8]) -> Self {
+        if rows.len() <= config.page_len_max {
             // In a single page, rows stay in the order in which they were added.
-            let mut read = Rows { layout: rules.layout, rest: rows };
+            let mut read = Rows { layout: config.layout, rest: rows };
             let count = read.by_ref().count() as u64;
             let page = Page::of(&rows[..rows.len() - read.rest.len()]);
-            return Self::below(Child { mark: (0, 0), rows: count, node: Node::Page(page) });
+            return Self::below(Child { separator: (0, 0), rows: count, node: Node::Page(page) });
         }
-        let pages = pages_of(rules, rows, Side::End).into_iter();
-        let mut children: Vec<Child> = pages.map(|page| Child::of(rules, page)).collect();
+        let pages = pages_of(config, rows, Side::End).into_iter();
+        let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();
         if children.is_empty() {
-            return Self::of(rules, b"");
+            return Self::of(config, b"");
         }
         while children.len() > 1 {
             children = Child::branches(children, CHILDREN_MAX);
@@ -195,16 +195,16 @@ impl Tree {
     }
 
     /// Applies `op` to the page that `seek` selects. Returns the change in the number of rows.
-    pub(crate) fn change(&mut self, rules: Rules, way: Way<'_>, step: Step<'_>) -> i64 {
-        let mut tally = Tally::default();
-        let more = self.root.change(rules, way, step, &mut tally);
+    pub(crate) fn change(&mut self, config: TreeConfig, seek: Seek<'_>, op: PageOp<'_>) -> i64 {
+        let mut delta = Delta::default();
+        let more = self.root.change(config, seek, op, &mut delta);
         if !more.is_empty() {
-            tally.memory += own_memory(&more);
+            delta.memory += own_memory(&more);
             let mut children = vec![self.root.clone()];
             children.extend(more);
             while children.len() > 1 {
                 children = Child::branches(children, CHILDREN_MAX);
-                tally.memory += own_memory(&children);
+                delta.memory += own_memory(&children);
             }
             self.root = children.remove(0);
         }
@@ -212,12 +212,12 @@ impl Tree {
             && children.len() == 1
         {
             let only = Arc::make_mut(children).remove(0);
-            tally.memory -= self.root.own_memory() as i64;
+            delta.memory -= self.root.own_memory() as i64;
             self.root = only;
         }
-        self.bytes = self.bytes.saturating_add_signed(tally.bytes);
-        self.memory = self.memory.saturating_add_signed(tally.memory);
-        tally.rows
+        self.bytes = self.bytes.saturating_add_signed(delta.bytes);
+        self.memory = self.memory.saturating_add_signed(delta.memory);
+        delta.rows
     }
 
     /// Frees about `bytes` from the end of the tree, except for shared nodes. Returns the number of
@@ -239,19 +239,19 @@ fn own_memory(children: &[Child]) -> i64 {
 }
 
 impl Child {
-    pub(crate) fn of(rules: Rules, (page, rows): (Page, u64)) -> Self {
-        let first = Rows { layout: rules.layout, rest: page.rows() }.next().unwrap_or_default();
-        Self { mark: rules.mark_of(&first), rows, node: Node::Page(page) }
+    pub(crate) fn of(config: TreeConfig, (page, rows): (Page, u64)) -> Self {
+        let first = Rows { layout: config.layout, rest: page.rows() }.next().unwrap_or_default();
+        Self { separator: config.separator_of(&first), rows, node: Node::Page(page) }
     }
 
     /// Puts children into branches of up to `count_max`.
     pub(crate) fn branches(children: Vec<Self>, count_max: usize) -> Vec<Self> {
         let (mut branches, mut children) = (Vec::new(), children.into_iter().peekable());
         while let Some(first) = children.peek() {
-            let mark = first.mark;
+            let separator = first.separator;
             let part: Vec<Self> = children.by_ref().take(count_max).collect();
             let rows = part.iter().map(|child| child.rows).sum();
-            branches.push(Self { mark, rows, node: Node::Branch(Arc::new(part)) });
+            branches.push(Self { separator, rows, node: Node::Branch(Arc::new(part)) });
         }
         branches
     }
@@ -274,7 +274,7 @@ impl Child {
 
     /// Whether `next` may follow this node in the tree's order.
     pub(crate) fn is_before(&self, next: &Self) -> bool {
-        self.mark <= next.mark
+        self.separator <= next.separator
     }
 
     /// Appends pages, starting with the one whose first row has rank `from`, until `out` is `len`
@@ -336,7 +336,7 @@ impl Child {
         }
         let mut before = 0;
         for child in children {
-            if before > from && relocator.is_spent() {
+            if before > from && relocator.is_exhausted() {
                 break;
             }
             if before + child.rows > from {
@@ -367,11 +367,16 @@ impl Child {
     /// Selects the child that contains the target, among `children` with `rows` rows in total.
     /// Returns its index and the target relative to it.
     #[inline]
-    fn choose<'a>(rules: Rules, rows: u64, children: &[Self], way: Way<'a>) -> (usize, Way<'a>) {
+    fn choose<'a>(
+        config: TreeConfig,
+        rows: u64,
+        children: &[Self],
+        seek: Seek<'a>,
+    ) -> (usize, Seek<'a>) {
         let last = children.len() - 1;
-        match way {
-            Way::Rank(rank) | Way::Before(rank) => {
-                let inserts = u64::from(matches!(way, Way::Before(_)));
+        match seek {
+            Seek::Rank(rank) | Seek::Before(rank) => {
+                let inserts = u64::from(matches!(seek, Seek::Before(_)));
                 // Most ranks are near one of the ends.
                 let (mut at, mut first) = (0, 0);
                 if rank <= rows / 2 {
@@ -387,32 +392,32 @@ impl Child {
                     }
                 }
                 let rank = rank - first;
-                (at, if inserts == 0 { Way::Rank(rank) } else { Way::Before(rank) })
+                (at, if inserts == 0 { Seek::Rank(rank) } else { Seek::Before(rank) })
             }
-            Way::Hash(hash) => {
+            Seek::Hash(hash) => {
                 // Hashes are uniform, so interpolation search is nearly exact. Binary search would
                 // touch more cache lines.
-                let (hash, first) = (u64::from(hash), children[0].mark.0);
-                let range = children[last].mark.0.saturating_sub(first).max(1);
+                let (hash, first) = (u64::from(hash), children[0].separator.0);
+                let range = children[last].separator.0.saturating_sub(first).max(1);
                 let guess = hash.saturating_sub(first) * last as u64 / range;
                 let mut at = last.min(guess as usize);
-                while at < last && children[at + 1].mark.0 <= hash {
+                while at < last && children[at + 1].separator.0 <= hash {
                     at += 1;
                 }
-                while at > 0 && children[at].mark.0 > hash {
+                while at > 0 && children[at].separator.0 > hash {
                     at -= 1;
                 }
-                (at, way)
+                (at, seek)
             }
-            Way::Row(row) => {
-                let mark = rules.mark_of(&row);
-                let begins = |child: &Self| match child.mark.cmp(&mark) {
+            Seek::Row(row) => {
+                let separator = config.separator_of(&row);
+                let begins = |child: &Self| match child.separator.cmp(&separator) {
                     Ordering::Equal => {
-                        compare(rules.order, &child.first(rules.layout), &row).is_le()
+                        compare(config.order, &child.first(config.layout), &row).is_le()
                     }
                     order => order.is_lt(),
                 };
-                (children[1..].partition_point(begins), way)
+                (children[1..].partition_point(begins), seek)
             }
         }
     }
@@ -431,14 +436,14 @@ impl Child {
 
     /// The rows of the page that `seek` selects.
     #[inline]
-    pub(crate) fn rows_at<'t>(&'t self, rules: Rules, mut way: Way<'_>) -> &'t [u8] {
+    pub(crate) fn rows_at<'t>(&'t self, config: TreeConfig, mut seek: Seek<'_>) -> &'t [u8] {
         let mut at = self;
         loop {
             match &at.node {
                 Node::Page(page) => return page.rows(),
                 Node::Branch(children) => {
-                    let (chosen, rest) = Self::choose(rules, at.rows, children, way);
-                    (at, way) = (&children[chosen], rest);
+                    let (chosen, rest) = Self::choose(config, at.rows, children, seek);
+                    (at, seek) = (&children[chosen], rest);
                 }
             }
         }
@@ -446,16 +451,20 @@ impl Child {
 
     /// The page that `seek` selects, and the target relative to that page.
     #[inline]
-    pub(crate) fn page<'t, 'w>(&'t self, rules: Rules, mut way: Way<'w>) -> (Found<'t>, Way<'w>) {
+    pub(crate) fn page<'t, 'w>(
+        &'t self,
+        config: TreeConfig,
+        mut seek: Seek<'w>,
+    ) -> (FoundPage<'t>, Seek<'w>) {
         let (mut at, mut before, mut next) = (self, 0, None);
         loop {
             match &at.node {
-                Node::Page(page) => return (Found { rows: page.rows(), before, next }, way),
+                Node::Page(page) => return (FoundPage { rows: page.rows(), before, next }, seek),
                 Node::Branch(children) => {
-                    let (chosen, rest) = Self::choose(rules, at.rows, children, way);
+                    let (chosen, rest) = Self::choose(config, at.rows, children, seek);
                     before += children[..chosen].iter().map(|child| child.rows).sum::<u64>();
-                    let after = children.get(chosen + 1).map(|child| child.mark.0 as u32);
-                    (at, way, next) = (&children[chosen], rest, after.or(next));
+                    let after = children.get(chosen + 1).map(|child| child.separator.0 as u32);
+                    (at, seek, next) = (&children[chosen], rest, after.or(next));
                 }
             }
         }
@@ -465,37 +474,37 @@ impl Child {
     /// after this one.
     fn change(
         &mut self,
-        rules: Rules,
-        way: Way<'_>,
-        step: Step<'_>,
-        tally: &mut Tally,
+        config: TreeConfig,
+        seek: Seek<'_>,
+        op: PageOp<'_>,
+        delta: &mut Delta,
     ) -> Vec<Self> {
         let memory = self.own_memory() as i64;
         let more = match &mut self.node {
             Node::Page(page) => {
                 let bytes = page.rows().len() as i64;
-                let (rows, side) = page.change(rules, &at_place(way, step, self.rows));
-                (tally.rows, tally.side) = (rows, Some(side));
-                tally.bytes += page.rows().len() as i64 - bytes;
+                let (rows, side) = page.change(config, &with_page_rank(seek, op, self.rows));
+                (delta.rows, delta.side) = (rows, Some(side));
+                delta.bytes += page.rows().len() as i64 - bytes;
                 let mut more = Vec::new();
-                if page.rows().len() > rules.page_len_max {
-                    let mut pages = pages_of(rules, page.rows(), side);
+                if page.rows().len() > config.page_len_max {
+                    let mut pages = pages_of(config, page.rows(), side);
                     *page = pages.remove(0).0;
-                    more = pages.into_iter().map(|page| Self::of(rules, page)).collect();
+                    more = pages.into_iter().map(|page| Self::of(config, page)).collect();
                 }
                 more
             }
             Node::Branch(children) => {
-                let (chosen, way) = Self::choose(rules, self.rows, children, way);
+                let (chosen, seek) = Self::choose(config, self.rows, children, seek);
                 let children = Arc::make_mut(children);
-                let more = children[chosen].change(rules, way, step, tally);
+                let more = children[chosen].change(config, seek, op, delta);
                 if !more.is_empty() {
-                    tally.memory += own_memory(&more);
+                    delta.memory += own_memory(&more);
                     children.splice(chosen + 1..chosen + 1, more);
                 }
-                Self::tidy(children, chosen, tally);
+                Self::rebalance(children, chosen, delta);
                 if children.len() > CHILDREN_MAX {
-                    let kept = match tally.side {
+                    let kept = match delta.side {
                         Some(Side::End) => CHILDREN_MAX,
                         Some(Side::Start) => children.len() - CHILDREN_MAX,
                         _ => children.len() / 2,
@@ -508,19 +517,19 @@ impl Child {
                 }
             }
         };
-        self.rows = self.rows.saturating_add_signed(tally.rows);
+        self.rows = self.rows.saturating_add_signed(delta.rows);
         self.rows -= more.iter().map(|child| child.rows).sum::<u64>();
-        tally.memory += self.own_memory() as i64 - memory;
+        delta.memory += self.own_memory() as i64 - memory;
         more
     }
 
     /// Removes an empty child, or merges a small one with its neighbour.
-    fn tidy(children: &mut Vec<Self>, at: usize, tally: &mut Tally) {
+    fn rebalance(children: &mut Vec<Self>, at: usize, delta: &mut Delta) {
         if children.len() == 1 {
             return;
         }
         if children[at].rows == 0 {
-            tally.memory -= children.remove(at).sizes().1 as i64;
+            delta.memory -= children.remove(at).sizes().1 as i64;
             return;
         }
         let is_small = match &children[at].node {
@@ -546,18 +555,20 @@ impl Child {
         };
         if joined {
             one.rows += next.rows;
-            tally.memory += one.own_memory() as i64 - own;
+            delta.memory += one.own_memory() as i64 - own;
             children.remove(left + 1);
         }
     }
 }
 
 /// Fills in the operation's rank within a page of `rows` rows, if the page was selected by rank.
-fn at_place<'a>(way: Way<'_>, step: Step<'a>, rows: u64) -> Step<'a> {
-    match (way, step) {
-        (Way::Before(rank), Step::Insert(_, row)) if rank == rows => Step::Insert(END, row),
-        (Way::Before(rank), Step::Insert(_, row)) => Step::Insert(rank as usize, row),
-        (Way::Rank(rank), Step::Cut(_, count)) => Step::Cut(rank as usize, rank as usize + count),
-        _ => step,
+fn with_page_rank<'a>(seek: Seek<'_>, op: PageOp<'a>, rows: u64) -> PageOp<'a> {
+    match (seek, op) {
+        (Seek::Before(rank), PageOp::Insert(_, row)) if rank == rows => PageOp::Insert(END, row),
+        (Seek::Before(rank), PageOp::Insert(_, row)) => PageOp::Insert(rank as usize, row),
+        (Seek::Rank(rank), PageOp::Cut(_, count)) => {
+            PageOp::Cut(rank as usize, rank as usize + count)
+        }
+        _ => op,
     }
 }

@@ -2,25 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use crate::collection::{DATED, encoding, rules_of, scores_rules};
+use crate::collection::{HAS_EXPIRY, encoding, scores_config, tree_config};
 use crate::page::{count_before, find, scores_of};
 use crate::row::{Kind, Layout, Row, Rows, is_same};
-use crate::tree::{Child, Found, Order, Rules, Way, hash, hash_in, ordered};
+use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, hash_in, ordered};
 
 /// A borrowed, read-only view of a collection.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     kind: Kind,
     form: u8,
-    rules: Rules,
-    place: Place<'a>,
+    config: TreeConfig,
+    storage: Storage<'a>,
     scores: Option<&'a Child>,
     /// Hash fields that have expired by this time are hidden; 0 hides nothing.
     now: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Place<'a> {
+enum Storage<'a> {
     Flat(&'a [u8]),
     Tree(&'a Child),
 }
@@ -30,8 +30,8 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn flat(kind: Kind, seed: u64, flat: &'a [u8]) -> Self {
         let (form, rows) = flat.split_first().unwrap_or((&0, b""));
-        let (rules, place) = (rules_of(kind, *form, seed), Place::Flat(rows));
-        Self { kind, form: *form, rules, place, scores: None, now: 0.0 }
+        let (config, storage) = (tree_config(kind, *form, seed), Storage::Flat(rows));
+        Self { kind, form: *form, config, storage, scores: None, now: 0.0 }
     }
 
     pub(crate) fn of_tree(
@@ -41,24 +41,24 @@ impl<'a> View<'a> {
         root: &'a Child,
         scores: Option<&'a Child>,
     ) -> Self {
-        let (rules, place) = (rules_of(kind, form, seed), Place::Tree(root));
-        Self { kind, form, rules, place, scores, now: 0.0 }
+        let (config, storage) = (tree_config(kind, form, seed), Storage::Tree(root));
+        Self { kind, form, config, storage, scores, now: 0.0 }
     }
 
     /// This view without the fields that have expired by `wall_ms`, in Unix milliseconds. Ranks
     /// still count them.
     #[must_use]
     pub fn at(self, wall_ms: u64) -> Self {
-        Self { now: if self.has_deadlines() { wall_ms as f64 } else { 0.0 }, ..self }
+        Self { now: if self.has_expiries() { wall_ms as f64 } else { 0.0 }, ..self }
     }
 
     /// Whether fields of the hash may expire.
-    fn has_deadlines(&self) -> bool {
-        self.kind == Kind::Hash && self.form & DATED != 0
+    fn has_expiries(&self) -> bool {
+        self.kind == Kind::Hash && self.form & HAS_EXPIRY != 0
     }
 
     #[inline]
-    fn shows(&self, row: &Row<'_>) -> bool {
+    fn is_visible(&self, row: &Row<'_>) -> bool {
         self.now == 0.0 || row.score == 0.0 || row.score > self.now
     }
 
@@ -68,32 +68,32 @@ impl<'a> View<'a> {
         match self.scores {
             _ if self.now == 0.0 => 0,
             Some(scores) => {
-                let (row, rules) = (Row::scored(b"", self.now + 1.0), self.scores_rules());
-                let found = scores.page(rules, Way::Row(row)).0;
-                found.before + count_before(rules, found.rows, &row)
+                let (row, config) = (Row::scored(b"", self.now + 1.0), self.scores_config());
+                let found = scores.page(config, Seek::Row(row)).0;
+                found.before + count_before(config, found.rows, &row)
             }
-            None => self.rows_from(0).filter(|row| !self.shows(row)).count() as u64,
+            None => self.rows_from(0).filter(|row| !self.is_visible(row)).count() as u64,
         }
     }
 
     /// The ranks of the rows that are not hidden.
     #[must_use]
-    pub fn shown_places(&self) -> Vec<u64> {
-        let places = self.rows_from(0).zip(0..).filter(|(row, _)| self.shows(row));
-        places.map(|(_, place)| place).collect()
+    pub fn visible_ranks(&self) -> Vec<u64> {
+        let ranks = self.rows_from(0).zip(0..).filter(|(row, _)| self.is_visible(row));
+        ranks.map(|(_, rank)| rank).collect()
     }
 
     /// The earliest expiry time of the hash's fields, in Unix milliseconds. It may be in the past.
     #[must_use]
-    pub fn next_deadline_ms(&self) -> Option<u64> {
-        if !self.has_deadlines() {
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        if !self.has_expiries() {
             return None;
         }
         let first = match self.scores {
-            Some(scores) => scores.first(Layout::Scores).deadline_ms(),
+            Some(scores) => scores.first(Layout::Scores).expires_at_ms(),
             None => {
-                let deadlines = self.rows_from(0).map(|row| row.deadline_ms());
-                deadlines.filter(|ms| *ms > 0).min().unwrap_or(0)
+                let expiries = self.rows_from(0).map(|row| row.expires_at_ms());
+                expiries.filter(|ms| *ms > 0).min().unwrap_or(0)
             }
         };
         Some(first).filter(|ms| *ms > 0)
@@ -104,26 +104,26 @@ impl<'a> View<'a> {
     pub fn expired(&self, wall_ms: u64, count: usize) -> Vec<&'a [u8]> {
         let (view, is_due) =
             (*self, |row: &Row<'_>| row.score > 0.0 && row.score <= wall_ms as f64);
-        if !view.has_deadlines() {
+        if !view.has_expiries() {
             return Vec::new();
         }
         let Some(scores) = view.scores else {
             return view.rows_from(0).filter(is_due).take(count).map(|row| row.name).collect();
         };
-        let found = scores.page(view.scores_rules(), Way::Rank(0)).0;
+        let found = scores.page(view.scores_config(), Seek::Rank(0)).0;
         let due = Rows { layout: Layout::Scores, rest: found.rows }.take_while(is_due).take(count);
         let mut due: Vec<(u32, f64)> = due.map(|row| (hash_in(&row), row.score)).collect();
         // Two fields may have the same hash and expiry time, and are found together.
         due.dedup();
-        let named = |(hash, deadline): (u32, f64)| {
-            let rows = view.read(view.page(Way::Hash(hash)).0.rows);
-            rows.filter(move |row| row.score == deadline && view.rules.hash_of(row) == hash)
+        let named = |(hash, expiry): (u32, f64)| {
+            let rows = view.read(view.page(Seek::Hash(hash)).0.rows);
+            rows.filter(move |row| row.score == expiry && view.config.hash_of(row) == hash)
         };
         due.into_iter().flat_map(named).map(|row| row.name).collect()
     }
 
-    fn scores_rules(&self) -> Rules {
-        scores_rules(self.kind, self.rules.seed)
+    fn scores_config(&self) -> TreeConfig {
+        scores_config(self.kind, self.config.seed)
     }
 
     /// The collection's type.
@@ -135,10 +135,10 @@ impl<'a> View<'a> {
     /// The `OBJECT ENCODING` that Redis would report.
     #[must_use]
     pub fn encoding(&self) -> &'static str {
-        let len = match self.place {
-            Place::Flat(rows) => rows.len() as u64,
-            Place::Tree(root) if self.kind == Kind::List => root.sizes().0,
-            Place::Tree(_) => 0,
+        let len = match self.storage {
+            Storage::Flat(rows) => rows.len() as u64,
+            Storage::Tree(root) if self.kind == Kind::List => root.sizes().0,
+            Storage::Tree(_) => 0,
         };
         encoding(self.kind, self.form, len)
     }
@@ -146,9 +146,9 @@ impl<'a> View<'a> {
     /// Number of rows.
     #[must_use]
     pub fn len(&self) -> u64 {
-        let all = match self.place {
-            Place::Flat(rows) => self.read(rows).count() as u64,
-            Place::Tree(root) => root.rows,
+        let all = match self.storage {
+            Storage::Flat(rows) => self.read(rows).count() as u64,
+            Storage::Tree(root) => root.rows,
         };
         all.saturating_sub(self.hidden())
     }
@@ -160,16 +160,16 @@ impl<'a> View<'a> {
     }
 
     fn read(&self, rows: &'a [u8]) -> Rows<'a> {
-        Rows { layout: self.rules.layout, rest: rows }
+        Rows { layout: self.config.layout, rest: rows }
     }
 
     /// The page that `seek` selects, and the rank within it if `seek` is by rank.
-    fn page(&self, way: Way<'_>) -> (Found<'a>, usize) {
-        let (found, way) = match self.place {
-            Place::Flat(rows) => (Found { rows, before: 0, next: None }, way),
-            Place::Tree(root) => root.page(self.rules, way),
+    fn page(&self, seek: Seek<'_>) -> (FoundPage<'a>, usize) {
+        let (found, seek) = match self.storage {
+            Storage::Flat(rows) => (FoundPage { rows, before: 0, next: None }, seek),
+            Storage::Tree(root) => root.page(self.config, seek),
         };
-        let (Way::Rank(rank) | Way::Before(rank)) = way else { return (found, 0) };
+        let (Seek::Rank(rank) | Seek::Before(rank)) = seek else { return (found, 0) };
         (found, rank as usize)
     }
 
@@ -177,8 +177,8 @@ impl<'a> View<'a> {
     #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<Row<'a>> {
-        if matches!(self.rules.order, Order::Hash | Order::Name) {
-            return self.find(Row::named(name)).filter(|row| self.shows(row));
+        if matches!(self.config.order, Order::Hash | Order::Name) {
+            return self.find(Row::named(name)).filter(|row| self.is_visible(row));
         }
         let Some(scores) = self.scores else {
             return self
@@ -186,20 +186,20 @@ impl<'a> View<'a> {
                 .flat_map(|rows| self.read(rows))
                 .find(|row| is_same(row.name, name));
         };
-        let hash = hash(self.rules.seed, name);
+        let hash = hash(self.config.seed, name);
         // Other members may have the same hash.
-        scores_of(hash, scores.rows_at(self.scores_rules(), Way::Hash(hash)))
+        scores_of(hash, scores.rows_at(self.scores_config(), Seek::Hash(hash)))
             .find_map(|(row, _)| self.find(Row { name, ..row }))
     }
 
     /// The stored row that matches `row`.
     #[inline]
     fn find(&self, row: Row<'_>) -> Option<Row<'a>> {
-        let rows = match self.place {
-            Place::Flat(rows) => rows,
-            Place::Tree(root) => root.rows_at(self.rules, self.rules.way_to(row)),
+        let rows = match self.storage {
+            Storage::Flat(rows) => rows,
+            Storage::Tree(root) => root.rows_at(self.config, self.config.seek_to(row)),
         };
-        self.read(&rows[find(self.rules.layout, rows, &row)?]).next()
+        self.read(&rows[find(self.config.layout, rows, &row)?]).next()
     }
 
     /// The number of rows of a sorted set that precede this score and member, which need not exist.
@@ -207,8 +207,8 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn rank(&self, score: f64, member: &[u8]) -> u64 {
         let row = Row { name: member, value: b"", score };
-        let found = self.page(Way::Row(row)).0;
-        found.before + count_before(self.rules, found.rows, &row)
+        let found = self.page(Seek::Row(row)).0;
+        found.before + count_before(self.config, found.rows, &row)
     }
 
     /// All rows in their order.
@@ -217,14 +217,14 @@ impl<'a> View<'a> {
         std::iter::from_fn(move || match view.now {
             // Fast path: most collections have no field TTLs.
             0.0 => rows.next(),
-            _ => rows.find(|row| view.shows(row)),
+            _ => rows.find(|row| view.is_visible(row)),
         })
     }
 
     /// The rows starting at this rank, including hidden ones.
-    pub fn rows_from(&self, place: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
+    pub fn rows_from(&self, rank: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let view = *self;
-        let (found, first) = view.page(Way::Rank(place));
+        let (found, first) = view.page(Seek::Rank(rank));
         let mut next = found.before;
         let mut rows = view.read(found.rows);
         for _ in 0..first {
@@ -232,7 +232,7 @@ impl<'a> View<'a> {
         }
         std::iter::from_fn(move || {
             let row = rows.next().or_else(|| {
-                let (found, _) = view.page(Way::Rank(next));
+                let (found, _) = view.page(Seek::Rank(next));
                 // The page that has just ended was the last one.
                 rows = view.read(if found.before == next { found.rows } else { b"" });
                 rows.next()
@@ -243,11 +243,11 @@ impl<'a> View<'a> {
     }
 
     /// The rows before this rank, in reverse order.
-    pub fn rows_before(&self, place: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let (view, mut next, mut rows) = (*self, place, Vec::new());
+    pub fn rows_before(&self, rank: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        let (view, mut next, mut rows) = (*self, rank, Vec::new());
         std::iter::from_fn(move || {
             if rows.is_empty() && next > 0 {
-                let (found, first) = view.page(Way::Rank(next - 1));
+                let (found, first) = view.page(Seek::Rank(next - 1));
                 rows = view.read(found.rows).take(first + 1).collect();
                 next = found.before;
             }
@@ -259,10 +259,10 @@ impl<'a> View<'a> {
     pub(crate) fn pages(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (view, mut next) = (*self, Some(0));
         std::iter::from_fn(move || {
-            let (found, _) = view.page(Way::Rank(next?));
-            next = match view.place {
-                Place::Flat(_) => None,
-                Place::Tree(root) => {
+            let (found, _) = view.page(Seek::Rank(next?));
+            next = match view.storage {
+                Storage::Flat(_) => None,
+                Storage::Tree(root) => {
                     let after = found.before + view.read(found.rows).count() as u64;
                     (after < root.rows).then_some(after)
                 }
@@ -276,15 +276,16 @@ impl<'a> View<'a> {
     /// scan is visited exactly once, regardless of concurrent edits.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Row<'a>)) -> u64 {
         let Ok(from) = u32::try_from(cursor) else { return 0 };
-        match (self.place, self.scores) {
-            (Place::Tree(root), _) if self.rules.order == Order::Hash => {
-                let is_next = |row: &Row<'a>| self.rules.hash_of(row) >= from && self.shows(row);
+        match (self.storage, self.scores) {
+            (Storage::Tree(root), _) if self.config.order == Order::Hash => {
+                let is_next =
+                    |row: &Row<'a>| self.config.hash_of(row) >= from && self.is_visible(row);
                 let rows = |row: Row<'a>| is_next(&row).then(|| visit(row));
-                pages_from(root, self.rules, from, count, rows)
+                pages_from(root, self.config, from, count, rows)
             }
-            (Place::Tree(_), Some(scores)) => self.scan_scores(scores, from, count, visit),
+            (Storage::Tree(_), Some(scores)) => self.scan_scores(scores, from, count, visit),
             _ => {
-                let hash_of = |row: &Row<'_>| hash(self.rules.seed, row.name);
+                let hash_of = |row: &Row<'_>| hash(self.config.seed, row.name);
                 self.rows().filter(|row| from == 0 || hash_of(row) >= from).for_each(visit);
                 0
             }
@@ -300,11 +301,11 @@ impl<'a> View<'a> {
         count: usize,
         visit: &mut dyn FnMut(Row<'a>),
     ) -> u64 {
-        let rules = self.scores_rules();
-        let (mut runs, mut rows, mut looks, mut next) = (BTreeMap::new(), 0, 0, from);
+        let config = self.scores_config();
+        let (mut runs, mut rows, mut examined, mut next) = (BTreeMap::new(), 0, 0, from);
         loop {
-            let after = pages_from(scores, rules, next, 1, |row| {
-                (rules.hash_of(&row) >= next).then(|| {
+            let after = pages_from(scores, config, next, 1, |row| {
+                (config.hash_of(&row) >= next).then(|| {
                     rows += 1;
                     runs.entry(ordered(row.score)).or_insert_with(|| {
                         let start = self.rank(row.score, b"");
@@ -312,19 +313,19 @@ impl<'a> View<'a> {
                             above if above > row.score => self.rank(above, b""),
                             _ => self.len(),
                         };
-                        looks += end - start;
+                        examined += end - start;
                         start..end
                     });
                 })
             });
             next = after as u32;
-            if next == 0 || rows >= count as u64 && looks <= LOOKS_PER_ROW_MAX * rows {
+            if next == 0 || rows >= count as u64 && examined <= EXAMINED_PER_ROW_MAX * rows {
                 break;
             }
         }
         for run in runs.into_values() {
             for row in self.rows_from(run.start).take((run.end - run.start) as usize) {
-                let hash = hash(self.rules.seed, row.name);
+                let hash = hash(self.config.seed, row.name);
                 if hash >= from && (next == 0 || hash < next) {
                     visit(row);
                 }
@@ -335,21 +336,21 @@ impl<'a> View<'a> {
 }
 
 /// Rows of a sorted set that a scan may examine per row that it visits.
-const LOOKS_PER_ROW_MAX: u64 = 64;
+const EXAMINED_PER_ROW_MAX: u64 = 64;
 
 /// Visits pages in hash order until `visit` has accepted `count` rows. Returns the hash at which
 /// the next page begins; 0 at the end.
 fn pages_from<'a>(
     root: &'a Child,
-    rules: Rules,
+    config: TreeConfig,
     mut from: u32,
     count: usize,
     mut visit: impl FnMut(Row<'a>) -> Option<()>,
 ) -> u64 {
     let mut visited = 0;
     loop {
-        let (found, _) = root.page(rules, Way::Hash(from));
-        let rows = Rows { layout: rules.layout, rest: found.rows };
+        let (found, _) = root.page(config, Seek::Hash(from));
+        let rows = Rows { layout: config.layout, rest: found.rows };
         visited += rows.filter_map(&mut visit).count();
         // Pages that another node has sent may be in any order.
         match found.next.filter(|next| *next > from) {

@@ -24,23 +24,23 @@ fn name(rng: &mut SmallRng, names: usize) -> Vec<u8> {
 
 /// Applies one random edit to the model and appends it to `edits`.
 fn change(kind: Kind, names: usize, rng: &mut SmallRng, model: &mut Model, edits: &mut Edits) {
-    let (what, place) = (rng.random_range(0..100), rng.random_range(0..=model.len()));
+    let (choice, rank) = (rng.random_range(0..100), rng.random_range(0..=model.len()));
     let new = name(rng, names);
     let found = model.iter().position(|(other, ..)| *other == new);
-    if what == 0 && !matches!(kind, Kind::Hash | Kind::Set) {
+    if choice == 0 && !matches!(kind, Kind::Hash | Kind::Set) {
         let count = rng.random_range(0..=model.len() / 40);
-        edits.cut(place as u64, count as u64);
-        model.drain(place..(place + count).min(model.len()));
+        edits.cut(rank as u64, count as u64);
+        model.drain(rank..(rank + count).min(model.len()));
     } else if kind == Kind::List {
-        let at = [0, place, model.len()][rng.random_range(0..3)];
-        if what < 60 {
+        let at = [0, rank, model.len()][rng.random_range(0..3)];
+        if choice < 60 {
             edits.insert(at as u64, &new);
             model.insert(at, (new, Vec::new(), 0.0));
         } else if at < model.len() {
             edits.cut(at as u64, 1);
             model.remove(at);
         }
-    } else if what < 60 {
+    } else if choice < 60 {
         let has_value = matches!(kind, Kind::Hash | Kind::Stream);
         let value = if has_value { name(rng, names) } else { Vec::new() };
         let score = match kind {
@@ -63,10 +63,10 @@ fn change(kind: Kind, names: usize, rng: &mut SmallRng, model: &mut Model, edits
         if kind == Kind::Sorted {
             model.sort_by(|one, other| one.2.total_cmp(&other.2).then_with(|| one.0.cmp(&other.0)));
         }
-    } else if kind == Kind::Hash && names % 2 == 1 && what < 70 {
-        let deadline_ms = rng.random_range(0..20) * 10;
-        edits.date(&new, deadline_ms);
-        found.into_iter().for_each(|at| model[at].2 = deadline_ms as f64);
+    } else if kind == Kind::Hash && names % 2 == 1 && choice < 70 {
+        let expires_at_ms = rng.random_range(0..20) * 10;
+        edits.set_expiry(&new, expires_at_ms);
+        found.into_iter().for_each(|at| model[at].2 = expires_at_ms as f64);
     } else {
         edits.remove(&new);
         found.into_iter().for_each(|at| drop(model.remove(at)));
@@ -84,8 +84,8 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
     let mut rows: Vec<_> = view.rows().collect();
     let backwards: Vec<_> = view.rows_before(view.len()).collect();
     assert!(backwards.iter().rev().eq(&rows));
-    let place = rng.random_range(0..=model.len());
-    assert!(view.rows_from(place as u64).eq(rows[place..].iter().copied()));
+    let rank = rng.random_range(0..=model.len());
+    assert!(view.rows_from(rank as u64).eq(rows[rank..].iter().copied()));
     if matches!(kind, Kind::Hash | Kind::Set) {
         rows.sort_by(by_name);
         expected.sort_by(by_name);
@@ -120,8 +120,8 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
 
 /// Compares a hash's field TTLs with the model.
 fn compare_deadlines(hash: &View<'_>, model: &Model, rng: &mut SmallRng) {
-    let deadlines = model.iter().map(|field| field.2 as u64).filter(|ms| *ms > 0);
-    assert_eq!(hash.next_deadline_ms(), deadlines.min());
+    let expiries = model.iter().map(|field| field.2 as u64).filter(|ms| *ms > 0);
+    assert_eq!(hash.next_expiry_ms(), expiries.min());
     let now_ms = rng.random_range(0..220);
     let is_due = |field: &(_, _, f64)| field.2 > 0.0 && field.2 as u64 <= now_ms;
     let (due, left): (Model, Model) = model.iter().cloned().partition(is_due);
@@ -145,7 +145,7 @@ fn compare_deadlines(hash: &View<'_>, model: &Model, rng: &mut SmallRng) {
 }
 
 /// The result of transferring a collection in slices of this length.
-fn travelled(collection: &Collection, len: usize) -> Collection {
+fn transferred(collection: &Collection, len: usize) -> Collection {
     let mut slices = Slices::of(Arc::new(collection.clone()));
     let (mut builder, mut rows) = (Builder::new(collection.kind(), SEED), Vec::new());
     while let Some(in_index) = slices.read(len, &mut rows) {
@@ -178,12 +178,12 @@ fn collections_match_the_model() {
             compare(kind, &read.view(), &model, &mut rng);
             assert_eq!(read.flat_len(), flat.len());
             if flat.len() > 4 * FLAT_LEN_MAX {
-                let travelled = travelled(&collection, rng.random_range(0..20_000));
-                compare(kind, &travelled.view(), &model, &mut rng);
-                assert_eq!(travelled.memory(), travelled.memory_counted());
-                assert_eq!(travelled.flat_len(), flat.len());
+                let transferred = transferred(&collection, rng.random_range(0..20_000));
+                compare(kind, &transferred.view(), &model, &mut rng);
+                assert_eq!(transferred.memory(), transferred.memory_counted());
+                assert_eq!(transferred.flat_len(), flat.len());
                 // The transferred collection must behave like the original from here on.
-                collection = travelled;
+                collection = transferred;
             }
             // A snapshot is unaffected by later edits.
             if round % 10 == 0 {

@@ -41,12 +41,12 @@ fn check(collection: &Collection, expected: &[Vec<u8>]) {
 #[test]
 fn a_listpack_keeps_the_insertion_order() {
     let (value, latest_ms) = ([b'v'; 64], (1 << 48) - 1);
-    for (kind, deadline_ms) in [(Kind::Set, 0), (Kind::Hash, 0), (Kind::Hash, latest_ms)] {
+    for (kind, expires_at_ms) in [(Kind::Set, 0), (Kind::Hash, 0), (Kind::Hash, latest_ms)] {
         let mut expected: Vec<_> =
             (0..128).map(|n| format!("{:x<64}", n * 37 % 128).into_bytes()).collect();
         let mut collection = Collection::read(kind, SEED, b"");
         for name in expected.iter().chain(&expected[5..9]) {
-            put(&mut collection, Row::dated(name, &value, deadline_ms));
+            put(&mut collection, Row::with_expiry(name, &value, expires_at_ms));
         }
         check(&collection, &expected);
         let (mut edits, name) = (Edits::new(kind), expected.remove(3));
@@ -61,7 +61,7 @@ fn a_listpack_keeps_the_insertion_order() {
         assert_eq!((view.encoding(), view.len()), ("hashtable", 129));
         assert!(expected.iter().all(|name| view.get(name).is_some()));
         assert_ne!(view.scan(0, 1, &mut |_| ()), 0, "it has several pages");
-        assert_eq!(view.at(latest_ms).len(), if deadline_ms == 0 { 129 } else { 2 });
+        assert_eq!(view.at(latest_ms).len(), if expires_at_ms == 0 { 129 } else { 2 });
     }
 }
 
@@ -78,7 +78,7 @@ fn an_intset_is_in_ascending_order() {
 
     // Earlier releases write the members in any order.
     let mut unsorted = vec![collection.form()];
-    unsorted.extend(velodrome_collections::pack(shuffled.iter().map(Vec::as_slice)));
+    unsorted.extend(velodrome_collections::encode_strings(shuffled.iter().map(Vec::as_slice)));
     check(&Collection::read(Kind::Set, SEED, &unsorted), &expected);
 
     put(&mut collection, Row::named(b"1"));

@@ -21,43 +21,43 @@ use crate::ops::ValueRef;
 
 const DB_SHIFT: u32 = SLOT_COUNT.ilog2();
 const KIND_SHIFT: u32 = DB_SHIFT + DATABASES_MAX.ilog2();
-const DATED: u32 = 1 << 21;
+const HAS_EXPIRY: u32 = 1 << 21;
 const FLAGS: u32 = 1 << 22;
 const ZERO: u32 = 1 << 23;
 const DETAIL_SHIFT: u32 = 24;
 /// Length of the fixed part of the header, before the expiry time.
-const HEAD_LEN: usize = 12;
+const HEADER_LEN: usize = 12;
 
 const WRITTEN: u32 = 0;
-const REDATED: u32 = 1;
+const EXPIRY_SET: u32 = 1;
 const REMOVED: u32 = 2;
 const FLUSHED: u32 = 3;
 const SWAPPED: u32 = 4;
 const EDITED: u32 = 5;
 
 /// The header of an encoded effect.
-struct Head {
+struct Header {
     slot: u16,
     db: u8,
     version: Version,
     kind: u32,
     detail: u8,
-    deadline_ms: Option<NonZeroU64>,
+    expires_at_ms: Option<NonZeroU64>,
     client_flags: u32,
 }
 
-impl Head {
+impl Header {
     fn encode(&self, out: &mut Vec<u8>) {
         let mut word = u32::from(self.slot)
             | u32::from(self.db) << DB_SHIFT
             | self.kind << KIND_SHIFT
             | u32::from(self.detail) << DETAIL_SHIFT;
-        word |= if self.deadline_ms.is_some() { DATED } else { 0 };
+        word |= if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
         word |= if self.client_flags > 0 { FLAGS } else { 0 };
         out.extend_from_slice(&word.to_le_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
-        if let Some(deadline_ms) = self.deadline_ms {
-            out.extend_from_slice(&deadline_ms.get().to_le_bytes());
+        if let Some(expires_at_ms) = self.expires_at_ms {
+            out.extend_from_slice(&expires_at_ms.get().to_le_bytes());
         }
         if self.client_flags > 0 {
             out.extend_from_slice(&self.client_flags.to_le_bytes());
@@ -67,7 +67,7 @@ impl Head {
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let word = u32::from_le_bytes(take(bytes)?);
         let version = Version(u64::from_le_bytes(take(bytes)?));
-        let deadline_ms = match word & DATED {
+        let expires_at_ms = match word & HAS_EXPIRY {
             0 => None,
             _ => Some(NonZeroU64::new(u64::from_le_bytes(take(bytes)?))?),
         };
@@ -78,7 +78,7 @@ impl Head {
             version,
             kind: (word >> KIND_SHIFT) & 7,
             detail: (word >> DETAIL_SHIFT) as u8,
-            deadline_ms,
+            expires_at_ms,
             client_flags,
         })
     }
@@ -102,18 +102,18 @@ impl<'a> Effect<'a> {
     /// Appends the encoded effect to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let Self { slot, db, version, change } = *self;
-        let plain = |kind, detail| Head {
+        let plain = |kind, detail| Header {
             slot,
             db,
             version,
             kind,
             detail,
-            deadline_ms: None,
+            expires_at_ms: None,
             client_flags: 0,
         };
         match change {
-            Change::Written { key, value, deadline_ms, client_flags, tag } => {
-                Head { deadline_ms, client_flags, ..plain(WRITTEN, tag) }.encode(out);
+            Change::Written { key, value, expires_at_ms, client_flags, tag } => {
+                Header { expires_at_ms, client_flags, ..plain(WRITTEN, tag) }.encode(out);
                 push_key(key, out);
                 value.append_to(out);
             }
@@ -123,8 +123,8 @@ impl<'a> Effect<'a> {
                 push_key(key, out);
                 out.extend_from_slice(edits);
             }
-            Change::Redated { key, deadline_ms } => {
-                Head { deadline_ms, ..plain(REDATED, 0) }.encode(out);
+            Change::ExpirySet { key, expires_at_ms } => {
+                Header { expires_at_ms, ..plain(EXPIRY_SET, 0) }.encode(out);
                 out.extend_from_slice(key);
             }
             Change::Removed { key, cause } => {
@@ -138,42 +138,43 @@ impl<'a> Effect<'a> {
 
     /// Adjusts an encoded effect for a clock that is `by_ms` ahead; see [`Effect::shifted`].
     pub fn shift_encoded(bytes: &mut [u8], by_ms: i64) {
-        let Some((head, rest)) = bytes.split_first_chunk_mut::<HEAD_LEN>() else { return };
-        let [a, b, c, d, ..] = *head;
-        if u32::from_le_bytes([a, b, c, d]) & DATED != 0
-            && let Some(deadline) = rest.first_chunk_mut()
-            && let Some(shifted_ms) = shifted(NonZeroU64::new(u64::from_le_bytes(*deadline)), by_ms)
+        let Some((header, rest)) = bytes.split_first_chunk_mut::<HEADER_LEN>() else { return };
+        let [a, b, c, d, ..] = *header;
+        if u32::from_le_bytes([a, b, c, d]) & HAS_EXPIRY != 0
+            && let Some(expiry_bytes) = rest.first_chunk_mut()
+            && let Some(shifted_ms) =
+                shifted(NonZeroU64::new(u64::from_le_bytes(*expiry_bytes)), by_ms)
         {
-            *deadline = shifted_ms.get().to_le_bytes();
+            *expiry_bytes = shifted_ms.get().to_le_bytes();
         }
     }
 
     /// Decodes an effect that spans all of `bytes`; `None` if they are malformed.
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
-        let head = Head::decode(&mut bytes)?;
-        let Head { slot, db, version, deadline_ms, client_flags, .. } = head;
-        let change = match head.kind {
+        let header = Header::decode(&mut bytes)?;
+        let Header { slot, db, version, expires_at_ms, client_flags, .. } = header;
+        let change = match header.kind {
             WRITTEN => {
                 let key_len = u16::from_le_bytes(take(&mut bytes)?);
                 let (key, value) = bytes.split_at_checked(key_len.into())?;
                 let value = ValueRef::Inline(value);
-                Change::Written { key, value, deadline_ms, client_flags, tag: head.detail }
+                Change::Written { key, value, expires_at_ms, client_flags, tag: header.detail }
             }
             EDITED => {
                 let before = Version(u64::from_le_bytes(take(&mut bytes)?));
                 let key_len = u16::from_le_bytes(take(&mut bytes)?);
                 let (key, edits) = bytes.split_at_checked(key_len.into())?;
-                Change::Edited { key, before, tag: head.detail, edits }
+                Change::Edited { key, before, tag: header.detail, edits }
             }
-            REDATED => Change::Redated { key: bytes, deadline_ms },
+            EXPIRY_SET => Change::ExpirySet { key: bytes, expires_at_ms },
             REMOVED => {
                 let causes = [Cause::Deleted, Cause::Expired, Cause::Evicted];
-                let cause = causes.into_iter().find(|cause| *cause as u8 == head.detail)?;
+                let cause = causes.into_iter().find(|cause| *cause as u8 == header.detail)?;
                 Change::Removed { key: bytes, cause }
             }
             FLUSHED if bytes.is_empty() => Change::Flushed,
-            SWAPPED if bytes.is_empty() && usize::from(head.detail) < DATABASES_MAX => {
-                Change::Swapped { with: head.detail }
+            SWAPPED if bytes.is_empty() && usize::from(header.detail) < DATABASES_MAX => {
+                Change::Swapped { with: header.detail }
             }
             _ => return None,
         };
@@ -189,10 +190,10 @@ mod tests {
 
     fn change<'a>(rng: &mut SmallRng, bytes: &'a [u8]) -> Change<'a> {
         let (key, value) = bytes.split_at(rng.random_range(0..=bytes.len()));
-        let deadline_ms = NonZeroU64::new(rng.random::<u64>() * rng.random_range(0..2));
+        let expires_at_ms = NonZeroU64::new(rng.random::<u64>() * rng.random_range(0..2));
         let client_flags = rng.random::<u32>() * rng.random_range(0..2);
         match rng.random_range(0..8) {
-            0 => Change::Redated { key, deadline_ms },
+            0 => Change::ExpirySet { key, expires_at_ms },
             1 => Change::Removed { key, cause: Cause::Deleted },
             2 => Change::Removed { key, cause: Cause::Expired },
             3 => Change::Removed { key, cause: Cause::Evicted },
@@ -206,7 +207,7 @@ mod tests {
             5 => Change::Swapped { with: rng.random_range(0..DATABASES_MAX) as u8 },
             _ => {
                 let (value, tag) = (ValueRef::Inline(value), rng.random());
-                Change::Written { key, value, deadline_ms, client_flags, tag }
+                Change::Written { key, value, expires_at_ms, client_flags, tag }
             }
         }
     }

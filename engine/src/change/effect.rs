@@ -16,18 +16,18 @@ pub trait Effects {
     fn emit(&mut self, effect: &Effect<'_>);
 
     /// Whether the effects are replicated to other engines.
-    fn has_followers(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         false
     }
 
     /// Whether all consumers that replay effects support [`Change::Edited`] and field TTLs.
-    fn repeats_edits(&self) -> bool {
+    fn supports_edits(&self) -> bool {
         true
     }
 
     /// Sets the keyspace events to publish for each of the following changes. If empty, the command
     /// determines the event.
-    fn tell_as(&mut self, _events: &'static [&'static str]) {}
+    fn set_event_names(&mut self, _events: &'static [&'static str]) {}
 
     /// Reports a keyspace event of a command that has changed nothing.
     fn notify(&mut self, _db: u8, _event: &'static str, _key: &[u8]) {}
@@ -40,7 +40,7 @@ pub trait Effects {
 
     /// Grants the engine about `_wanted_bytes` of spare memory, at most `_bytes_max`. Returns by
     /// how many bytes its limit rises.
-    fn take_spare(&mut self, _wanted_bytes: u64, _most_bytes: u64) -> u64 {
+    fn take_spare(&mut self, _wanted_bytes: u64, _bytes_max: u64) -> u64 {
         0
     }
 }
@@ -70,7 +70,7 @@ impl<'a> Effect<'a> {
         match self.change {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
-            | Change::Redated { key, .. }
+            | Change::ExpirySet { key, .. }
             | Change::Removed { key, .. } => Some(key),
             Change::Flushed | Change::Swapped { .. } => None,
         }
@@ -79,10 +79,10 @@ impl<'a> Effect<'a> {
     /// The same effect for a clock that is `by_ms` ahead.
     #[must_use]
     pub fn shifted(mut self, by_ms: i64) -> Self {
-        if let Change::Written { deadline_ms, .. } | Change::Redated { deadline_ms, .. } =
+        if let Change::Written { expires_at_ms, .. } | Change::ExpirySet { expires_at_ms, .. } =
             &mut self.change
         {
-            *deadline_ms = shifted(*deadline_ms, by_ms);
+            *expires_at_ms = shifted(*expires_at_ms, by_ms);
         }
         self
     }
@@ -92,16 +92,16 @@ impl Item<'_> {
     /// The effect that wrote this item of `key`.
     #[must_use]
     pub fn written<'a>(&'a self, key: &Key<'a>) -> Effect<'a> {
-        let Self { value, version, deadline_ms, client_flags, tag } = *self;
-        let change = Change::Written { key: key.bytes, value, deadline_ms, client_flags, tag };
+        let Self { value, version, expires_at_ms, client_flags, tag } = *self;
+        let change = Change::Written { key: key.bytes, value, expires_at_ms, client_flags, tag };
         Effect { slot: key.slot, db: key.db, version, change }
     }
 }
 
 /// Converts an expiry time to a clock that is `by_ms` ahead.
 #[must_use]
-pub fn shifted(deadline_ms: Option<NonZeroU64>, by_ms: i64) -> Option<NonZeroU64> {
-    let shifted_ms = deadline_ms?.get().saturating_add_signed(by_ms);
+pub fn shifted(expires_at_ms: Option<NonZeroU64>, by_ms: i64) -> Option<NonZeroU64> {
+    let shifted_ms = expires_at_ms?.get().saturating_add_signed(by_ms);
     Some(NonZeroU64::new(shifted_ms).unwrap_or(NonZeroU64::MIN))
 }
 
@@ -115,7 +115,7 @@ pub enum Change<'a> {
         /// The whole resulting value.
         value: ValueRef<'a>,
         /// Absolute expiry time on the engine's clock, if any.
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
         /// memcached's client flags.
         client_flags: u32,
         /// Type tag of the value.
@@ -134,11 +134,11 @@ pub enum Change<'a> {
         edits: &'a [u8],
     },
     /// The key's expiry time was set or removed.
-    Redated {
+    ExpirySet {
         /// The key.
         key: &'a [u8],
         /// Absolute expiry time on the engine's clock, if any.
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
     },
     /// The key was removed.
     Removed {

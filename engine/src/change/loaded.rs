@@ -5,39 +5,39 @@
 //! machine that boots in 1970, items expire too late or too early. So a loaded item is flagged
 //! until it gets a new TTL, and its expiry time is corrected when the clock is stepped.
 
-use crate::change::replay::{FRAGMENTS, parts, place};
+use crate::change::replay::{FRAGMENTS, position, split_range};
 use crate::change::{Change, Effect, Effects, shifted};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::KeyHash;
 use crate::limits::{SLOT_COUNT, STEP_ITEMS_MAX};
 use crate::memory::Address;
 use crate::ops::collect;
-use crate::refused::Refused;
 use crate::stats::Work;
 
 /// Items corrected per step. Their wheel entries fit in the reserve that writes leave free.
 const CORRECTED_ITEMS_MAX: usize = STEP_ITEMS_MAX / 16;
 /// Trees that one step may look up. Most slots of a small dataset have none.
-const TREES_SOUGHT_MAX: usize = 4096;
+const TREE_LOOKUPS_MAX: usize = 4096;
 /// Bytes to reserve before a step if the wheel has no margin to grow.
-const ROOM_BYTES: usize = 64;
+const WHEEL_RESERVE_BYTES: usize = 64;
 
 /// State of the walk over all items that a clock step starts.
 #[derive(Debug, Default)]
-pub(crate) struct LoadedDeadlines {
+pub(crate) struct LoadedExpiries {
     /// Whether any item may have a loaded expiry time.
-    are_any: bool,
+    has_any: bool,
     /// The position at which the walk continues (see `replay.rs`); `None` if no walk is active.
     from: Option<u64>,
     /// The clock step that this walk corrects, and further steps since it began.
-    ahead_ms: i64,
-    further_ms: i64,
+    step_ms: i64,
+    pending_step_ms: i64,
 }
 
-impl LoadedDeadlines {
+impl LoadedExpiries {
     fn begin(&mut self) {
-        self.ahead_ms = core::mem::take(&mut self.further_ms);
-        self.from = (self.ahead_ms != 0).then_some(0);
+        self.step_ms = core::mem::take(&mut self.pending_step_ms);
+        self.from = (self.step_ms != 0).then_some(0);
     }
 }
 
@@ -47,32 +47,32 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Errors
     /// Those of `set`.
-    pub fn load(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), Refused> {
+    pub fn load(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
         self.apply(effect, now_ms)?;
-        if let Change::Written { key, deadline_ms: Some(_), .. }
-        | Change::Redated { key, deadline_ms: Some(_) } = effect.change
+        if let Change::Written { key, expires_at_ms: Some(_), .. }
+        | Change::ExpirySet { key, expires_at_ms: Some(_) } = effect.change
         {
             let found = self.find(&self.hasher.key(effect.db, (self.slot_of)(key), key));
             found.into_iter().for_each(|at| self.segments.record_mut(at).set_loaded());
-            self.loaded.are_any = true;
+            self.loaded.has_any = true;
         }
         Ok(())
     }
 
     /// Handles a step of the system clock by `by_ms`, backwards if negative. `maintain` corrects
     /// the loaded expiry times incrementally, and suspends active expiry until it is done.
-    pub fn clock_was_set(&mut self, by_ms: i64) {
-        self.ahead_ms = self.ahead_ms.saturating_add(by_ms);
-        if self.loaded.are_any {
-            self.loaded.further_ms = self.loaded.further_ms.saturating_add(by_ms);
-            if !self.is_correcting() {
+    pub fn on_clock_step(&mut self, by_ms: i64) {
+        self.wall_offset_ms = self.wall_offset_ms.saturating_add(by_ms);
+        if self.loaded.has_any {
+            self.loaded.pending_step_ms = self.loaded.pending_step_ms.saturating_add(by_ms);
+            if !self.is_correcting_expiries() {
                 self.loaded.begin();
             }
         }
     }
 
     /// Whether some loaded expiry times are still to be corrected.
-    pub fn is_correcting(&self) -> bool {
+    pub fn is_correcting_expiries(&self) -> bool {
         self.loaded.from.is_some()
     }
 
@@ -85,17 +85,17 @@ impl<E: Effects> Engine<E> {
         }
         if !self.has_margin() {
             // If this fails too, the wheel exceeds the limit.
-            let _ = self.reserve_for_note(ROOM_BYTES, now_ms);
+            let _ = self.reserve_with_overdraft(WHEEL_RESERVE_BYTES, now_ms);
         }
         let (mut next, mut entries) = (None, Vec::new());
         // Iterate over stores rather than databases, because those can be swapped during the walk.
         for (slot, store, fragments) in
-            parts(0..SLOT_COUNT as u16, from, None).take(TREES_SOUGHT_MAX)
+            split_range(0..SLOT_COUNT as u16, from, None).take(TREE_LOOKUPS_MAX)
         {
-            next = Some(place(slot, store, 0) + u64::from(FRAGMENTS));
+            next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
             let Some(tree) = self.index.tree(store, slot) else { continue };
             let more = collect(tree, fragments.start, CORRECTED_ITEMS_MAX, &mut entries);
-            next = more.map(|fragment| place(slot, store, fragment)).or(next);
+            next = more.map(|fragment| position(slot, store, fragment)).or(next);
             for entry in &entries {
                 let hash = KeyHash { slot, store, fragment: entry.fragment() };
                 self.correct(hash, entry.address(), now_ms);
@@ -113,14 +113,15 @@ impl<E: Effects> Engine<E> {
 
     fn correct(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
         let record = self.segments.record(at);
-        let watched = record.watched().filter(|watched| watched.is_loaded());
-        let before_ms = watched.map(|watched| watched.deadline_ms);
-        let Some(deadline_ms) = shifted(before_ms, self.loaded.ahead_ms.saturating_neg()) else {
+        let scheduled_expiry =
+            record.scheduled_expiry().filter(|scheduled_expiry| scheduled_expiry.is_loaded());
+        let before_ms = scheduled_expiry.map(|scheduled_expiry| scheduled_expiry.expires_at_ms);
+        let Some(expires_at_ms) = shifted(before_ms, self.loaded.step_ms.saturating_neg()) else {
             return;
         };
         // An expiry time after the year 2109 needs a longer record, and is not worth correcting.
-        if record.shape().with_deadline(Some(deadline_ms)) == record.shape() {
-            self.correct_at(hash, at, deadline_ms, now_ms);
+        if record.shape().with_expiry(Some(expires_at_ms)) == record.shape() {
+            self.correct_at(hash, at, expires_at_ms, now_ms);
         }
     }
 }
@@ -133,7 +134,7 @@ mod tests {
     use crate::change::Version;
     use crate::config::Config;
     use crate::key::KeyHasher;
-    use crate::ops::{Deadline, ValueRef, Write};
+    use crate::ops::{ExpiryUpdate, ValueRef, Write};
 
     const HOUR_MS: u64 = 3_600_000;
     const STEP_MS: u64 = HOUR_MS / 100;
@@ -148,14 +149,14 @@ mod tests {
         let hasher = engine.hasher().clone();
         for number in 0..1000_u64 {
             // The first hundred have expired while the node was down.
-            let deadline_ms = NonZeroU64::new(TODAY_MS - HOUR_MS + number * STEP_MS);
+            let expires_at_ms = NonZeroU64::new(TODAY_MS - HOUR_MS + number * STEP_MS);
             let (key, value) = (&number.to_be_bytes()[..], ValueRef::Inline(b"5"));
-            let change = Change::Written { key, value, deadline_ms, client_flags: 0, tag: 0 };
+            let change = Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 };
             let effect = Effect { slot: 7, db: 0, version: Version(number), change };
             engine.load(&effect, BOOT_MS).expect("fits");
         }
-        let deadline = Deadline::At(NonZeroU64::new(BOOT_MS + HOUR_MS).expect("later"));
-        let write = Write { deadline, ..Write::plain(b"new") };
+        let expiry = ExpiryUpdate::At(NonZeroU64::new(BOOT_MS + HOUR_MS).expect("later"));
+        let write = Write { expiry, ..Write::plain(b"new") };
         engine.set(&hasher.key(0, 7, b"new"), write, BOOT_MS).expect("stores");
         let counter = 200_u64.to_be_bytes();
         engine.increment(&hasher.key(0, 7, &counter), 1, BOOT_MS).expect("counts");
@@ -163,16 +164,16 @@ mod tests {
         engine.rename(&hasher.key(0, 7, &old), &new, BOOT_MS).expect("fits");
         // The clock is stepped to an hour off, then stepped again before all items have been
         // corrected.
-        let ahead_ms = (TODAY_MS - BOOT_MS) as i64;
-        engine.clock_was_set(ahead_ms - HOUR_MS as i64);
+        let step_ms = (TODAY_MS - BOOT_MS) as i64;
+        engine.on_clock_step(step_ms - HOUR_MS as i64);
         engine.maintain(BOOT_MS, 10);
-        engine.clock_was_set(HOUR_MS as i64);
-        assert!(engine.is_correcting());
+        engine.on_clock_step(HOUR_MS as i64);
+        assert!(engine.is_correcting_expiries());
         while engine.maintain(BOOT_MS, 100).more {}
-        assert!(!engine.is_correcting());
+        assert!(!engine.is_correcting_expiries());
         let left_ms = |name: &[u8]| {
             let found = engine.peek(&hasher.key(0, 7, name), BOOT_MS);
-            found.map(|item| item.deadline_ms.expect("all have a TTL").get() - BOOT_MS)
+            found.map(|item| item.expires_at_ms.expect("all have a TTL").get() - BOOT_MS)
         };
         assert_eq!(left_ms(b"new"), Some(HOUR_MS));
         assert_eq!(left_ms(&counter), Some(HOUR_MS), "an incremented item is corrected");

@@ -16,7 +16,7 @@ pub struct LongWrite {
     db: u8,
     version: Version,
     key: Box<[u8]>,
-    deadline_ms: Option<NonZeroU64>,
+    expires_at_ms: Option<NonZeroU64>,
     client_flags: u32,
     collection: Arc<Collection>,
 }
@@ -26,13 +26,13 @@ impl LongWrite {
     #[must_use]
     pub fn of(effect: &Effect<'_>, len_min: usize) -> Option<Self> {
         let Effect { slot, db, version, change } = *effect;
-        let Change::Written { key, value, deadline_ms, client_flags, .. } = change else {
+        let Change::Written { key, value, expires_at_ms, client_flags, .. } = change else {
             return None;
         };
         let ValueRef::Collection(collection) = value else { return None };
         (collection.flat_len() >= len_min).then(|| {
             let (key, collection) = (key.into(), Arc::clone(collection));
-            Self { slot, db, version, key, deadline_ms, client_flags, collection }
+            Self { slot, db, version, key, expires_at_ms, client_flags, collection }
         })
     }
 
@@ -43,9 +43,9 @@ impl LongWrite {
     }
 
     fn with<'a>(&'a self, value: ValueRef<'a>) -> Effect<'a> {
-        let Self { slot, db, version, deadline_ms, client_flags, .. } = *self;
+        let Self { slot, db, version, expires_at_ms, client_flags, .. } = *self;
         let (key, tag) = (&self.key, self.collection.kind().tag());
-        let change = Change::Written { key, value, deadline_ms, client_flags, tag };
+        let change = Change::Written { key, value, expires_at_ms, client_flags, tag };
         Effect { slot, db, version, change }
     }
 
@@ -68,22 +68,22 @@ impl LongWrite {
     }
 
     /// Appends the encoded effect without its pages.
-    pub fn encode_head(&self, out: &mut Vec<u8>) {
+    pub fn encode_header(&self, out: &mut Vec<u8>) {
         self.with(ValueRef::Inline(&[self.collection.form()])).encode(out);
     }
 
     /// Reassembles a write from its received header and pages; `None` if they are malformed.
     #[must_use]
-    pub fn arrived(head: &[u8], pages: Builder) -> Option<Self> {
-        let Effect { slot, db, version, change } = Effect::decode(head)?;
-        let Change::Written { key, value, deadline_ms, client_flags, tag } = change else {
+    pub fn decode(header: &[u8], pages: Builder) -> Option<Self> {
+        let Effect { slot, db, version, change } = Effect::decode(header)?;
+        let Change::Written { key, value, expires_at_ms, client_flags, tag } = change else {
             return None;
         };
         let collection = Arc::new(pages.finish(*value.as_bytes().first()?)?);
-        let is_sound = Kind::of(tag) == Some(collection.kind()) && !collection.is_empty();
-        is_sound.then(|| {
+        let is_valid = Kind::of(tag) == Some(collection.kind()) && !collection.is_empty();
+        is_valid.then(|| {
             let key = key.into();
-            Self { slot, db, version, key, deadline_ms, client_flags, collection }
+            Self { slot, db, version, key, expires_at_ms, client_flags, collection }
         })
     }
 }

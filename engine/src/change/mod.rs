@@ -17,7 +17,7 @@ use core::num::NonZeroU64;
 use std::sync::Arc;
 
 pub use effect::{Cause, Change, Effect, Effects, shifted};
-pub(crate) use loaded::LoadedDeadlines;
+pub(crate) use loaded::LoadedExpiries;
 pub use long::LongWrite;
 pub(crate) use version::SlotVersions;
 pub use version::Version;
@@ -26,11 +26,12 @@ use velodrome_collections::{Collection, Kind};
 
 use crate::compression::{Candidate, PREFIX_LEN, Prefix};
 use crate::engine::Engine;
-use crate::expiry::Watch;
+use crate::expiry::WheelEntry;
 use crate::key::{Key, KeyHash};
-use crate::limits::DEADLINE_MS_MAX;
+use crate::limits::EXPIRES_AT_MS_MAX;
 use crate::memory::{
-    Address, Beside, Head, LARGE_NUMBER_LEN, LargeValue, Meta, PACKED_PLACE_LEN, Shape, Watched,
+    Address, COMPRESSED_REF_LEN, Header, LARGE_NUMBER_LEN, LargeValue, Meta, OutOfLine,
+    ScheduledExpiry, Shape,
 };
 use crate::ops::ValueRef;
 
@@ -85,14 +86,14 @@ impl Source<'_> {
 impl NewItem<'_> {
     /// The shape of the new record, without the policy's access field.
     #[inline(always)]
-    pub(crate) fn shape(&self, packed: bool) -> Shape {
+    pub(crate) fn shape(&self, compressed: bool) -> Shape {
         let (large, value_len) = match &self.value {
             Source::Inline(bytes) => (false, bytes.len()),
-            Source::Large(_) if packed => (true, PACKED_PLACE_LEN),
+            Source::Large(_) if compressed => (true, COMPRESSED_REF_LEN),
             Source::Large(_) | Source::Collection(..) => (true, LARGE_NUMBER_LEN),
         };
         let lens = (self.key.bytes.len(), value_len);
-        Shape::new(self.key.store, lens, &self.meta).with_value(large, packed)
+        Shape::new(self.key.store, lens, &self.meta).with_value(large, compressed)
     }
 }
 
@@ -100,39 +101,40 @@ impl<E: Effects> Engine<E> {
     /// Stores a value. If the record grows, the caller has already reserved memory. For a
     /// compressed value, `raw` is the original.
     #[inline(always)]
-    pub(crate) fn write<const PACKED: bool>(
+    pub(crate) fn write<const COMPRESSED: bool>(
         &mut self,
         item: &NewItem<'_>,
         raw: &[u8],
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
     ) -> Version {
         let (hash, key) = (item.key.hash(), item.key);
         debug_assert_eq!(hash.slot, (self.slot_of)(key.bytes), "the caller computed the same slot");
-        let version = self.versions.advance(hash.slot, given);
+        let version = self.versions.advance(hash.slot, source_version);
         let before = item.found.map(|at| (at, self.segments.record(at).shape()));
-        let dated = before.filter(|(_, shape)| shape.is_dated());
-        let had = dated.and_then(|(at, _)| self.segments.record(at).watched());
-        let watched = self.watch(hash, had, item.meta.deadline_ms, now_ms);
+        let with_expiry = before.filter(|(_, shape)| shape.has_expiry());
+        let previous = with_expiry.and_then(|(at, _)| self.segments.record(at).scheduled_expiry());
+        let scheduled_expiry =
+            self.schedule_expiry(hash, previous, item.meta.expires_at_ms, now_ms);
         let items = self.index.items();
         let access = match before {
-            None => self.policy.fresh(items),
+            None => self.policy.initial_access(items),
             Some((_, shape)) => {
-                self.policy.used(|| shape.access(), items).unwrap_or_else(|| shape.access())
+                self.policy.on_access(|| shape.access(), items).unwrap_or_else(|| shape.access())
             }
         };
         if item.meta.tag == Kind::Hash.tag() {
-            self.watch_fields(item, if PACKED { raw } else { item.value.bytes() });
+            self.schedule_field_expiry(item, if COMPRESSED { raw } else { item.value.bytes() });
         }
-        self.write_record::<PACKED>(item, before, version, watched, access);
-        self.index.count_deadline(hash, had.is_some(), watched.is_some());
+        self.write_record::<COMPRESSED>(item, before, version, scheduled_expiry, access);
+        self.index.count_ttl(hash, previous.is_some(), scheduled_expiry.is_some());
         let change = Change::Written {
             key: key.bytes,
             value: match &item.value {
                 Source::Collection(collection) => ValueRef::Collection(collection),
-                value => ValueRef::Inline(if PACKED { raw } else { value.bytes() }),
+                value => ValueRef::Inline(if COMPRESSED { raw } else { value.bytes() }),
             },
-            deadline_ms: watched.map(|it| it.deadline_ms),
+            expires_at_ms: scheduled_expiry.map(|it| it.expires_at_ms),
             client_flags: item.meta.client_flags,
             tag: item.meta.tag,
         };
@@ -149,44 +151,45 @@ impl<E: Effects> Engine<E> {
     /// Writes an item's record: over the old one (`before`) if the length is the same, otherwise at
     /// a new address.
     #[inline(always)]
-    pub(crate) fn write_record<const PACKED: bool>(
+    pub(crate) fn write_record<const COMPRESSED: bool>(
         &mut self,
         item: &NewItem<'_>,
         before: Option<(Address, Shape)>,
         version: Version,
-        watched: Option<Watched>,
+        scheduled_expiry: Option<ScheduledExpiry>,
         access: u32,
     ) {
         let hash = item.key.hash();
         if let Some((at, shape)) = before
             && !shape.is_plain()
         {
-            self.forget_value(at);
+            self.release_value(at);
         }
-        let place;
+        let value_ref;
         let (value, number) = match &item.value {
             Source::Inline(bytes) => (*bytes, None),
             Source::Large(value) => {
-                let number = self.large.insert(Beside::Value(Arc::clone(value)));
-                place = large_place(number, PACKED.then_some(value));
-                (&place[if PACKED { 0 } else { PACKED_LENS_LEN }..], Some(number))
+                let number = self.large.insert(OutOfLine::Value(Arc::clone(value)));
+                value_ref = large_ref(number, COMPRESSED.then_some(value));
+                (&value_ref[if COMPRESSED { 0 } else { COMPRESSED_LENS_LEN }..], Some(number))
             }
             Source::Collection(collection) => {
-                let number = self.large.insert(Beside::Collection(Arc::clone(collection)));
-                place = large_place(number, None);
-                (&place[PACKED_LENS_LEN..], Some(number))
+                let number = self.large.insert(OutOfLine::Collection(Arc::clone(collection)));
+                value_ref = large_ref(number, None);
+                (&value_ref[COMPRESSED_LENS_LEN..], Some(number))
             }
         };
-        let shape = item.shape(PACKED).with_access(access);
+        let shape = item.shape(COMPRESSED).with_access(access);
         let at = match before {
-            Some((at, before)) if shape.is_as_long_as(before) => at,
-            _ => self.settle_elsewhere(hash, before.map(|(at, _)| at), shape.len()),
+            Some((at, before)) if shape.has_same_len(before) => at,
+            _ => self.relocate_record(hash, before.map(|(at, _)| at), shape.len()),
         };
         let Meta { client_flags, tag, .. } = item.meta;
-        let head = Head { version, shape, tag, watched, client_flags, key: item.key.bytes };
-        self.segments.write(at, &head, value);
-        if PACKED {
-            self.packing.tally.add(self.segments.record(at));
+        let header =
+            Header { version, shape, tag, scheduled_expiry, client_flags, key: item.key.bytes };
+        self.segments.write(at, &header, value);
+        if COMPRESSED {
+            self.compression.totals.add(self.segments.record(at));
         }
         if let Some(number) = number {
             self.large.moved(number, at);
@@ -197,9 +200,9 @@ impl<E: Effects> Engine<E> {
     /// Allocates a new record for `hash` and points the index to it. A separate function, so that
     /// the common case, writing in place, stays short.
     #[inline(never)]
-    fn settle_elsewhere(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Address {
+    fn relocate_record(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Address {
         let queue = self.queue_for_write(hash, found, len);
-        let at = self.segments.take_place(queue, len);
+        let at = self.segments.allocate(queue, len);
         self.counters.written_bytes += len as u64;
         self.big_keys.written(hash, len);
         match found {
@@ -214,56 +217,58 @@ impl<E: Effects> Engine<E> {
 
     /// Ensures that the timing wheel has an entry for this expiry time. An existing entry that
     /// comes due no later suffices: the item is checked then and rescheduled if necessary.
-    fn watch(
+    fn schedule_expiry(
         &mut self,
         hash: KeyHash,
-        had: Option<Watched>,
-        deadline_ms: Option<NonZeroU64>,
+        previous: Option<ScheduledExpiry>,
+        expires_at_ms: Option<NonZeroU64>,
         now_ms: u64,
-    ) -> Option<Watched> {
-        let latest = NonZeroU64::new(DEADLINE_MS_MAX).expect("not zero");
-        let deadline_ms = deadline_ms?.min(latest);
-        if let Some(old) = had
-            && old.deadline_ms <= deadline_ms
+    ) -> Option<ScheduledExpiry> {
+        let latest = NonZeroU64::new(EXPIRES_AT_MS_MAX).expect("not zero");
+        let expires_at_ms = expires_at_ms?.min(latest);
+        if let Some(old) = previous
+            && old.expires_at_ms <= expires_at_ms
         {
-            return Some(old.until(deadline_ms));
+            return Some(old.with_time(expires_at_ms));
         }
-        let mark = self.wheel.push(Watch::of(hash), deadline_ms.get(), now_ms);
-        Some(Watched { deadline_ms, mark })
+        let mark = self.wheel.push(WheelEntry::of(hash), expires_at_ms.get(), now_ms);
+        Some(ScheduledExpiry { expires_at_ms, mark })
     }
 
     /// Changes the expiry time of the item at `at`. If the record grows, the caller has already
     /// reserved memory.
     #[inline(never)]
-    pub(crate) fn redate_at(
+    pub(crate) fn set_expiry_at(
         &mut self,
         hash: KeyHash,
         at: Address,
-        deadline_ms: Option<NonZeroU64>,
-        given: Option<Version>,
+        expires_at_ms: Option<NonZeroU64>,
+        source_version: Option<Version>,
         now_ms: u64,
     ) {
         let record = self.segments.record(at);
-        let (shape, had, before) = (record.shape(), record.watched(), record.version());
-        let version = self.versions.advance(hash.slot, given);
-        let watched = self.watch(hash, had, deadline_ms, now_ms);
-        let (mut to, longer) = (at, shape.with_deadline(deadline_ms));
+        let (shape, previous, before) =
+            (record.shape(), record.scheduled_expiry(), record.version());
+        let version = self.versions.advance(hash.slot, source_version);
+        let scheduled_expiry = self.schedule_expiry(hash, previous, expires_at_ms, now_ms);
+        let (mut to, longer) = (at, shape.with_expiry(expires_at_ms));
         if longer == shape {
-            self.segments.record_mut(at).set_deadline(version, watched);
+            self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
         } else {
             let queue = self.queue_for_write(hash, Some(at), longer.len());
-            to = self.segments.take_place(queue, longer.len());
+            to = self.segments.allocate(queue, longer.len());
             let tag = self.segments.record(at).meta().tag;
-            self.segments.copy_changed(at, to, version, watched, tag);
+            self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
             self.counters.written_bytes += longer.len() as u64;
             self.moved(hash, at, to);
         }
-        self.index.count_deadline(hash, had.is_some(), watched.is_some());
-        if !self.packing.queue.is_idle() {
-            self.packing.queue.redated(Candidate { hash, version: before }, version);
+        self.index.count_ttl(hash, previous.is_some(), scheduled_expiry.is_some());
+        if !self.compression.queue.is_idle() {
+            self.compression.queue.expiry_changed(Candidate { hash, version: before }, version);
         }
         let key = self.segments.record(to).key();
-        let change = Change::Redated { key, deadline_ms: watched.map(|it| it.deadline_ms) };
+        let change =
+            Change::ExpirySet { key, expires_at_ms: scheduled_expiry.map(|it| it.expires_at_ms) };
         let db = self.hasher.database(hash.store);
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
     }
@@ -275,16 +280,17 @@ impl<E: Effects> Engine<E> {
         &mut self,
         hash: KeyHash,
         at: Address,
-        deadline_ms: NonZeroU64,
+        expires_at_ms: NonZeroU64,
         now_ms: u64,
     ) {
-        if self.effects.has_followers() && !self.index.is_copy(hash.slot) {
-            self.redate_at(hash, at, Some(deadline_ms), None, now_ms);
+        if self.effects.is_replicated() && !self.index.is_replica(hash.slot) {
+            self.set_expiry_at(hash, at, Some(expires_at_ms), None, now_ms);
         } else {
             let record = self.segments.record(at);
-            let (had, version) = (record.watched(), record.version());
-            let watched = self.watch(hash, had, Some(deadline_ms), now_ms);
-            self.segments.record_mut(at).set_deadline(version, watched);
+            let (previous, version) = (record.scheduled_expiry(), record.version());
+            let scheduled_expiry =
+                self.schedule_expiry(hash, previous, Some(expires_at_ms), now_ms);
+            self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
         }
         // Keep the flag, since the clock may be stepped again.
         self.segments.record_mut(at).set_loaded();
@@ -295,14 +301,15 @@ impl<E: Effects> Engine<E> {
     /// already reserved memory.
     pub(crate) fn retag_at(&mut self, hash: KeyHash, at: Address, tag: u8) {
         let record = self.segments.record(at);
-        let (shape, version, watched) = (record.shape(), record.version(), record.watched());
+        let (shape, version, scheduled_expiry) =
+            (record.shape(), record.version(), record.scheduled_expiry());
         let longer = shape.with_tag(tag);
         if longer == shape {
             return self.segments.record_mut(at).set_tag(tag);
         }
         let queue = self.queue_for_write(hash, Some(at), longer.len());
-        let to = self.segments.take_place(queue, longer.len());
-        self.segments.copy_changed(at, to, version, watched, tag);
+        let to = self.segments.allocate(queue, longer.len());
+        self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
         self.counters.written_bytes += longer.len() as u64;
         self.moved(hash, at, to);
     }
@@ -323,9 +330,9 @@ impl<E: Effects> Engine<E> {
         hash: KeyHash,
         at: Address,
         cause: Cause,
-        given: Option<Version>,
+        source_version: Option<Version>,
     ) -> Version {
-        let version = self.unlink(hash, at, cause, given);
+        let version = self.unlink(hash, at, cause, source_version);
         self.segments.kill(at);
         version
     }
@@ -337,12 +344,12 @@ impl<E: Effects> Engine<E> {
         hash: KeyHash,
         at: Address,
         cause: Cause,
-        given: Option<Version>,
+        source_version: Option<Version>,
     ) -> Version {
-        self.note_removal(hash, at, cause);
+        self.track_removal(hash, at, cause);
         let record = self.segments.record(at);
-        let version = self.versions.advance(hash.slot, given);
-        self.index.count_deadline(hash, record.watched().is_some(), false);
+        let version = self.versions.advance(hash.slot, source_version);
+        self.index.count_ttl(hash, record.scheduled_expiry().is_some(), false);
         self.index.remove(hash, at);
         match cause {
             Cause::Deleted => {}
@@ -353,7 +360,7 @@ impl<E: Effects> Engine<E> {
         let db = self.hasher.database(hash.store);
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
         if !record.shape().is_plain() {
-            self.forget_value(at);
+            self.release_value(at);
         }
         version
     }
@@ -361,10 +368,10 @@ impl<E: Effects> Engine<E> {
     /// Releases a compressed or large value that is being replaced or removed.
     #[cold]
     #[inline(never)]
-    pub(crate) fn forget_value(&mut self, at: Address) {
+    pub(crate) fn release_value(&mut self, at: Address) {
         let record = self.segments.record(at);
-        if record.shape().is_packed() {
-            self.packing.tally.remove(record);
+        if record.shape().is_compressed() {
+            self.compression.totals.remove(record);
         }
         if let Some(number) = record.large_number() {
             self.large.retire(number);
@@ -373,16 +380,16 @@ impl<E: Effects> Engine<E> {
 
     /// Marks a record of a retired table as dead. The table points to it until it is drained, so it
     /// must not be reused before that.
-    pub(crate) fn bury(&mut self, at: Address) {
+    pub(crate) fn discard_flushed(&mut self, at: Address) {
         if !self.segments.record(at).shape().is_plain() {
-            self.forget_value(at);
+            self.release_value(at);
         }
         self.segments.abandon(at);
     }
 
     /// Removes all keys of a slot.
-    pub(crate) fn flush_slot(&mut self, db: u8, slot: u16, given: Option<Version>) {
-        let version = self.versions.advance(slot, given);
+    pub(crate) fn flush_slot(&mut self, db: u8, slot: u16, source_version: Option<Version>) {
+        let version = self.versions.advance(slot, source_version);
         self.index.retire_slot(self.hasher.store(db), slot, self.segments.serial());
         self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
     }
@@ -392,10 +399,10 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn flush_db(&mut self, db: u8) {
         let store = self.hasher.store(db);
         let Some(directory) = self.index.directory(store) else { return };
-        self.forecaster.flushed(store);
-        if self.policy.has_copies {
-            let own: Vec<u16> = directory.slots(0).collect();
-            return own.into_iter().for_each(|slot| self.flush_slot(db, slot, None));
+        self.reuse_tracker.flushed(store);
+        if self.policy.has_replica_slots {
+            let primary_slots: Vec<u16> = directory.slots(0).collect();
+            return primary_slots.into_iter().for_each(|slot| self.flush_slot(db, slot, None));
         }
         for slot in directory.slots(0) {
             let version = self.versions.advance(slot, None);
@@ -406,24 +413,25 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Swaps the keys of two databases. No item is touched, so each keeps its version.
-    pub(crate) fn swap_dbs(&mut self, db: u8, with: u8, given: Option<Version>) {
-        let version = self.versions.advance(0, given);
+    pub(crate) fn swap_dbs(&mut self, db: u8, with: u8, source_version: Option<Version>) {
+        let version = self.versions.advance(0, source_version);
         self.hasher.swap(db, with);
         self.effects.emit(&Effect { slot: 0, db, version, change: Change::Swapped { with } });
     }
 }
 
 /// Bytes before the number of a compressed large value.
-const PACKED_LENS_LEN: usize = PACKED_PLACE_LEN - LARGE_NUMBER_LEN;
+const COMPRESSED_LENS_LEN: usize = COMPRESSED_REF_LEN - LARGE_NUMBER_LEN;
 
 /// A record's reference to a large value. A compressed value needs all of these bytes, a raw one
 /// only the number at their end.
-fn large_place(number: u32, packed: Option<&Arc<LargeValue>>) -> [u8; PACKED_PLACE_LEN] {
-    let mut place = [0; PACKED_PLACE_LEN];
-    place[PACKED_LENS_LEN..].copy_from_slice(&number.to_le_bytes());
-    if let Some(packed) = packed {
-        place[..PREFIX_LEN].copy_from_slice(&Prefix::read(packed).to_bytes());
-        place[PREFIX_LEN..PACKED_LENS_LEN].copy_from_slice(&(packed.len() as u32).to_le_bytes());
+fn large_ref(number: u32, compressed: Option<&Arc<LargeValue>>) -> [u8; COMPRESSED_REF_LEN] {
+    let mut value_ref = [0; COMPRESSED_REF_LEN];
+    value_ref[COMPRESSED_LENS_LEN..].copy_from_slice(&number.to_le_bytes());
+    if let Some(compressed) = compressed {
+        value_ref[..PREFIX_LEN].copy_from_slice(&Prefix::read(compressed).to_bytes());
+        value_ref[PREFIX_LEN..COMPRESSED_LENS_LEN]
+            .copy_from_slice(&(compressed.len() as u32).to_le_bytes());
     }
-    place
+    value_ref
 }

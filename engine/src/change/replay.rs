@@ -12,30 +12,30 @@ use velodrome_collections::Kind;
 
 use crate::change::{Cause, Change, Effect, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SCAN_ITEMS_MAX, SLOT_COUNT};
 use crate::memory::{Address, Meta};
 use crate::ops::{Edit, Item, ValueRef, collect};
-use crate::refused::Refused;
 
 /// One past the highest fragment.
 pub(super) const FRAGMENTS: u32 = 1 << FRAGMENT_BITS;
 
 /// Encodes a position: `slot 14 | db 4 | fragment 28`.
-pub(super) fn place(slot: u16, db: u8, fragment: u32) -> u64 {
+pub(super) fn position(slot: u16, db: u8, fragment: u32) -> u64 {
     let tree = u64::from(slot) * DATABASES_MAX as u64 + u64::from(db);
     (tree << FRAGMENT_BITS) + u64::from(fragment)
 }
 
 /// The positions `from..until` of `slots`, split by slot and database.
-pub(super) fn parts(
+pub(super) fn split_range(
     slots: Range<u16>,
     from: u64,
     until: Option<u64>,
 ) -> impl Iterator<Item = (u16, u8, Range<u32>)> {
-    let end = place(slots.end.min(SLOT_COUNT as u16), 0, 0);
+    let end = position(slots.end.min(SLOT_COUNT as u16), 0, 0);
     let until = until.map_or(end, |until| until.min(end));
-    let from = from.clamp(place(slots.start, 0, 0).min(until), until);
+    let from = from.clamp(position(slots.start, 0, 0).min(until), until);
     let trees = from >> FRAGMENT_BITS..until.div_ceil(FRAGMENTS.into());
     trees.map(move |tree| {
         let [first, last] = [from, until].map(|at| at.saturating_sub(tree << FRAGMENT_BITS));
@@ -57,10 +57,10 @@ impl<E: Effects> Engine<E> {
         visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
     ) -> Option<u64> {
         let (mut bytes, mut items, mut entries) = (0, 0, Vec::new());
-        for (slot, db, fragments) in parts(slots, from, None) {
+        for (slot, db, fragments) in split_range(slots, from, None) {
             let Some(tree) = self.index.tree(self.hasher.store(db), slot) else { continue };
             if items >= SCAN_ITEMS_MAX {
-                return Some(place(slot, db, fragments.start));
+                return Some(position(slot, db, fragments.start));
             }
             let next = collect(tree, fragments.start, SCAN_ITEMS_MAX - items, &mut entries);
             items += entries.len();
@@ -69,7 +69,7 @@ impl<E: Effects> Engine<E> {
             for entry in entries.drain(..) {
                 // Several items may share a position, and must stay together.
                 if bytes >= bytes_max && last != Some(entry.fragment()) {
-                    return Some(place(slot, db, entry.fragment()));
+                    return Some(position(slot, db, entry.fragment()));
                 }
                 last = Some(entry.fragment());
                 let record = self.segments.record(entry.address());
@@ -80,7 +80,7 @@ impl<E: Effects> Engine<E> {
                 }
             }
             if let Some(next) = next {
-                return Some(place(slot, db, next));
+                return Some(position(slot, db, next));
             }
         }
         None
@@ -100,12 +100,12 @@ impl<E: Effects> Engine<E> {
         until: Option<u64>,
         items: impl Iterator<Item = Effect<'a>>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        for (slot, db, fragments) in parts(slots, from, until) {
+    ) -> Result<(), EngineError> {
+        for (slot, db, fragments) in split_range(slots, from, until) {
             if fragments == (0..FRAGMENTS) {
                 self.clear_slot(db, slot);
             } else {
-                self.clear_part(db, slot, fragments, now_ms);
+                self.clear_fragments(db, slot, fragments, now_ms);
             }
         }
         for item in items {
@@ -115,7 +115,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Removes the items of a slot whose fragments are in a range.
-    fn clear_part(&mut self, db: u8, slot: u16, fragments: Range<u32>, now_ms: u64) {
+    fn clear_fragments(&mut self, db: u8, slot: u16, fragments: Range<u32>, now_ms: u64) {
         let (store, mut entries) = (self.hasher.store(db), Vec::new());
         let mut from = Some(fragments.start);
         while let Some(start) = from.filter(|from| *from < fragments.end) {
@@ -126,7 +126,7 @@ impl<E: Effects> Engine<E> {
                 let hash = KeyHash { slot, store, fragment: entry.fragment() };
                 self.remove(hash, entry.address(), Cause::Deleted, None);
             }
-            self.keep_within(now_ms);
+            self.enforce_limit(now_ms);
         }
     }
 
@@ -135,13 +135,18 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Errors
     /// Those of `set`.
-    pub fn import(&mut self, key: &Key<'_>, item: &Item<'_>, now_ms: u64) -> Result<bool, Refused> {
+    pub fn import(
+        &mut self,
+        key: &Key<'_>,
+        item: &Item<'_>,
+        now_ms: u64,
+    ) -> Result<bool, EngineError> {
         self.check_item(key.bytes.len(), item.value.len(), item.tag)?;
         let found = self.find(key);
         if found.is_some_and(|at| self.segments.record(at).version() >= item.version) {
             return Ok(false);
         }
-        let Item { version, deadline_ms, client_flags, tag, .. } = *item;
+        let Item { version, expires_at_ms, client_flags, tag, .. } = *item;
         let bytes;
         let value = match item.value {
             ValueRef::Collection(collection) => Source::shared(collection),
@@ -150,7 +155,7 @@ impl<E: Effects> Engine<E> {
                 self.source_of(tag, &bytes)?
             }
         };
-        let meta = Meta { deadline_ms, client_flags, tag };
+        let meta = Meta { expires_at_ms, client_flags, tag };
         self.store(NewItem { key, found, value, meta }, Some(version), now_ms)?;
         Ok(true)
     }
@@ -173,13 +178,13 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Errors
     /// Those of `set`.
-    pub fn apply(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), Refused> {
+    pub fn apply(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
         let of = |bytes| self.hasher.key(db, (self.slot_of)(bytes), bytes);
         match effect.change {
-            Change::Written { key, value, deadline_ms, client_flags, tag } => {
+            Change::Written { key, value, expires_at_ms, client_flags, tag } => {
                 let key = of(key);
-                let item = Item { value, version, deadline_ms, client_flags, tag };
+                let item = Item { value, version, expires_at_ms, client_flags, tag };
                 self.import(&key, &item, now_ms)?;
             }
             Change::Edited { key, before, tag, edits } => {
@@ -188,21 +193,22 @@ impl<E: Effects> Engine<E> {
                 if let Some(at) = found.filter(|at| self.segments.record(*at).version() == before)
                     && let Some(kind) = Kind::of(tag)
                 {
-                    let edit = Edit { kind, bytes: edits, adds: true, given: Some(version) };
+                    let edit =
+                        Edit { kind, bytes: edits, adds: true, source_version: Some(version) };
                     self.edit_found(&key, Some(at), Meta::default(), &edit, now_ms)?;
                 }
             }
-            Change::Redated { key, deadline_ms } => {
+            Change::ExpirySet { key, expires_at_ms } => {
                 let key = of(key);
                 if let Some(at) = self.find_older(&key, version) {
-                    self.redate_found(&key, at, deadline_ms, Some(version), now_ms)?;
+                    self.set_expiry_found(&key, at, expires_at_ms, Some(version), now_ms)?;
                 }
             }
             Change::Removed { key, cause } => {
                 let key = of(key);
                 if let Some(at) = self.find_older(&key, version) {
                     self.remove(key.hash(), at, cause, Some(version));
-                    self.keep_within(now_ms);
+                    self.enforce_limit(now_ms);
                 }
             }
             Change::Flushed => self.flush_slot(db, slot, Some(version)),

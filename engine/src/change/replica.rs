@@ -4,7 +4,7 @@
 use core::ops::Range;
 
 use crate::change::Effects;
-use crate::change::replay::parts;
+use crate::change::replay::split_range;
 use crate::config::Limits;
 use crate::engine::Engine;
 use crate::eviction::Policy;
@@ -39,8 +39,8 @@ impl<E: Effects> Engine<E> {
     pub fn evictable_items(&self) -> u64 {
         match self.policy.kind {
             Policy::NoEviction => 0,
-            volatile if volatile.refuses() => self.index.own_deadlines(),
-            _ => self.index.own_items(),
+            volatile if volatile.can_reject_writes() => self.index.primary_items_with_ttl(),
+            _ => self.index.primary_items(),
         }
     }
 
@@ -54,7 +54,7 @@ impl<E: Effects> Engine<E> {
         bytes_max: usize,
     ) -> usize {
         let (mut bytes, mut entries) = (0, Vec::new());
-        for (slot, db, fragments) in parts(slots, from, until) {
+        for (slot, db, fragments) in split_range(slots, from, until) {
             let Some(tree) = self.index.tree(self.hasher.store(db), slot) else { continue };
             let mut next = Some(fragments.start);
             while let Some(start) = next.filter(|next| *next < fragments.end && bytes < bytes_max) {

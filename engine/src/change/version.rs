@@ -46,7 +46,7 @@ impl SlotVersions {
 
     /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
     /// writes.
-    pub(crate) fn renew(&mut self, slot: u16, wall_ms: u64) {
+    pub(crate) fn bump(&mut self, slot: u16, wall_ms: u64) {
         let known = Version(self.current(slot).0.saturating_add(TAKEOVER_GAP));
         self.advance(slot, Some(known.max(Version::at_start(wall_ms))));
     }
@@ -54,9 +54,9 @@ impl SlotVersions {
     /// Sets and returns the version of the slot's next change: `source_version`, or else the last
     /// one plus one.
     #[inline]
-    pub(crate) fn advance(&mut self, slot: u16, given: Option<Version>) -> Version {
+    pub(crate) fn advance(&mut self, slot: u16, source_version: Option<Version>) -> Version {
         let above = &mut self.above[slot as usize];
-        if let Some(version) = given {
+        if let Some(version) = source_version {
             *above = (*above).max(version.0.saturating_sub(self.start.0));
             return version;
         }
@@ -72,20 +72,20 @@ mod tests {
     #[test]
     fn a_later_start_is_above_an_earlier_run() {
         let first = Version::at_start(1_800_000_000_000);
-        let worn = Version(first.0 + 3_000_000 * 1000);
-        assert!(Version::at_start(1_800_000_001_000) > worn);
+        let latest = Version(first.0 + 3_000_000 * 1000);
+        assert!(Version::at_start(1_800_000_001_000) > latest);
     }
 
     #[test]
     fn a_new_primary_is_above_lost_writes() {
         let mut versions = SlotVersions::new(Version::at_start(1_800_000_000_000));
         let lost = Version(Version::at_start(1_800_000_060_000).0 + 1_000_000);
-        versions.renew(3, 1_800_000_061_000);
+        versions.bump(3, 1_800_000_061_000);
         assert!(versions.current(3) > lost && versions.current(4) < lost);
         // The clock of the earlier primary may have been ahead.
         let (known, lost) = (Version(lost.0 << 1), Version((lost.0 << 1) + 1_000_000));
         versions.advance(3, Some(known));
-        versions.renew(3, 1_800_000_061_000);
+        versions.bump(3, 1_800_000_061_000);
         assert!(versions.current(3) > lost);
     }
 

@@ -18,9 +18,9 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into};
 
 use crate::limits::{
-    GZIP_CONTEXT_BYTES_MAX, GZIP_LEVEL_MAX, GZIP_RAW_BYTES_MAX, GZIP_SHARD_BYTES_MAX,
-    GZIP_SLOW_SHARD_BYTES_MAX, LZ4_CONTEXT_BYTES_MAX, LZ4_RAW_BYTES_MAX, LZ4_SHARD_BYTES_MAX,
-    PACKED_GAIN_SHARE, ZSTD_CONTEXT_BYTES_MAX, ZSTD_FAST_CONTEXT_BYTES_MAX,
+    COMPRESSION_GAIN_SHARE, GZIP_CONTEXT_BYTES_MAX, GZIP_LEVEL_MAX, GZIP_RAW_BYTES_MAX,
+    GZIP_SHARD_BYTES_MAX, GZIP_SLOW_SHARD_BYTES_MAX, LZ4_CONTEXT_BYTES_MAX, LZ4_RAW_BYTES_MAX,
+    LZ4_SHARD_BYTES_MAX, ZSTD_CONTEXT_BYTES_MAX, ZSTD_FAST_CONTEXT_BYTES_MAX,
     ZSTD_FAST_SHARD_BYTES_MAX, ZSTD_LEVEL_MAX, ZSTD_RAW_BYTES_MAX, ZSTD_SHARD_BYTES_MAX,
     ZSTD_SLOW_CONTEXT_BYTES_MAX, ZSTD_SLOW_SHARD_BYTES_MAX,
 };
@@ -92,12 +92,12 @@ impl Codec {
 
     /// Length of the output buffer for compressing on the shard.
     pub(crate) fn scratch_bytes_max(self) -> usize {
-        PREFIX_LEN + self.room_for(self.shard_len_max())
+        PREFIX_LEN + self.output_capacity(self.shard_len_max())
     }
 
     /// Output capacity needed to compress `raw_len` bytes. LZ4 needs the worst case; the others
     /// stop once compression is no longer worthwhile.
-    fn room_for(self, raw_len: usize) -> usize {
+    fn output_capacity(self, raw_len: usize) -> usize {
         match self {
             Self::Lz4 => lz4_flex::block::get_maximum_output_size(raw_len),
             _ => len_max(raw_len),
@@ -117,7 +117,7 @@ impl Codec {
 
 /// The longest output for which compressing `raw_len` bytes is worthwhile.
 fn len_max(raw_len: usize) -> usize {
-    raw_len - raw_len / PACKED_GAIN_SHARE
+    raw_len - raw_len / COMPRESSION_GAIN_SHARE
 }
 
 /// The four bytes before a compressed value: codec and raw length.
@@ -150,36 +150,36 @@ impl Prefix {
 
 /// Compresses values. Contexts are created lazily.
 #[derive(Default)]
-pub struct Packer {
+pub struct Compressor {
     lz4: Option<CompressTable>,
     zstd: Option<(u8, zstd::bulk::Compressor<'static>)>,
     deflate: Option<(u8, Compress)>,
 }
 
-impl core::fmt::Debug for Packer {
+impl core::fmt::Debug for Compressor {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Packer").finish_non_exhaustive()
     }
 }
 
-impl Packer {
+impl Compressor {
     /// Compresses `raw` into `compressed`, prefix first. Returns whether that is worthwhile: it
     /// must save at least an eighth.
-    pub fn pack(&mut self, codec: Codec, raw: &[u8], packed: &mut Vec<u8>) -> bool {
+    pub fn compress(&mut self, codec: Codec, raw: &[u8], compressed: &mut Vec<u8>) -> bool {
         if codec == Codec::None {
             return false;
         }
-        packed.clear();
-        packed.extend_from_slice(&Prefix::new(codec.number(), raw.len()).to_bytes());
-        packed.resize(PREFIX_LEN + codec.room_for(raw.len()), 0);
-        let out = &mut packed[PREFIX_LEN..];
+        compressed.clear();
+        compressed.extend_from_slice(&Prefix::new(codec.number(), raw.len()).to_bytes());
+        compressed.resize(PREFIX_LEN + codec.output_capacity(raw.len()), 0);
+        let out = &mut compressed[PREFIX_LEN..];
         let len = match codec {
             Codec::None => None,
             Codec::Lz4 => self.lz4(raw, out),
             Codec::Zstd(level) => self.zstd(level, raw, out),
             Codec::Gzip(level) => self.deflate(level, raw, out),
         };
-        packed.truncate(PREFIX_LEN + len.unwrap_or(0));
+        compressed.truncate(PREFIX_LEN + len.unwrap_or(0));
         len.is_some_and(|len| PREFIX_LEN + len <= len_max(raw.len()))
     }
 
@@ -220,46 +220,46 @@ impl Packer {
 
 /// Decompresses values of every codec. Contexts are created lazily.
 #[derive(Default)]
-pub(crate) struct Unpacker {
+pub(crate) struct Decompressor {
     zstd: Option<zstd::zstd_safe::DCtx<'static>>,
     inflate: Option<Decompress>,
 }
 
-impl core::fmt::Debug for Unpacker {
+impl core::fmt::Debug for Decompressor {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Unpacker").finish_non_exhaustive()
     }
 }
 
-impl Unpacker {
+impl Decompressor {
     /// Appends the decompressed value to `out`.
     ///
     /// # Panics
     /// If `compress` did not produce these bytes.
-    pub(crate) fn unpack(&mut self, prefix: Prefix, packed: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn decompress(&mut self, prefix: Prefix, compressed: &[u8], out: &mut Vec<u8>) {
         let (start, raw_len) = (out.len(), prefix.raw_len());
         out.resize(start + raw_len, 0);
         let raw = &mut out[start..];
         let len = match prefix.codec() {
-            LZ4 => decompress_into(packed, raw).ok(),
-            ZSTD => self.zstd(packed, raw),
-            DEFLATE => self.inflate(packed, raw),
+            LZ4 => decompress_into(compressed, raw).ok(),
+            ZSTD => self.zstd(compressed, raw),
+            DEFLATE => self.inflate(compressed, raw),
             _ => None,
         };
         assert_eq!(len, Some(raw_len), "compressed value is intact");
     }
 
-    fn zstd(&mut self, packed: &[u8], raw: &mut [u8]) -> Option<usize> {
+    fn zstd(&mut self, compressed: &[u8], raw: &mut [u8]) -> Option<usize> {
         if self.zstd.is_none() {
             self.zstd = zstd::zstd_safe::DCtx::try_create();
         }
-        self.zstd.as_mut()?.decompress(raw, packed).ok()
+        self.zstd.as_mut()?.decompress(raw, compressed).ok()
     }
 
-    fn inflate(&mut self, packed: &[u8], raw: &mut [u8]) -> Option<usize> {
+    fn inflate(&mut self, compressed: &[u8], raw: &mut [u8]) -> Option<usize> {
         let inflate = self.inflate.get_or_insert_with(|| Decompress::new(false));
         inflate.reset(false);
-        inflate.decompress(packed, raw, FlushDecompress::Finish).ok()?;
+        inflate.decompress(compressed, raw, FlushDecompress::Finish).ok()?;
         Some(inflate.total_out() as usize)
     }
 }
@@ -270,7 +270,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::limits::{PACKER_BYTES_MAX, ZSTD_UNPACK_BYTES_MAX};
+    use crate::limits::{COMPRESSOR_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX};
 
     const CODECS: [Codec; 7] = [
         Codec::Lz4,
@@ -302,32 +302,38 @@ mod tests {
         let seed = 41;
         println!("seed {seed}");
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
-        let (mut packed, mut paid) = (Vec::new(), 0);
+        let (mut compressor, mut decompressor) = (Compressor::default(), Decompressor::default());
+        let (mut compressed, mut worthwhile) = (Vec::new(), 0);
         for len in [0, 1, 2, 31, 64, 1023, 1024, 1025, 4096, 65_535, 65_536, 262_144] {
             for noise in [0, 30, 200, 255] {
                 let raw = text(&mut rng, len, noise);
                 for codec in CODECS {
-                    if !packer.pack(codec, &raw, &mut packed) {
+                    if !compressor.compress(codec, &raw, &mut compressed) {
                         continue;
                     }
-                    paid += 1;
-                    assert!(packed.len() <= len - len / PACKED_GAIN_SHARE, "{codec:?} {len}");
-                    let mut back = b"before".to_vec();
-                    let prefix = Prefix::read(&packed);
+                    worthwhile += 1;
+                    assert!(
+                        compressed.len() <= len - len / COMPRESSION_GAIN_SHARE,
+                        "{codec:?} {len}"
+                    );
+                    let mut decompressed = b"before".to_vec();
+                    let prefix = Prefix::read(&compressed);
                     assert_eq!(prefix.raw_len(), len);
-                    unpacker.unpack(prefix, &packed[PREFIX_LEN..], &mut back);
-                    assert!(back.strip_prefix(b"before") == Some(&raw), "{codec:?} {len} {noise}");
+                    decompressor.decompress(prefix, &compressed[PREFIX_LEN..], &mut decompressed);
+                    assert!(
+                        decompressed.strip_prefix(b"before") == Some(&raw),
+                        "{codec:?} {len} {noise}"
+                    );
                 }
             }
         }
-        assert!(paid > 100, "{paid}");
+        assert!(worthwhile > 100, "{worthwhile}");
     }
 
     /// Memory taken by the contexts, as far as the codecs report it.
-    fn bytes(packer: &mut Packer, unpacker: &Unpacker) -> (usize, usize) {
-        let zstd = packer.zstd.as_mut().map_or(0, |(_, zstd)| zstd.context_mut().sizeof());
-        (zstd, unpacker.zstd.as_ref().map_or(0, |zstd| zstd.sizeof()))
+    fn bytes(compressor: &mut Compressor, decompressor: &Decompressor) -> (usize, usize) {
+        let zstd = compressor.zstd.as_mut().map_or(0, |(_, zstd)| zstd.context_mut().sizeof());
+        (zstd, decompressor.zstd.as_ref().map_or(0, |zstd| zstd.sizeof()))
     }
 
     #[test]
@@ -338,23 +344,26 @@ mod tests {
             let (shard_len_max, whole) = (codec.shard_len_max(), raw.len());
             let on_shard = codec.shard_bytes_max();
             let context_max = on_shard.saturating_sub(codec.scratch_bytes_max());
-            for (len_max, bytes_max) in [(shard_len_max, context_max), (whole, PACKER_BYTES_MAX)] {
-                let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
-                let mut packed = Vec::with_capacity(on_shard - context_max);
-                let capacity = packed.capacity();
+            for (len_max, bytes_max) in
+                [(shard_len_max, context_max), (whole, COMPRESSOR_BYTES_MAX)]
+            {
+                let (mut compressor, mut decompressor) =
+                    (Compressor::default(), Decompressor::default());
+                let mut compressed = Vec::with_capacity(on_shard - context_max);
+                let capacity = compressed.capacity();
                 let powers = (0..20).map(|bits| 1_usize << bits);
                 for len in powers.flat_map(|len| [len, len + 1, len + len / 2]) {
                     if len > len_max {
                         continue;
                     }
-                    if packer.pack(codec, &raw[..len], &mut packed) {
-                        let prefix = Prefix::read(&packed);
-                        unpacker.unpack(prefix, &packed[PREFIX_LEN..], &mut Vec::new());
+                    if compressor.compress(codec, &raw[..len], &mut compressed) {
+                        let prefix = Prefix::read(&compressed);
+                        decompressor.decompress(prefix, &compressed[PREFIX_LEN..], &mut Vec::new());
                     }
-                    let (packing, unpacking) = bytes(&mut packer, &unpacker);
-                    assert!(packing <= bytes_max, "{packing} bytes for {codec:?} of {len}");
-                    assert!(unpacking <= ZSTD_UNPACK_BYTES_MAX, "{unpacking} bytes");
-                    assert!(len_max == whole || packed.capacity() == capacity, "it grew");
+                    let (compression, decompression) = bytes(&mut compressor, &decompressor);
+                    assert!(compression <= bytes_max, "{compression} bytes for {codec:?} of {len}");
+                    assert!(decompression <= ZSTD_DECOMPRESS_BYTES_MAX, "{decompression} bytes");
+                    assert!(len_max == whole || compressed.capacity() == capacity, "it grew");
                 }
             }
         }
@@ -363,17 +372,22 @@ mod tests {
     #[test]
     fn an_overflowing_output_does_not_corrupt_the_context() {
         let mut rng = SmallRng::seed_from_u64(7);
-        let mut packed = Vec::new();
+        let mut compressed = Vec::new();
         for codec in Codec::GZIP_LEVELS.map(Codec::Gzip).chain(CODECS) {
-            let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
+            let (mut compressor, mut decompressor) =
+                (Compressor::default(), Decompressor::default());
             for _ in 0..40 {
                 let len = rng.random_range(1..GZIP_RAW_BYTES_MAX);
                 let noise = [0, 100, 180, 200, 220, 255][rng.random_range(0..6)];
                 let raw = text(&mut rng, len, noise);
-                if packer.pack(codec, &raw, &mut packed) {
-                    let mut back = Vec::new();
-                    unpacker.unpack(Prefix::read(&packed), &packed[PREFIX_LEN..], &mut back);
-                    assert!(back == raw, "{codec:?} {len} {noise}");
+                if compressor.compress(codec, &raw, &mut compressed) {
+                    let mut decompressed = Vec::new();
+                    decompressor.decompress(
+                        Prefix::read(&compressed),
+                        &compressed[PREFIX_LEN..],
+                        &mut decompressed,
+                    );
+                    assert!(decompressed == raw, "{codec:?} {len} {noise}");
                 }
             }
         }
@@ -384,21 +398,25 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(8);
         let mut out = vec![0; 4 * GZIP_RAW_BYTES_MAX];
         for level in Codec::GZIP_LEVELS {
-            let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
+            let (mut compressor, mut decompressor) =
+                (Compressor::default(), Decompressor::default());
             for round in 0..60 {
                 let len = rng.random_range(1..[40, 1000, 20_000][round % 3]);
                 let noise = rng.random();
                 let raw = text(&mut rng, len, noise);
-                let whole = packer.deflate(level, &raw, &mut out).expect("fits");
-                for room in whole.saturating_sub(9)..whole + 9 {
-                    let fits = packer.deflate(level, &raw, &mut out[..room]);
-                    assert!(fits.is_none_or(|len| len <= room));
-                    assert!(fits.is_none() || room >= whole, "{room} for {whole}, level {level}");
+                let whole = compressor.deflate(level, &raw, &mut out).expect("fits");
+                for capacity in whole.saturating_sub(9)..whole + 9 {
+                    let fits = compressor.deflate(level, &raw, &mut out[..capacity]);
+                    assert!(fits.is_none_or(|len| len <= capacity));
+                    assert!(
+                        fits.is_none() || capacity >= whole,
+                        "{capacity} for {whole}, level {level}"
+                    );
                     if let Some(len) = fits {
-                        let mut back = Vec::new();
+                        let mut decompressed = Vec::new();
                         let prefix = Prefix::new(DEFLATE, raw.len());
-                        unpacker.unpack(prefix, &out[..len], &mut back);
-                        assert!(back == raw, "{room} for {whole}, level {level}");
+                        decompressor.decompress(prefix, &out[..len], &mut decompressed);
+                        assert!(decompressed == raw, "{capacity} for {whole}, level {level}");
                     }
                 }
             }
@@ -409,20 +427,20 @@ mod tests {
     fn incompressible_values_are_not_worthwhile() {
         let mut rng = SmallRng::seed_from_u64(3);
         let raw: Vec<u8> = (0..10_000).map(|_| rng.random()).collect();
-        let mut packer = Packer::default();
+        let mut compressor = Compressor::default();
         for codec in CODECS {
-            assert!(!packer.pack(codec, &raw, &mut Vec::new()), "{codec:?}");
-            assert!(!packer.pack(codec, b"", &mut Vec::new()), "{codec:?}");
+            assert!(!compressor.compress(codec, &raw, &mut Vec::new()), "{codec:?}");
+            assert!(!compressor.compress(codec, b"", &mut Vec::new()), "{codec:?}");
         }
-        assert!(!packer.pack(Codec::None, &[7; 10_000], &mut Vec::new()));
+        assert!(!compressor.compress(Codec::None, &[7; 10_000], &mut Vec::new()));
     }
 
     #[test]
     #[should_panic(expected = "compressed value is intact")]
     fn corrupt_input_panics() {
-        let mut packed = Vec::new();
-        assert!(Packer::default().pack(Codec::Lz4, &[7; 1000], &mut packed));
-        let short = &packed[PREFIX_LEN..packed.len() - 1];
-        Unpacker::default().unpack(Prefix::read(&packed), short, &mut Vec::new());
+        let mut compressed = Vec::new();
+        assert!(Compressor::default().compress(Codec::Lz4, &[7; 1000], &mut compressed));
+        let short = &compressed[PREFIX_LEN..compressed.len() - 1];
+        Decompressor::default().decompress(Prefix::read(&compressed), short, &mut Vec::new());
     }
 }

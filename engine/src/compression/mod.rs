@@ -13,22 +13,22 @@ mod queue;
 use core::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-pub use codec::{Codec, Packer};
-use codec::{DEFLATE, Unpacker, ZSTD};
+pub use codec::{Codec, Compressor};
+use codec::{DEFLATE, Decompressor, ZSTD};
 pub(crate) use codec::{PREFIX_LEN, Prefix};
 pub(crate) use queue::Candidate;
-pub use queue::{PackDone, PackJob};
-use queue::{PackQueue, PackedValue, RawValue};
+use queue::{CompressedValue, CompressionQueue, RawValue};
+pub use queue::{CompressionJob, CompressionResult};
 
 use velodrome_collections::{Kind, sorted_intset};
 
 use crate::change::{Effects, NewItem, Source, Version};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::{Key, KeyHash};
-use crate::limits::{CODEC_MEMORY_SHARE, GZIP_UNPACK_BYTES_MAX, ZSTD_UNPACK_BYTES_MAX};
+use crate::limits::{CODEC_MEMORY_SHARE, GZIP_DECOMPRESS_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX};
 use crate::memory::{Address, Record};
 use crate::ops::ValueRef;
-use crate::refused::Refused;
 
 /// Which values are compressed, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,25 +53,25 @@ impl Compression {
 }
 
 #[derive(Debug)]
-pub(crate) struct Packing {
-    compression: Compression,
+pub(crate) struct CompressionState {
+    settings: Compression,
     /// Only values longer than this may be compressed. Without a codec, none are.
     pub(crate) longer_than: usize,
     /// Contexts whose memory is already accounted.
     contexts: Contexts,
-    packer: Packer,
+    compressor: Compressor,
     /// Output buffer for compressing on the shard.
     scratch: Vec<u8>,
-    pub(crate) queue: PackQueue,
-    pub(crate) tally: Tally,
-    pub(crate) unpacking: Unpacking,
+    pub(crate) queue: CompressionQueue,
+    pub(crate) totals: CompressionTotals,
+    pub(crate) decompression: DecompressionState,
 }
 
 /// The codec contexts in use.
 #[derive(Clone, Copy, Debug, Default)]
 struct Contexts {
     /// For compressing with the current codec.
-    packing: bool,
+    compressor: bool,
     /// For decompressing Zstandard and deflate.
     zstd: bool,
     deflate: bool,
@@ -79,33 +79,33 @@ struct Contexts {
 
 impl Contexts {
     /// These contexts, plus the one that decompresses values of `codec`.
-    fn and_unpacking(self, codec: u8) -> Self {
+    fn with_decompressor(self, codec: u8) -> Self {
         let (zstd, deflate) = (self.zstd || codec == ZSTD, self.deflate || codec == DEFLATE);
         Self { zstd, deflate, ..self }
     }
 
     /// The most memory these contexts can take.
     fn bytes_max(self, codec: Codec) -> u64 {
-        let packing = if self.packing { codec.shard_bytes_max() } else { 0 };
-        let zstd = if self.zstd { ZSTD_UNPACK_BYTES_MAX } else { 0 };
-        let deflate = if self.deflate { GZIP_UNPACK_BYTES_MAX } else { 0 };
-        (packing + zstd + deflate) as u64
+        let compressor = if self.compressor { codec.shard_bytes_max() } else { 0 };
+        let zstd = if self.zstd { ZSTD_DECOMPRESS_BYTES_MAX } else { 0 };
+        let deflate = if self.deflate { GZIP_DECOMPRESS_BYTES_MAX } else { 0 };
+        (compressor + zstd + deflate) as u64
     }
 }
 
-impl Packing {
-    pub(crate) fn new(compression: Compression, clock_ns: fn() -> u64) -> Self {
+impl CompressionState {
+    pub(crate) fn new(settings: Compression, clock_ns: fn() -> u64) -> Self {
         Self {
-            compression,
-            longer_than: compression.longer_than(),
+            settings,
+            longer_than: settings.longer_than(),
             contexts: Contexts::default(),
-            packer: Packer::default(),
+            compressor: Compressor::default(),
             scratch: Vec::new(),
-            queue: PackQueue::default(),
-            tally: Tally::default(),
-            unpacking: Unpacking {
+            queue: CompressionQueue::default(),
+            totals: CompressionTotals::default(),
+            decompression: DecompressionState {
                 clock_ns,
-                unpacker: RefCell::default(),
+                decompressor: RefCell::default(),
                 count: Cell::new(0),
                 took_ns: Cell::new(0),
             },
@@ -113,24 +113,24 @@ impl Packing {
     }
 
     /// Frees the memory used for compressing.
-    fn forget_packer(&mut self) {
-        (self.packer, self.scratch) = (Packer::default(), Vec::new());
-        self.contexts.packing = false;
+    fn drop_compressor(&mut self) {
+        (self.compressor, self.scratch) = (Compressor::default(), Vec::new());
+        self.contexts.compressor = false;
     }
 }
 
 /// Totals over all compressed values.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct CompressionTotals {
     pub(crate) items: u64,
     pub(crate) raw_bytes: u64,
     pub(crate) stored_bytes: u64,
 }
 
-impl Tally {
+impl CompressionTotals {
     /// Adds a compressed record that was written.
     pub(crate) fn add(&mut self, record: Record<'_>) {
-        let (raw_len, stored_len) = record.packed_lens();
+        let (raw_len, stored_len) = record.compressed_lens();
         self.items += 1;
         self.raw_bytes += raw_len as u64;
         self.stored_bytes += stored_len as u64;
@@ -138,7 +138,7 @@ impl Tally {
 
     /// Subtracts a compressed record that is being removed.
     pub(crate) fn remove(&mut self, record: Record<'_>) {
-        let (raw_len, stored_len) = record.packed_lens();
+        let (raw_len, stored_len) = record.compressed_lens();
         self.items -= 1;
         self.raw_bytes -= raw_len as u64;
         self.stored_bytes -= stored_len as u64;
@@ -147,22 +147,22 @@ impl Tally {
 
 /// Decompresses values and measures the time it takes.
 #[derive(Debug)]
-pub(crate) struct Unpacking {
+pub(crate) struct DecompressionState {
     clock_ns: fn() -> u64,
-    unpacker: RefCell<Unpacker>,
+    decompressor: RefCell<Decompressor>,
     pub(crate) count: Cell<u64>,
     pub(crate) took_ns: Cell<u64>,
 }
 
 /// A compressed value. It is decompressed only when its bytes are read.
 #[derive(Clone, Copy, Debug)]
-pub struct Packed<'a> {
+pub struct Compressed<'a> {
     /// Starts with the prefix.
     pub(crate) bytes: &'a [u8],
-    pub(crate) by: &'a Unpacking,
+    pub(crate) decompression: &'a DecompressionState,
 }
 
-impl Packed<'_> {
+impl Compressed<'_> {
     /// Length of the decompressed value.
     #[inline]
     pub fn raw_len(&self) -> usize {
@@ -173,11 +173,13 @@ impl Packed<'_> {
     #[cold]
     #[inline(never)]
     pub fn append_to(&self, out: &mut Vec<u8>) {
-        let (by, prefix) = (self.by, Prefix::read(self.bytes));
-        let began_ns = (by.clock_ns)();
-        by.unpacker.borrow_mut().unpack(prefix, &self.bytes[PREFIX_LEN..], out);
-        by.count.set(by.count.get() + 1);
-        by.took_ns.set(by.took_ns.get() + (by.clock_ns)().saturating_sub(began_ns));
+        let (decompression, prefix) = (self.decompression, Prefix::read(self.bytes));
+        let start_ns = (decompression.clock_ns)();
+        decompression.decompressor.borrow_mut().decompress(prefix, &self.bytes[PREFIX_LEN..], out);
+        decompression.count.set(decompression.count.get() + 1);
+        decompression
+            .took_ns
+            .set(decompression.took_ns.get() + (decompression.clock_ns)().saturating_sub(start_ns));
     }
 }
 
@@ -185,67 +187,67 @@ impl<E: Effects> Engine<E> {
     /// Changes the compression settings for future writes. Stored values are unchanged, and values
     /// queued for the worker stay uncompressed.
     pub fn set_compression(&mut self, compression: Compression) {
-        let packing = &mut self.packing;
-        packing.longer_than = compression.longer_than();
-        if compression != packing.compression {
-            packing.forget_packer();
-            if packing.tally.items == 0 {
-                packing.unpacking.unpacker = RefCell::default();
-                packing.contexts = Contexts::default();
+        let state = &mut self.compression;
+        state.longer_than = compression.longer_than();
+        if compression != state.settings {
+            state.drop_compressor();
+            if state.totals.items == 0 {
+                state.decompression.decompressor = RefCell::default();
+                state.contexts = Contexts::default();
             }
-            packing.queue.clear();
+            state.queue.clear();
         }
-        packing.compression = compression;
-        self.count_contexts();
+        state.settings = compression;
+        self.account_contexts();
     }
 
     /// Reserves memory for these contexts and returns whether that succeeded. This may move records
     /// and evict items.
-    fn equip(&mut self, contexts: Contexts, now_ms: u64) -> bool {
-        let codec = self.packing.compression.codec;
+    fn reserve_contexts(&mut self, contexts: Contexts, now_ms: u64) -> bool {
+        let codec = self.compression.settings.codec;
         let bytes = contexts.bytes_max(codec);
-        let more = bytes.saturating_sub(self.large.set_apart_bytes());
-        if more > 0 && (bytes > self.codecs_share() || !self.make_room_beside(more, now_ms)) {
+        let more = bytes.saturating_sub(self.large.codec_bytes());
+        if more > 0 && (bytes > self.codec_budget() || !self.reserve_overhead(more, now_ms)) {
             return false;
         }
-        if contexts.packing && !self.packing.contexts.packing {
+        if contexts.compressor && !self.compression.contexts.compressor {
             // Allocated at its full size, because a growing vector takes more than it needs.
-            self.packing.scratch = Vec::with_capacity(codec.scratch_bytes_max());
+            self.compression.scratch = Vec::with_capacity(codec.scratch_bytes_max());
         }
-        self.packing.contexts = contexts;
-        self.count_contexts();
+        self.compression.contexts = contexts;
+        self.account_contexts();
         true
     }
 
-    fn count_contexts(&mut self) {
-        let Packing { contexts, compression, .. } = &self.packing;
-        self.large.set_apart(contexts.bytes_max(compression.codec));
+    fn account_contexts(&mut self) {
+        let CompressionState { contexts, settings: compression, .. } = &self.compression;
+        self.large.set_codec_bytes(contexts.bytes_max(compression.codec));
     }
 
     /// The memory budget for codecs.
-    fn codecs_share(&self) -> u64 {
+    fn codec_budget(&self) -> u64 {
         (self.limits.memory_bytes_max + self.effects.spare_bytes()) / CODEC_MEMORY_SHARE
     }
 
     /// Stops compressing on the shard if the memory limit was lowered so far that codecs take too
     /// much of it.
     pub(crate) fn check_contexts(&mut self) {
-        if self.large.set_apart_bytes() > self.codecs_share() {
-            self.packing.forget_packer();
-            self.count_contexts();
+        if self.large.codec_bytes() > self.codec_budget() {
+            self.compression.drop_compressor();
+            self.account_contexts();
         }
     }
 
     /// The number of compressed items, and the total uncompressed length of their values.
     #[inline]
-    pub fn packed(&self) -> (u64, u64) {
-        (self.packing.tally.items, self.packing.tally.raw_bytes)
+    pub fn compressed(&self) -> (u64, u64) {
+        (self.compression.totals.items, self.compression.totals.raw_bytes)
     }
 
     /// Nanoseconds that this shard has spent on compressing and decompressing.
     #[inline]
-    pub fn coding_ns(&self) -> u64 {
-        self.counters.pack_ns + self.packing.unpacking.took_ns.get()
+    pub fn codec_ns(&self) -> u64 {
+        self.counters.compress_ns + self.compression.decompression.took_ns.get()
     }
 
     /// Reserves memory for an item and writes it, compressed if it is long enough and compresses
@@ -254,9 +256,9 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn store(
         &mut self,
         item: NewItem<'_>,
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<Version, Refused> {
+    ) -> Result<Version, EngineError> {
         let key = item.key;
         let is_set = item.meta.tag == Kind::Set.tag();
         let sorted = is_set.then(|| sorted_intset(item.value.bytes())).flatten();
@@ -264,38 +266,40 @@ impl<E: Effects> Engine<E> {
             Some(flat) => NewItem { value: Source::Inline(flat), ..item },
             None => item,
         };
-        self.pack_and_put(item, given, now_ms).inspect(|_| self.note_use(key, now_ms))
+        self.compress_and_put(item, source_version, now_ms)
+            .inspect(|_| self.track_access(key, now_ms))
     }
 
-    fn pack_and_put(
+    fn compress_and_put(
         &mut self,
         mut item: NewItem<'_>,
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<Version, Refused> {
-        let (codec, contexts) = (self.packing.compression.codec, self.packing.contexts);
+    ) -> Result<Version, EngineError> {
+        let (codec, contexts) = (self.compression.settings.codec, self.compression.contexts);
         let (hash, len) = (item.key.hash(), item.value.bytes().len());
-        if len <= self.packing.longer_than || matches!(item.value, Source::Collection(_)) {
-            return self.put_as_is(item, given, now_ms);
+        if len <= self.compression.longer_than || matches!(item.value, Source::Collection(_)) {
+            return self.put_as_is(item, source_version, now_ms);
         }
         let mut on_shard = len <= codec.shard_len_max();
-        if on_shard && !contexts.packing {
-            let contexts = Contexts { packing: true, ..contexts.and_unpacking(codec.number()) };
-            on_shard = self.equip(contexts, now_ms);
+        if on_shard && !contexts.compressor {
+            let contexts =
+                Contexts { compressor: true, ..contexts.with_decompressor(codec.number()) };
+            on_shard = self.reserve_contexts(contexts, now_ms);
             // Reserving memory may have moved or evicted the record.
             item.found = self.find(item.key);
         }
         if !on_shard {
-            let version = self.put_as_is(item, given, now_ms)?;
-            self.queue_packing(hash, len, version);
+            let version = self.put_as_is(item, source_version, now_ms)?;
+            self.queue_compression(hash, len, version);
             return Ok(version);
         }
-        let mut packed = core::mem::take(&mut self.packing.scratch);
-        let version = match self.pack(codec, item.value.bytes(), &mut packed) {
-            true => self.put_packed(item, &packed, given, now_ms),
-            false => self.put_as_is(item, given, now_ms),
+        let mut compressed = core::mem::take(&mut self.compression.scratch);
+        let version = match self.compress(codec, item.value.bytes(), &mut compressed) {
+            true => self.put_compressed(item, &compressed, source_version, now_ms),
+            false => self.put_as_is(item, source_version, now_ms),
         };
-        self.packing.scratch = packed;
+        self.compression.scratch = compressed;
         version
     }
 
@@ -303,88 +307,89 @@ impl<E: Effects> Engine<E> {
     fn put_as_is(
         &mut self,
         item: NewItem<'_>,
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<Version, Refused> {
-        self.put::<false>(item, b"", given, now_ms)
+    ) -> Result<Version, EngineError> {
+        self.put::<false>(item, b"", source_version, now_ms)
     }
 
-    fn put_packed(
+    fn put_compressed(
         &mut self,
         item: NewItem<'_>,
-        packed: &[u8],
-        given: Option<Version>,
+        compressed: &[u8],
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<Version, Refused> {
-        let (value, raw) = (self.source_of_bytes(packed)?, item.value);
-        self.put::<true>(NewItem { value, ..item }, raw.bytes(), given, now_ms)
+    ) -> Result<Version, EngineError> {
+        let (value, raw) = (self.source_of_bytes(compressed)?, item.value);
+        self.put::<true>(NewItem { value, ..item }, raw.bytes(), source_version, now_ms)
     }
 
     /// Compresses a value on the shard. Returns whether that is worthwhile.
-    fn pack(&mut self, codec: Codec, raw: &[u8], packed: &mut Vec<u8>) -> bool {
-        let clock_ns = self.packing.unpacking.clock_ns;
-        let began_ns = clock_ns();
-        let pays = self.packing.packer.pack(codec, raw, packed);
-        self.counters.pack_ns += clock_ns().saturating_sub(began_ns);
-        self.counters.packs += u64::from(pays);
-        self.counters.poor_packs += u64::from(!pays);
-        pays
+    fn compress(&mut self, codec: Codec, raw: &[u8], compressed: &mut Vec<u8>) -> bool {
+        let clock_ns = self.compression.decompression.clock_ns;
+        let start_ns = clock_ns();
+        let is_worthwhile = self.compression.compressor.compress(codec, raw, compressed);
+        self.counters.compress_ns += clock_ns().saturating_sub(start_ns);
+        self.counters.compressions += u64::from(is_worthwhile);
+        self.counters.incompressible += u64::from(!is_worthwhile);
+        is_worthwhile
     }
 
     /// Queues a value just written raw for the worker, if it may be compressed.
     #[cold]
     #[inline(never)]
-    pub(crate) fn queue_packing(&mut self, hash: KeyHash, len: usize, version: Version) {
-        if len <= self.packing.longer_than {
+    pub(crate) fn queue_compression(&mut self, hash: KeyHash, len: usize, version: Version) {
+        if len <= self.compression.longer_than {
             return;
         }
-        let fits = len <= self.packing.compression.codec.raw_len_max();
-        let queued = fits && self.packing.queue.push(Candidate { hash, version });
-        self.counters.pack_skips += u64::from(!queued);
+        let fits = len <= self.compression.settings.codec.raw_len_max();
+        let queued = fits && self.compression.queue.push(Candidate { hash, version });
+        self.counters.compression_skips += u64::from(!queued);
     }
 
     /// Whether any value is queued for the worker.
     #[inline]
-    pub fn has_pack_jobs(&self) -> bool {
-        self.packing.queue.len() > 0
+    pub fn has_compression_jobs(&self) -> bool {
+        self.compression.queue.len() > 0
     }
 
     /// The next job for the worker, if one is queued and fewer than the maximum are in flight.
-    pub fn next_pack_job(&mut self, now_ms: u64) -> Option<PackJob> {
-        while let Some(candidate) = self.packing.queue.pop() {
+    pub fn next_compression_job(&mut self, now_ms: u64) -> Option<CompressionJob> {
+        while let Some(candidate) = self.compression.queue.pop() {
             let Some(at) = self.find_raw(candidate, now_ms) else { continue };
             let raw = match self.item(at).value {
                 ValueRef::Inline(bytes) => RawValue::Copied(bytes.into()),
                 ValueRef::Large(large) => RawValue::Pinned(Arc::clone(large)),
-                ValueRef::Collection(_) | ValueRef::Packed(_) => continue,
+                ValueRef::Collection(_) | ValueRef::Compressed(_) => continue,
             };
-            let (id, codec) = (self.packing.queue.begin(candidate), self.packing.compression.codec);
+            let (id, codec) =
+                (self.compression.queue.begin(candidate), self.compression.settings.codec);
             let inline_len_max = self.inline_len_max();
-            return Some(PackJob { id, codec, raw, inline_len_max });
+            return Some(CompressionJob { id, codec, raw, inline_len_max });
         }
         None
     }
 
     /// Replaces the raw value with the worker's result, if the item has not changed since. Returns
     /// whether it did. No effect is emitted, because clients see no difference.
-    pub fn finish_pack(&mut self, done: PackDone, now_ms: u64) -> bool {
-        let Some(candidate) = self.packing.queue.end(done.id) else { return false };
+    pub fn finish_compression(&mut self, done: CompressionResult, now_ms: u64) -> bool {
+        let Some(candidate) = self.compression.queue.end(done.id) else { return false };
         self.counters.worker_ns += done.took_ns;
-        let Some(packed) = done.packed else {
-            self.counters.poor_packs += 1;
+        let Some(compressed) = done.compressed else {
+            self.counters.incompressible += 1;
             return false;
         };
-        let value = match &packed {
-            PackedValue::Short(bytes) => Source::Inline(bytes),
-            PackedValue::Long(large) => Source::Large(Arc::clone(large)),
+        let value = match &compressed {
+            CompressedValue::Short(bytes) => Source::Inline(bytes),
+            CompressedValue::Long(large) => Source::Large(Arc::clone(large)),
         };
         let codec = Prefix::read(value.bytes()).codec();
-        if !self.equip(self.packing.contexts.and_unpacking(codec), now_ms) {
-            self.counters.pack_skips += 1;
+        if !self.reserve_contexts(self.compression.contexts.with_decompressor(codec), now_ms) {
+            self.counters.compression_skips += 1;
             return false;
         }
         let replaced = self.replace_raw(candidate, value, now_ms).is_some();
-        self.counters.packs += u64::from(replaced);
+        self.counters.compressions += u64::from(replaced);
         replaced
     }
 
@@ -393,7 +398,7 @@ impl<E: Effects> Engine<E> {
         self.index.find(candidate.hash, |at| {
             let record = self.segments.record(at);
             record.version() == candidate.version
-                && !record.shape().is_packed()
+                && !record.shape().is_compressed()
                 && !record.is_expired(now_ms)
         })
     }
@@ -409,9 +414,15 @@ impl<E: Effects> Engine<E> {
         // Reserving memory may have moved or evicted the record.
         let at = self.find_raw(candidate, now_ms)?;
         let record = self.segments.record(at);
-        let (watched, shape) = (record.watched(), record.shape());
+        let (scheduled_expiry, shape) = (record.scheduled_expiry(), record.shape());
         let before = Some((at, shape));
-        self.write_record::<true>(&item, before, candidate.version, watched, shape.access());
+        self.write_record::<true>(
+            &item,
+            before,
+            candidate.version,
+            scheduled_expiry,
+            shape.access(),
+        );
         Some(())
     }
 }

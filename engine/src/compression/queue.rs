@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::change::Version;
-use crate::compression::codec::{Codec, Packer};
+use crate::compression::codec::{Codec, Compressor};
 use crate::key::KeyHash;
-use crate::limits::{PACK_JOBS_MAX, PACK_QUEUE_MAX};
+use crate::limits::{COMPRESSION_JOBS_MAX, COMPRESSION_QUEUE_MAX};
 use crate::memory::LargeValue;
 
 /// Identifies a value by its key's hash and its version.
@@ -26,16 +26,16 @@ pub(crate) struct Candidate {
 
 /// Values that are queued for the worker or in flight.
 #[derive(Debug, Default)]
-pub(crate) struct PackQueue {
+pub(crate) struct CompressionQueue {
     waiting: VecDeque<Candidate>,
-    under_way: Vec<(u64, Candidate)>,
+    in_flight: Vec<(u64, Candidate)>,
     last_id: u64,
 }
 
-impl PackQueue {
+impl CompressionQueue {
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.under_way.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
     /// Number of queued values.
@@ -52,36 +52,36 @@ impl PackQueue {
             *last = candidate;
             return true;
         }
-        let room = self.waiting.len() < PACK_QUEUE_MAX;
-        if room {
+        let has_capacity = self.waiting.len() < COMPRESSION_QUEUE_MAX;
+        if has_capacity {
             self.waiting.push_back(candidate);
         }
-        room
+        has_capacity
     }
 
     /// The oldest queued value, unless the maximum number of jobs is in flight.
     pub(crate) fn pop(&mut self) -> Option<Candidate> {
-        if self.under_way.len() >= PACK_JOBS_MAX { None } else { self.waiting.pop_front() }
+        if self.in_flight.len() >= COMPRESSION_JOBS_MAX { None } else { self.waiting.pop_front() }
     }
 
     /// Marks a value as in flight. Returns the job's id.
     pub(crate) fn begin(&mut self, candidate: Candidate) -> u64 {
         self.last_id += 1;
-        self.under_way.push((self.last_id, candidate));
+        self.in_flight.push((self.last_id, candidate));
         self.last_id
     }
 
     /// Completes a job and returns its candidate.
     pub(crate) fn end(&mut self, id: u64) -> Option<Candidate> {
-        let at = self.under_way.iter().position(|(of, _)| *of == id)?;
-        Some(self.under_way.swap_remove(at).1)
+        let at = self.in_flight.iter().position(|(of, _)| *of == id)?;
+        Some(self.in_flight.swap_remove(at).1)
     }
 
     /// Updates the version of an item whose TTL changed but whose value did not.
     #[cold]
     #[inline(never)]
-    pub(crate) fn redated(&mut self, before: Candidate, version: Version) {
-        let all = self.waiting.iter_mut().chain(self.under_way.iter_mut().map(|(_, of)| of));
+    pub(crate) fn expiry_changed(&mut self, before: Candidate, version: Version) {
+        let all = self.waiting.iter_mut().chain(self.in_flight.iter_mut().map(|(_, of)| of));
         all.filter(|it| **it == before).for_each(|it| it.version = version);
     }
 
@@ -93,7 +93,7 @@ impl PackQueue {
 
 /// A value for the worker to compress.
 #[derive(Debug)]
-pub struct PackJob {
+pub struct CompressionJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
     pub(crate) raw: RawValue,
@@ -109,40 +109,41 @@ pub(crate) enum RawValue {
 
 /// The worker's result for one value.
 #[derive(Debug)]
-pub struct PackDone {
+pub struct CompressionResult {
     pub(crate) id: u64,
     /// `None` if compression is not worthwhile.
-    pub(crate) packed: Option<PackedValue>,
+    pub(crate) compressed: Option<CompressedValue>,
     pub(crate) took_ns: u64,
 }
 
 #[derive(Debug)]
-pub(crate) enum PackedValue {
+pub(crate) enum CompressedValue {
     Short(Vec<u8>),
     Long(Arc<LargeValue>),
 }
 
-impl PackJob {
+impl CompressionJob {
     /// Compresses the value and then releases it. `clock_ns` measures how long it takes.
-    pub fn run(self, packer: &mut Packer, clock_ns: fn() -> u64) -> PackDone {
-        let began_ns = clock_ns();
+    pub fn run(self, compressor: &mut Compressor, clock_ns: fn() -> u64) -> CompressionResult {
+        let start_ns = clock_ns();
         let raw = match &self.raw {
             RawValue::Copied(bytes) => &bytes[..],
             RawValue::Pinned(large) => &large[..],
         };
-        let mut packed = Vec::new();
-        let pays = packer.pack(self.codec, raw, &mut packed);
-        let packed = if pays { placed(packed, self.inline_len_max) } else { None };
-        PackDone { id: self.id, packed, took_ns: clock_ns().saturating_sub(began_ns) }
+        let mut compressed = Vec::new();
+        let is_worthwhile = compressor.compress(self.codec, raw, &mut compressed);
+        let compressed =
+            if is_worthwhile { into_stored(compressed, self.inline_len_max) } else { None };
+        CompressionResult { id: self.id, compressed, took_ns: clock_ns().saturating_sub(start_ns) }
     }
 }
 
 /// The compressed bytes in their storage form; `None` if the mapping cannot be allocated.
-fn placed(packed: Vec<u8>, inline_len_max: usize) -> Option<PackedValue> {
-    if packed.len() <= inline_len_max {
-        return Some(PackedValue::Short(packed));
+fn into_stored(compressed: Vec<u8>, inline_len_max: usize) -> Option<CompressedValue> {
+    if compressed.len() <= inline_len_max {
+        return Some(CompressedValue::Short(compressed));
     }
-    Some(PackedValue::Long(Arc::new(LargeValue::copied(&packed, 0).ok()?)))
+    Some(CompressedValue::Long(Arc::new(LargeValue::copied(&compressed, 0).ok()?)))
 }
 
 #[cfg(test)]
@@ -156,27 +157,27 @@ mod tests {
 
     #[test]
     fn queued_and_in_flight_jobs_are_bounded() {
-        let mut queue = PackQueue::default();
+        let mut queue = CompressionQueue::default();
         let taken = (0..1000).filter(|number| queue.push(candidate(*number))).count();
-        assert_eq!((taken, queue.len()), (PACK_QUEUE_MAX, PACK_QUEUE_MAX));
+        assert_eq!((taken, queue.len()), (COMPRESSION_QUEUE_MAX, COMPRESSION_QUEUE_MAX));
         let ids: Vec<u64> = std::iter::from_fn(|| queue.pop().map(|it| queue.begin(it))).collect();
-        assert_eq!(ids.len(), PACK_JOBS_MAX);
+        assert_eq!(ids.len(), COMPRESSION_JOBS_MAX);
         assert_eq!(queue.end(ids[1]), Some(candidate(1)));
         assert_eq!(queue.end(ids[1]), None, "a job completes once");
-        assert_eq!(queue.pop(), Some(candidate(PACK_JOBS_MAX as u32)));
+        assert_eq!(queue.pop(), Some(candidate(COMPRESSION_JOBS_MAX as u32)));
     }
 
     #[test]
     fn ttl_changes_are_tracked_and_rewrites_are_coalesced() {
-        let mut queue = PackQueue::default();
+        let mut queue = CompressionQueue::default();
         queue.push(candidate(1));
         queue.push(candidate(2));
         queue.push(Candidate { version: Version(9), ..candidate(2) });
         assert_eq!(queue.len(), 2);
         let first = queue.pop().expect("is queued");
         let id = queue.begin(first);
-        queue.redated(candidate(1), Version(7));
-        queue.redated(candidate(2), Version(8));
+        queue.expiry_changed(candidate(1), Version(7));
+        queue.expiry_changed(candidate(2), Version(8));
         assert_eq!(queue.end(id).map(|it| it.version), Some(Version(7)));
         assert_eq!(
             queue.pop().map(|it| it.version),

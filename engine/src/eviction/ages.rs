@@ -20,13 +20,13 @@ pub(crate) struct AgeWalk {
     /// Offset of the next record in bytes.
     offset: usize,
     /// Whether this walk resets the access fields after a change of policy.
-    levels: bool,
+    resets_access: bool,
 }
 
 impl AgeWalk {
     /// A walk that resets the access fields.
-    pub(crate) fn levelling() -> Self {
-        Self { levels: true, ..Self::default() }
+    pub(crate) fn resetting() -> Self {
+        Self { resets_access: true, ..Self::default() }
     }
 }
 
@@ -55,8 +55,8 @@ impl<E: Effects> Engine<E> {
             (walk.serial, walk.offset) = (serial, walk.offset + shape.len());
             if shape.is_dead() {
                 // A dead record's access field is part of its free-list link.
-            } else if walk.levels {
-                self.segments.record_mut(at).set_access(self.policy.neutral());
+            } else if walk.resets_access {
+                self.segments.record_mut(at).set_access(self.policy.reset_value());
             } else if self.policy.lru.age(shape.access()) > AGE_TICKS_MAX {
                 let access = self.policy.lru.access_of_age(AGE_TICKS_MAX);
                 self.segments.record_mut(at).set_access(access);

@@ -6,7 +6,7 @@
 
 use crate::change::Effects;
 use crate::engine::Engine;
-use crate::eviction::victim::Rule;
+use crate::eviction::victim::SurvivalRule;
 use crate::limits::{COMPACT_SEGMENTS_MIN, COMPACT_WAIT_MS_MAX, STEP_BYTES_MAX};
 
 /// Compaction starts when more than 1/N of the memory in use is dead.
@@ -16,17 +16,17 @@ const COMPACT_SHARE: usize = 16;
 
 /// The period during which dead records are left for writes to reuse.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Respite {
+pub(crate) struct CompactionDelay {
     until_ms: u64,
     /// Cumulative written bytes, and dead bytes, at the last evaluation.
     written_bytes: u64,
     dead_bytes: u64,
 }
 
-impl Respite {
+impl CompactionDelay {
     /// Whether the delay continues. It is re-evaluated after each segment's worth of writes, at
     /// least half of which must have reused dead records.
-    fn lasts(&mut self, now_ms: u64, written: u64, dead: u64, segment_len: u64) -> bool {
+    fn is_active(&mut self, now_ms: u64, written: u64, dead: u64, segment_len: u64) -> bool {
         let new = written.abs_diff(self.written_bytes);
         if new > segment_len && dead + new / 2 > self.dead_bytes {
             self.until_ms = 0;
@@ -40,14 +40,14 @@ impl Respite {
 
 impl<E: Effects> Engine<E> {
     /// Lets `maintain` compact without the usual delay.
-    pub fn end_respite(&mut self) {
-        self.respite = Some(Respite::default());
+    pub fn compact_now(&mut self) {
+        self.compaction_delay = Some(CompactionDelay::default());
     }
 
     /// Continues the current evacuation, or starts one if too much memory is dead. Returns whether
     /// there was work to do.
     pub(crate) fn compact_step(&mut self, now_ms: u64) -> bool {
-        if self.victim.is_any() {
+        if self.victim.is_active() {
             self.stop_evicting_if_enough();
             self.prefetch_walk();
             return self.walk(STEP_BYTES_MAX, now_ms);
@@ -55,16 +55,20 @@ impl<E: Effects> Engine<E> {
         let (totals, segment_len) = (self.segments.totals(), self.segments.segment_len());
         let (dead, charged) = (totals.dead_bytes(), totals.charged_bytes());
         if dead < COMPACT_SEGMENTS_MIN * segment_len as u64 || dead * DEAD_SHARE_MAX <= charged {
-            self.respite = None;
+            self.compaction_delay = None;
             return false;
         }
         // Near the limit, items would be evicted while dead records keep their memory.
-        let is_roomy = self.headroom() + self.effects.spare_bytes() > dead;
+        let has_headroom = self.headroom() + self.effects.spare_bytes() > dead;
         let (until_ms, written_bytes) = (now_ms + COMPACT_WAIT_MS_MAX, self.counters.written_bytes);
-        let respite =
-            self.respite.get_or_insert(Respite { until_ms, written_bytes, dead_bytes: dead });
-        let waits = is_roomy && respite.lasts(now_ms, written_bytes, dead, segment_len as u64);
-        !waits && self.compact_deadest(segment_len / COMPACT_SHARE)
+        let compaction_delay = self.compaction_delay.get_or_insert(CompactionDelay {
+            until_ms,
+            written_bytes,
+            dead_bytes: dead,
+        });
+        let waits = has_headroom
+            && compaction_delay.is_active(now_ms, written_bytes, dead, segment_len as u64);
+        !waits && self.compact_most_dead(segment_len / COMPACT_SHARE)
     }
 
     /// Keeps the remaining items of the segment being evacuated once a segment's worth of memory is
@@ -72,15 +76,17 @@ impl<E: Effects> Engine<E> {
     fn stop_evicting_if_enough(&mut self) {
         let enough = self.reserve_bytes() + self.segments.segment_len() as u64;
         let is_enough = self.headroom() + self.effects.spare_bytes() >= enough;
-        if let Some((_, rule)) = &mut self.victim.emptied
+        if let Some((_, rule)) = &mut self.victim.evacuating
             && (is_enough && self.large.count() > 0 || self.victim.is_deferred)
         {
-            *rule = Rule::KeepAll;
+            *rule = SurvivalRule::KeepAll;
         }
     }
 
     /// When the compaction delay ends, if one is active.
     pub(crate) fn compaction_due_ms(&self, now_ms: u64) -> Option<u64> {
-        self.respite.map(|respite| respite.until_ms).filter(|until_ms| *until_ms > now_ms)
+        self.compaction_delay
+            .map(|compaction_delay| compaction_delay.until_ms)
+            .filter(|until_ms| *until_ms > now_ms)
     }
 }

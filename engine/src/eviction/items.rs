@@ -10,23 +10,23 @@ use rand::rngs::SmallRng;
 
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::index::Index;
 use crate::key::KeyHash;
 use crate::limits::{EVICTION_POOL_MAX, EVICTION_SAMPLES, EXACT_ITEMS_MAX, STEP_ITEMS_MAX};
-use crate::memory::{Address, Beside};
-use crate::refused::Refused;
+use crate::memory::{Address, OutOfLine};
 use crate::stats::Work;
 
 /// Maximum evictions per insertion after the item limit was lowered.
 const EVICTIONS_PER_INSERTION_MAX: usize = 8;
 /// Attempts to find an item with a TTL by sampling.
-const DATED_TRIES_MAX: usize = 8;
+const TTL_SAMPLE_TRIES_MAX: usize = 8;
 /// Large values compared when one of them must be evicted.
 const LARGE_SAMPLES: usize = 8;
 /// Draws made to find that many evictable large values.
 const LARGE_DRAWS_MAX: usize = 64;
 /// Items evicted per step on behalf of a replica that is low on memory.
-const EVICTIONS_FOR_COPY_MAX: usize = 8;
+const EVICTIONS_FOR_REPLICA_MAX: usize = 8;
 /// With fewer segments of records, each one references too many out-of-line values to be the unit
 /// of eviction.
 const COARSE_SEGMENTS_MAX: u64 = 8;
@@ -39,7 +39,7 @@ struct Candidate {
     hash: KeyHash,
     at: Address,
     /// Items with a lower score are evicted sooner.
-    worth: u64,
+    score: u64,
 }
 
 /// The eviction pool, as in Redis: the lowest-scored items sampled so far, with the lowest last. An
@@ -50,7 +50,7 @@ pub(crate) struct Pool(Vec<Candidate>);
 impl Pool {
     fn consider(&mut self, candidate: Candidate) {
         self.0.retain(|known| known.at != candidate.at);
-        let after = self.0.partition_point(|known| known.worth >= candidate.worth);
+        let after = self.0.partition_point(|known| known.score >= candidate.score);
         self.0.insert(after, candidate);
         if self.0.len() > EVICTION_POOL_MAX {
             self.0.remove(0);
@@ -61,14 +61,14 @@ impl Pool {
 impl<E: Effects> Engine<E> {
     /// Evicts as needed to admit one more item under the item limit.
     #[inline]
-    pub(crate) fn make_item_room(&mut self, now_ms: u64) -> Result<(), Refused> {
+    pub(crate) fn reserve_item(&mut self, now_ms: u64) -> Result<(), EngineError> {
         let Some(items_max) = self.limits.items_max else { return Ok(()) };
         for _ in 0..EVICTIONS_PER_INSERTION_MAX {
             if self.index.items() < items_max {
                 break;
             }
             if !self.evict_one(now_ms) {
-                return Err(Refused::TooManyItems { items_max });
+                return Err(EngineError::TooManyItems { items_max });
             }
         }
         Ok(())
@@ -76,7 +76,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether there are few enough items to compare all of them.
     pub(super) fn is_small(&self) -> bool {
-        self.index.own_items() <= EXACT_ITEMS_MAX
+        self.index.primary_items() <= EXACT_ITEMS_MAX
     }
 
     /// Whether segments are too coarse a unit of eviction because most memory is out of line: one
@@ -97,8 +97,8 @@ impl<E: Effects> Engine<E> {
     pub(super) fn reclaim_by_item(&mut self, now_ms: u64) -> bool {
         let dead_min = self.segments.segment_len() / COARSE_DEAD_SHARE;
         let is_wasteful = self.segments.totals().dead_bytes() >= dead_min as u64;
-        is_wasteful && (self.compact_deadest(dead_min) || self.compact_unsealed(dead_min))
-            || !self.is_small() && !self.are_most_large() && self.evict_poor_large(now_ms)
+        is_wasteful && (self.compact_most_dead(dead_min) || self.compact_unsealed(dead_min))
+            || !self.is_small() && !self.are_most_large() && self.evict_cold_large(now_ms)
             || self.evict_one(now_ms)
     }
 
@@ -106,25 +106,25 @@ impl<E: Effects> Engine<E> {
     /// low on memory. Returns the number of bytes evicted.
     pub fn evict_bytes(&mut self, bytes: u64, now_ms: u64) -> u64 {
         let (before, mut found) = (self.stored_bytes(), 0);
-        for _ in 0..EVICTIONS_FOR_COPY_MAX {
+        for _ in 0..EVICTIONS_FOR_REPLICA_MAX {
             if found >= bytes || !self.evict_one(now_ms) {
                 break;
             }
             found = before.saturating_sub(self.stored_bytes());
         }
-        self.keep_within(now_ms);
+        self.enforce_limit(now_ms);
         found
     }
 
     /// Evicts the lowest-scored item, or one of the lowest. Returns whether there was one.
     pub(crate) fn evict_one(&mut self, now_ms: u64) -> bool {
-        if self.policy.walks_queues() && self.evict_in_turn(now_ms) {
+        if self.policy.walks_queues() && self.evict_in_queue_order(now_ms) {
             return true;
         }
-        if !self.may_any_go() {
+        if !self.can_evict_any() {
             return false;
         }
-        let victim = if self.is_small() { self.least() } else { self.sampled() };
+        let victim = if self.is_small() { self.lowest_scored() } else { self.sampled() };
         let Some(at) = victim else { return false };
         self.evict(self.hash_at(at), at, now_ms);
         true
@@ -138,29 +138,29 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The lowest-scored item of a small dataset. Ties are broken at random.
-    fn least(&mut self) -> Option<Address> {
+    fn lowest_scored(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
-        let (mut least, mut equals) = (None, 0);
+        let (mut lowest_scored, mut equals) = (None, 0);
         self.index.for_each(|_, at| {
             work.items += 1;
             let record = self.segments.record(at);
-            if !self.policy.may_go(record) {
+            if !self.policy.can_evict(record) {
                 return;
             }
-            let worth = self.policy.worth(record);
-            let order = least.map_or(Ordering::Less, |(lowest, _)| worth.cmp(&lowest));
+            let score = self.policy.score(record);
+            let order = lowest_scored.map_or(Ordering::Less, |(lowest, _)| score.cmp(&lowest));
             equals = match order {
                 Ordering::Less => 1,
                 Ordering::Equal => equals + 1,
                 Ordering::Greater => return,
             };
             if rng.random_range(0..equals) == 0 {
-                least = Some((worth, at));
+                lowest_scored = Some((score, at));
             }
         });
         self.rng = rng;
         self.counters.longest_step.raise(work);
-        least.map(|(_, at)| at)
+        lowest_scored.map(|(_, at)| at)
     }
 
     /// One of the lowest-scored items, from new and earlier samples.
@@ -171,12 +171,14 @@ impl<E: Effects> Engine<E> {
             }
         });
         let mut found = self.take_candidate();
-        for _ in 0..DATED_TRIES_MAX {
-            if found.is_some() || self.policy.spares_nothing() {
+        for _ in 0..TTL_SAMPLE_TRIES_MAX {
+            if found.is_some() || self.policy.can_evict_all() {
                 break;
             }
             // Items with a TTL may be rare, so look only in slots that have some.
-            self.consider(|index, rng, visit| index.sample_dated(rng, STEP_ITEMS_MAX / 2, visit));
+            self.consider(|index, rng, visit| {
+                index.sample_with_ttl(rng, STEP_ITEMS_MAX / 2, visit)
+            });
             found = self.take_candidate();
         }
         found
@@ -191,8 +193,8 @@ impl<E: Effects> Engine<E> {
         sample(&self.index, &mut self.rng, &mut |hash, at| {
             work.items += 1;
             let record = self.segments.record(at);
-            if self.policy.may_go(record) {
-                self.pool.consider(Candidate { hash, at, worth: self.policy.worth(record) });
+            if self.policy.can_evict(record) {
+                self.pool.consider(Candidate { hash, at, score: self.policy.score(record) });
             }
         });
         self.counters.longest_step.raise(work);
@@ -200,10 +202,10 @@ impl<E: Effects> Engine<E> {
 
     /// The lowest-scored candidate that has not changed since it was sampled.
     fn take_candidate(&mut self) -> Option<Address> {
-        while let Some(Candidate { hash, at, worth }) = self.pool.0.pop() {
-            if self.index.holds(hash, at) {
+        while let Some(Candidate { hash, at, score }) = self.pool.0.pop() {
+            if self.index.contains(hash, at) {
                 let record = self.segments.record(at);
-                if self.policy.may_go(record) && self.policy.worth(record) <= worth {
+                if self.policy.can_evict(record) && self.policy.score(record) <= score {
                     return Some(at);
                 }
             }
@@ -213,7 +215,7 @@ impl<E: Effects> Engine<E> {
 
     /// Evicts a large value if its score is below the cutoff for segment eviction. One exactly at
     /// the cutoff is left to be evicted with its segment. Returns whether it evicted one.
-    pub(super) fn evict_poor_large(&mut self, now_ms: u64) -> bool {
+    pub(super) fn evict_cold_large(&mut self, now_ms: u64) -> bool {
         if self.large.count() == 0 {
             return false;
         }
@@ -227,31 +229,32 @@ impl<E: Effects> Engine<E> {
     /// is at most `score_max`. Returns whether it did.
     pub(super) fn evict_large(
         &mut self,
-        worth_max: u64,
-        qualifies: fn(&Beside) -> bool,
+        score_max: u64,
+        qualifies: fn(&OutOfLine) -> bool,
         now_ms: u64,
     ) -> bool {
-        let mut least: Option<(u64, Address)> = None;
+        let mut lowest_scored: Option<(u64, Address)> = None;
         let mut left = LARGE_SAMPLES;
         for _ in 0..LARGE_DRAWS_MAX {
             let Some(at) = self.large.sample(&mut self.rng).filter(|_| left > 0) else { break };
             let record = self.segments.record(at);
             let value = record.large_number().map(|number| self.large.get(number));
-            if self.may_go(record) && value.is_some_and(qualifies) {
-                let worth = self.policy.worth(record);
-                least = least.filter(|(lowest, _)| *lowest <= worth).or(Some((worth, at)));
+            if self.can_evict(record) && value.is_some_and(qualifies) {
+                let score = self.policy.score(record);
+                lowest_scored =
+                    lowest_scored.filter(|(lowest, _)| *lowest <= score).or(Some((score, at)));
                 left -= 1;
             }
         }
-        let Some((worth, at)) = least else { return false };
-        if worth > worth_max {
+        let Some((score, at)) = lowest_scored else { return false };
+        if score > score_max {
             return false;
         }
         let hash = self.hash_at(at);
-        if self.index.holds(hash, at) {
+        if self.index.contains(hash, at) {
             self.evict(hash, at, now_ms);
         } else {
-            self.bury(at);
+            self.discard_flushed(at);
         }
         true
     }
@@ -266,9 +269,9 @@ mod tests {
         let mut pool = Pool::default();
         for i in 0..200_u64 {
             let hash = KeyHash::default();
-            pool.consider(Candidate { hash, at: Address(i), worth: i * 37 % 200 });
+            pool.consider(Candidate { hash, at: Address(i), score: i * 37 % 200 });
         }
-        let taken: Vec<_> = core::iter::from_fn(|| pool.0.pop()).map(|it| it.worth).collect();
+        let taken: Vec<_> = core::iter::from_fn(|| pool.0.pop()).map(|it| it.score).collect();
         assert_eq!(taken, (0..EVICTION_POOL_MAX as u64).collect::<Vec<_>>());
     }
 }

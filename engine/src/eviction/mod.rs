@@ -21,44 +21,45 @@
 
 mod ages;
 mod compaction;
+mod estimate;
 mod items;
-mod outlook;
 mod policy;
 mod queues;
 mod victim;
 mod walk;
 
 pub(crate) use ages::AgeWalk;
-pub(crate) use compaction::Respite;
+pub(crate) use compaction::CompactionDelay;
+pub use estimate::EvictionEstimate;
 pub(crate) use items::Pool;
-pub use outlook::Outlook;
 pub use policy::Policy;
 pub(crate) use policy::PolicyState;
 pub(crate) use victim::Victim;
 
 use crate::change::Effects;
 use crate::engine::Engine;
-use crate::eviction::victim::Rule;
-use crate::limits::{CLEAN_PACE, RESERVE_SHARE, SEGMENT_SHARE, STEP_BYTES_MAX};
+use crate::error::EngineError;
+use crate::eviction::victim::SurvivalRule;
+use crate::limits::{RECLAIM_PACE, RESERVE_SHARE, SEGMENT_SHARE, STEP_BYTES_MAX};
 use crate::memory::{
-    Address, BESIDE_LEN_MAX, Beside, Queue, RECORD_ALIGN, Record, State, mapping_slack_max, pages,
+    Address, OutOfLine, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, State, mapping_slack_max,
+    pages,
 };
-use crate::refused::Refused;
 use crate::stats::Work;
 
 /// With protected items, segments are compacted once 1/N of all bytes is dead.
-const SPARING_DEAD_SHARE: u64 = 16;
+const PROTECTED_DEAD_SHARE: u64 = 16;
 /// A segment of which 1/N is dead is compacted before any individual item is evicted.
 const BEFORE_EVICTION_DEAD_SHARE: usize = 64;
 /// A segment of which 1/N is dead is compacted before a write is rejected.
-const BEFORE_REFUSAL_DEAD_SHARE: usize = 256;
+const BEFORE_REJECTION_DEAD_SHARE: usize = 256;
 /// Entries removed from the table of large values per freeing step, so that the table shrinks
 /// faster than it empties.
 const SHORTENINGS_PER_STEP: usize = 4;
 
 /// The memory that a write needs.
 #[derive(Clone, Copy, Debug)]
-struct Need {
+struct Reservation {
     record_len: usize,
     /// Bytes needed out of line.
     mapped_len: u64,
@@ -74,62 +75,68 @@ impl<E: Effects> Engine<E> {
         record_len: usize,
         mapped_len: u64,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        self.reserve_here(record_len, mapped_len, now_ms)
+    ) -> Result<(), EngineError> {
+        self.reserve_inlined(record_len, mapped_len, now_ms)
     }
 
     /// Reserves memory for a record of `record_len` bytes and `mapped_len` out-of-line bytes. This
     /// may move records and evict items.
     #[inline(always)]
-    pub(crate) fn reserve_here(
+    pub(crate) fn reserve_inlined(
         &mut self,
         record_len: usize,
         mapped_len: u64,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let needed = record_len as u64 + mapped_len;
-        if self.headroom() >= self.reserve_bytes() + needed || self.gets_memory(needed) {
+        if self.headroom() >= self.reserve_bytes() + needed || self.try_grow_limit(needed) {
             // Under an item limit, the queues keep exact insertion order, so new records must not
             // reuse dead ones.
             let exact = self.policy.walks_queues() && self.limits.items_max.is_some();
             self.segments.set_reuse(!exact);
         } else {
-            self.refuse_beyond(needed)?;
-            self.refuse_in_vain(mapped_len)?;
-            self.make_way(&Need { record_len, mapped_len, kept: self.kept_bytes() }, now_ms)?;
+            self.reject_if_over_limit(needed)?;
+            self.reject_if_never_fits(mapped_len)?;
+            self.reclaim_for(
+                &Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() },
+                now_ms,
+            )?;
         }
         if mapped_len > 0 {
-            self.spare_mapping(mapped_len, now_ms)?;
+            self.reserve_mapping(mapped_len, now_ms)?;
         }
-        if self.segments.has_place(record_len) {
+        if self.segments.can_allocate(record_len) {
             return Ok(());
         }
-        self.open_segment(&Need { record_len, mapped_len, kept: self.kept_bytes() }, now_ms)
+        self.open_segment(
+            &Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() },
+            now_ms,
+        )
     }
 
     /// Reserves `bytes` of out-of-line memory for the growth of the collection at `at`.
-    pub(crate) fn reserve_beside(
+    pub(crate) fn reserve_out_of_line(
         &mut self,
         at: Address,
         bytes: u64,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         self.release_idle(bytes);
-        if self.headroom() >= self.reserve_bytes() + bytes || self.gets_memory(bytes) {
+        if self.headroom() >= self.reserve_bytes() + bytes || self.try_grow_limit(bytes) {
             return Ok(());
         }
-        self.refuse_beyond(bytes)?;
-        let (record_len, kept) = (RECORD_ALIGN, self.kept_bytes());
+        self.reject_if_over_limit(bytes)?;
+        let (record_len, kept) = (RECORD_ALIGN, self.evacuation_reserve_bytes());
         self.policy.growing = self.segments.record(at).large_number();
-        let made = self.make_way(&Need { record_len, mapped_len: bytes, kept }, now_ms);
+        let result = self.reclaim_for(&Reservation { record_len, mapped_len: bytes, kept }, now_ms);
         self.policy.growing = None;
-        made
+        result
     }
 
     /// Whether nothing is left to evict but the collection for which memory is being freed.
     #[inline]
     fn is_only_growing_left(&self) -> bool {
-        self.policy.growing.is_some() && self.index.own_items() <= 1
+        self.policy.growing.is_some() && self.index.primary_items() <= 1
     }
 
     /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one
@@ -142,8 +149,8 @@ impl<E: Effects> Engine<E> {
         }
         let evictable = match self.policy.kind {
             Policy::NoEviction => 0,
-            kind if kind.spares_nothing() => self.index.own_items(),
-            _ => self.index.own_deadlines(),
+            kind if kind.can_evict_all() => self.index.primary_items(),
+            _ => self.index.primary_items_with_ttl(),
         };
         let others = self.segments.totals().charged_bytes() + self.large.bytes() - busy_bytes;
         let freed = others as f64 * evictable as f64 / self.index.items().max(1) as f64;
@@ -157,37 +164,37 @@ impl<E: Effects> Engine<E> {
 
     /// Reserves memory for a record that grows because its item gets a TTL. Under a `volatile-*`
     /// policy that makes the item evictable, so this may use the evacuation reserve.
-    pub(crate) fn reserve_for_deadline(
+    pub(crate) fn reserve_for_expiry(
         &mut self,
         record_len: usize,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        let kept = self.kept_bytes().min(self.survivors_bytes());
-        let need = Need { record_len, mapped_len: 0, kept };
+    ) -> Result<(), EngineError> {
+        let kept = self.evacuation_reserve_bytes().min(self.survivors_bytes());
+        let reservation = Reservation { record_len, mapped_len: 0, kept };
         let needed = record_len as u64;
-        if self.headroom() < self.reserve_bytes() + needed && !self.gets_memory(needed) {
-            self.make_way(&need, now_ms)?;
+        if self.headroom() < self.reserve_bytes() + needed && !self.try_grow_limit(needed) {
+            self.reclaim_for(&reservation, now_ms)?;
         }
-        match self.segments.has_place(record_len) {
+        match self.segments.can_allocate(record_len) {
             true => Ok(()),
-            false => self.open_segment(&need, now_ms),
+            false => self.open_segment(&reservation, now_ms),
         }
     }
 
     /// Reserves memory for a record that is rewritten to add a TTL or a tag, or because it shrank.
     /// When nothing is evictable, such writes are the way to recover, so they may exceed the limit
     /// and are rejected only if the address space is exhausted.
-    pub(crate) fn reserve_for_note(
+    pub(crate) fn reserve_with_overdraft(
         &mut self,
         record_len: usize,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        let may_do = self.overdraft == 0 || self.may_any_go();
-        if may_do && self.reserve_for_deadline(record_len, now_ms).is_ok() {
+    ) -> Result<(), EngineError> {
+        let is_possible = self.overdraft == 0 || self.can_evict_any();
+        if is_possible && self.reserve_for_expiry(record_len, now_ms).is_ok() {
             return Ok(());
         }
         self.overdraw(record_len as u64, now_ms);
-        match self.segments.has_place(record_len) || self.segments.open_next(Queue::New) {
+        match self.segments.can_allocate(record_len) || self.segments.open_next(Queue::New) {
             true => Ok(()),
             false => Err(self.out_of_memory(record_len as u64)),
         }
@@ -195,7 +202,7 @@ impl<E: Effects> Engine<E> {
 
     /// Raises the overdraft, unless compaction can free enough.
     fn overdraw(&mut self, record_len: u64, now_ms: u64) {
-        let (before, growth_max) = (self.most_bytes(), self.index.footprint.growth_max);
+        let (before, growth_max) = (self.allowed_bytes(), self.index.footprint.growth_max);
         if self.accounted_bytes() + record_len + growth_max + self.survivors_bytes() <= before {
             return;
         }
@@ -203,42 +210,42 @@ impl<E: Effects> Engine<E> {
         let margin = self.reserve_bytes() + record_len;
         self.overdraft = (self.accounted_bytes() + 2 * margin).saturating_sub(self.ceiling);
         self.victim.is_stuck = false;
-        let dead_min = self.segments.segment_len() / SPARING_DEAD_SHARE as usize;
+        let dead_min = self.segments.segment_len() / PROTECTED_DEAD_SHARE as usize;
         while self.accounted_bytes() + margin > before
             && (self.large.is_retiring() && self.free_large_step() > 0
                 || self.walk(STEP_BYTES_MAX, now_ms)
-                || !self.victim.is_any() && self.compact_deadest(dead_min))
+                || !self.victim.is_active() && self.compact_most_dead(dead_min))
         {}
-        let most_bytes = before.max(self.accounted_bytes() + margin);
-        self.overdraft = most_bytes.saturating_sub(self.ceiling);
+        let allowed_bytes = before.max(self.accounted_bytes() + margin);
+        self.overdraft = allowed_bytes.saturating_sub(self.ceiling);
     }
 
     /// Lowers the overdraft as memory is freed.
-    pub(crate) fn settle_overdraft(&mut self) {
+    pub(crate) fn lower_overdraft(&mut self) {
         let needed = self.accounted_bytes() + self.reserve_bytes();
         self.overdraft = self.overdraft.min(needed.saturating_sub(self.ceiling));
     }
 
     /// The current upper bound on accounted memory.
     #[inline]
-    pub(crate) fn most_bytes(&self) -> u64 {
+    pub(crate) fn allowed_bytes(&self) -> u64 {
         self.ceiling + self.overdraft
     }
 
     /// Tries to raise the limit with the node's spare memory, before anything is evicted or
     /// rejected. Returns whether `needed` bytes now fit without reclaiming.
     #[inline]
-    pub(crate) fn gets_memory(&mut self, needed: u64) -> bool {
-        self.effects.spare_bytes() > 0 && self.get_memory(needed)
+    pub(crate) fn try_grow_limit(&mut self, needed: u64) -> bool {
+        self.effects.spare_bytes() > 0 && self.grow_limit(needed)
     }
 
     #[inline(never)]
-    fn get_memory(&mut self, needed: u64) -> bool {
+    fn grow_limit(&mut self, needed: u64) -> bool {
         let wanted = self.accounted_bytes() + self.reserve_bytes() + needed;
         let limit = self.limits.memory_bytes_max;
-        if let Some(lacks) = wanted.checked_sub(limit) {
+        if let Some(shortfall) = wanted.checked_sub(limit) {
             let most = self.address_space_bytes.saturating_sub(limit);
-            self.limits.memory_bytes_max += self.effects.take_spare(lacks, most);
+            self.limits.memory_bytes_max += self.effects.take_spare(shortfall, most);
             self.ceiling = self.ceiling.max(self.limits.memory_bytes_max);
         }
         wanted <= self.limits.memory_bytes_max
@@ -247,38 +254,38 @@ impl<E: Effects> Engine<E> {
     /// Frees memory for a value of `value_len` bytes ahead of its write, in up to `steps_max`
     /// bounded steps. Returns whether the caller can proceed to the write, either because the value
     /// fits or because more steps would not help. In the second case the write is rejected.
-    pub fn make_room(&mut self, value_len: usize, now_ms: u64, steps_max: usize) -> bool {
+    pub fn prepare_large_write(&mut self, value_len: usize, now_ms: u64, steps_max: usize) -> bool {
         if value_len <= self.inline_len_max() || value_len > self.value_len_max() {
             return true;
         }
         let mapped_len = (pages(value_len) + mapping_slack_max()) as u64;
-        if self.gets_memory(mapped_len + self.segments.segment_len() as u64)
-            || self.refuse_in_vain(mapped_len).is_err()
+        if self.try_grow_limit(mapped_len + self.segments.segment_len() as u64)
+            || self.reject_if_never_fits(mapped_len).is_err()
         {
             return true;
         }
         self.victim.is_stuck = false;
         for _ in 0..steps_max {
-            if self.fits_beside(mapped_len) || !self.reclaim_any(now_ms) {
+            if self.fits_out_of_line(mapped_len) || !self.reclaim_any(now_ms) {
                 return true;
             }
         }
-        self.fits_beside(mapped_len)
+        self.fits_out_of_line(mapped_len)
     }
 
     /// By how many bytes a value of `value_len` bytes would not fit even if everything else were
     /// evicted.
-    pub fn lacks_for(&self, value_len: usize) -> u64 {
+    pub fn shortfall_for(&self, value_len: usize) -> u64 {
         if value_len <= self.inline_len_max() || value_len > self.limits.value_len_max() {
             return 0;
         }
-        let room = self.room_for_one(self.limits.memory_bytes_max);
-        ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(room)
+        let budget = self.value_budget(self.limits.memory_bytes_max);
+        ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(budget)
     }
 
     /// Evicts in up to `steps_max` bounded steps until the memory limit could be lowered by
     /// `bytes`. Returns by how much it can be lowered now without further eviction.
-    pub fn free_for_others(&mut self, bytes: u64, now_ms: u64, steps_max: usize) -> u64 {
+    pub fn free_for_other_shards(&mut self, bytes: u64, now_ms: u64, steps_max: usize) -> u64 {
         self.victim.is_stuck = false;
         for _ in 0..steps_max {
             if self.unneeded_bytes() >= bytes || !self.reclaim_any(now_ms) {
@@ -295,10 +302,10 @@ impl<E: Effects> Engine<E> {
 
     /// Reserves memory that belongs to no item, such as codec contexts. Returns whether that
     /// succeeded.
-    pub(crate) fn make_room_beside(&mut self, bytes: u64, now_ms: u64) -> bool {
-        self.gets_memory(bytes + self.segments.segment_len() as u64);
+    pub(crate) fn reserve_overhead(&mut self, bytes: u64, now_ms: u64) -> bool {
+        self.try_grow_limit(bytes + self.segments.segment_len() as u64);
         self.victim.is_stuck = false;
-        while !self.fits_beside(bytes) {
+        while !self.fits_out_of_line(bytes) {
             if !self.reclaim_any(now_ms) {
                 return false;
             }
@@ -310,31 +317,33 @@ impl<E: Effects> Engine<E> {
     /// Reclaims memory until usage is within the limit. Even a removal can exceed it: it may shrink
     /// a table, and the gap that this leaves in the index stays accounted for a while.
     #[inline]
-    pub(crate) fn keep_within(&mut self, now_ms: u64) {
-        while self.accounted_bytes() > self.most_bytes()
-            && (self.gets_memory(0) || self.reclaim_step(now_ms))
+    pub(crate) fn enforce_limit(&mut self, now_ms: u64) {
+        while self.accounted_bytes() > self.allowed_bytes()
+            && (self.try_grow_limit(0) || self.reclaim_step(now_ms))
         {}
     }
 
     /// The slow path of `reserve`: reclaims memory near the limit.
     #[inline(never)]
-    fn make_way(&mut self, need: &Need, now_ms: u64) -> Result<(), Refused> {
+    fn reclaim_for(&mut self, reservation: &Reservation, now_ms: u64) -> Result<(), EngineError> {
         self.victim.is_stuck = false;
         // Freeing data that was already removed is cheaper than scanning a segment.
         let waits = self.large.is_retiring() || self.index.is_draining();
-        let scan_bytes = (need.record_len * CLEAN_PACE).min(STEP_BYTES_MAX);
+        let scan_bytes = (reservation.record_len * RECLAIM_PACE).min(STEP_BYTES_MAX);
         if waits || !self.walk(scan_bytes, now_ms) {
             self.reclaim_step(now_ms);
         }
         // With protected items, dead records may be the only space left.
-        self.segments.set_reuse(!self.policy.spares_nothing());
-        if self.fits(need) {
+        self.segments.set_reuse(!self.policy.can_evict_all());
+        if self.fits(reservation) {
             return Ok(());
         }
         self.counters.stalls += 1;
-        while !self.fits(need) {
+        while !self.fits(reservation) {
             if !self.reclaim_any(now_ms) {
-                return Err(self.out_of_memory(need.record_len as u64 + need.mapped_len));
+                return Err(
+                    self.out_of_memory(reservation.record_len as u64 + reservation.mapped_len)
+                );
             }
         }
         Ok(())
@@ -342,26 +351,28 @@ impl<E: Effects> Engine<E> {
 
     /// Opens a segment for writing. The address space may be exhausted even if memory is not.
     #[inline(never)]
-    fn open_segment(&mut self, need: &Need, now_ms: u64) -> Result<(), Refused> {
+    fn open_segment(&mut self, reservation: &Reservation, now_ms: u64) -> Result<(), EngineError> {
         self.segments.now_ms = now_ms;
         if self.segments.open_next(Queue::New) {
             return Ok(());
         }
-        self.make_way(need, now_ms)?;
-        match self.segments.has_place(need.record_len) || self.segments.open_next(Queue::New) {
+        self.reclaim_for(reservation, now_ms)?;
+        match self.segments.can_allocate(reservation.record_len)
+            || self.segments.open_next(Queue::New)
+        {
             true => Ok(()),
-            false => Err(self.out_of_memory(need.record_len as u64)),
+            false => Err(self.out_of_memory(reservation.record_len as u64)),
         }
     }
 
     /// Ensures that one more value can have its own mapping, and releases idle segments to offset
     /// it.
     #[inline(never)]
-    fn spare_mapping(&mut self, mapped_len: u64, now_ms: u64) -> Result<(), Refused> {
+    fn reserve_mapping(&mut self, mapped_len: u64, now_ms: u64) -> Result<(), EngineError> {
         self.release_idle(mapped_len);
         while self.large.mappings() >= self.limits.large_values_max {
             // Collections have no mapping, but they may be all that the samples find.
-            if !self.evict_large(u64::MAX, |value| matches!(value, Beside::Value(_)), now_ms)
+            if !self.evict_large(u64::MAX, |value| matches!(value, OutOfLine::Value(_)), now_ms)
                 && !self.evict_large(u64::MAX, |_| true, now_ms)
             {
                 return Err(self.out_of_memory(mapped_len));
@@ -380,8 +391,8 @@ impl<E: Effects> Engine<E> {
     /// Rejects writes while usage is above a lowered limit and nothing is evictable. Only deletions
     /// can then bring usage down to the limit.
     #[inline(never)]
-    fn refuse_beyond(&self, needed: u64) -> Result<(), Refused> {
-        match self.may_any_go() || !self.is_beyond() {
+    fn reject_if_over_limit(&self, needed: u64) -> Result<(), EngineError> {
+        match self.can_evict_any() || !self.is_over_limit() {
             true => Ok(()),
             false => Err(self.out_of_memory(needed)),
         }
@@ -389,63 +400,64 @@ impl<E: Effects> Engine<E> {
 
     /// Rejects a value that would not fit even if everything else were evicted, because other
     /// shards have the memory.
-    fn refuse_in_vain(&self, mapped_len: u64) -> Result<(), Refused> {
-        let room = self.room_for_one(self.limits.memory_bytes_max);
-        match mapped_len <= room + mapping_slack_max() as u64 {
+    fn reject_if_never_fits(&self, mapped_len: u64) -> Result<(), EngineError> {
+        let budget = self.value_budget(self.limits.memory_bytes_max);
+        match mapped_len <= budget + mapping_slack_max() as u64 {
             true => Ok(()),
             false => Err(self.out_of_memory(mapped_len)),
         }
     }
 
-    fn out_of_memory(&self, needed: u64) -> Refused {
-        Refused::OutOfMemory { needed, limit: self.limits.memory_bytes_max }
+    fn out_of_memory(&self, needed: u64) -> EngineError {
+        EngineError::OutOfMemory { needed, limit: self.limits.memory_bytes_max }
     }
 
     /// Whether any item may be evicted.
-    pub fn may_any_go(&self) -> bool {
+    pub fn can_evict_any(&self) -> bool {
         let kind = self.policy.kind;
-        self.policy.spares_nothing()
-            || kind.spares_nothing() && self.index.own_items() > 0
-            || kind != Policy::NoEviction && self.index.own_deadlines() > 0
+        self.policy.can_evict_all()
+            || kind.can_evict_all() && self.index.primary_items() > 0
+            || kind != Policy::NoEviction && self.index.primary_items_with_ttl() > 0
     }
 
     /// Whether the item may be evicted: the policy allows it, and it is not in a replica slot.
-    pub(super) fn may_go(&self, record: Record<'_>) -> bool {
-        let is_copy = || self.index.is_copy((self.slot_of)(record.key()));
-        self.policy.may_go(record) && !(self.policy.has_copies && is_copy())
+    pub(super) fn can_evict(&self, record: Record<'_>) -> bool {
+        let is_replica = || self.index.is_replica((self.slot_of)(record.key()));
+        self.policy.can_evict(record) && !(self.policy.has_replica_slots && is_replica())
     }
 
     /// Whether `mapped_len` out-of-line bytes fit, together with a record of any length.
-    fn fits_beside(&self, mapped_len: u64) -> bool {
+    fn fits_out_of_line(&self, mapped_len: u64) -> bool {
         let record_len = self.segments.segment_len();
-        self.fits(&Need { record_len, mapped_len, kept: self.kept_bytes() })
+        self.fits(&Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() })
     }
 
     #[inline]
-    fn fits(&self, need: &Need) -> bool {
-        let mut growth = self.index.footprint.growth_max + need.kept + need.mapped_len;
-        if self.segments.reusable(Queue::New, need.record_len).is_none() {
-            growth += need.record_len as u64;
-            if !self.segments.has_room(Queue::New, need.record_len) {
-                let tail = self.segments.charge_of_opening(Queue::New);
+    fn fits(&self, reservation: &Reservation) -> bool {
+        let mut growth =
+            self.index.footprint.growth_max + reservation.kept + reservation.mapped_len;
+        if self.segments.reusable(Queue::New, reservation.record_len).is_none() {
+            growth += reservation.record_len as u64;
+            if !self.segments.has_space(Queue::New, reservation.record_len) {
+                let tail = self.segments.open_cost(Queue::New);
                 let Some(tail) = tail else { return false };
                 growth += tail as u64;
             }
         }
         // Once usage is down to a lowered limit, writes must respect it.
-        let held = self.accounted_bytes();
+        let used_bytes = self.accounted_bytes();
         let limit = self.limits.memory_bytes_max;
-        held + growth <= if held > limit { self.ceiling } else { limit }
+        used_bytes + growth <= if used_bytes > limit { self.ceiling } else { limit }
     }
 
     /// Whether a change that touches only the index and the wheel stays within the limit.
     #[inline]
     pub(crate) fn has_margin(&self) -> bool {
-        self.accounted_bytes() + self.index.footprint.growth_max <= self.most_bytes()
+        self.accounted_bytes() + self.index.footprint.growth_max <= self.allowed_bytes()
     }
 
     /// Whether usage is above the limit, because the limit was lowered.
-    pub(crate) fn is_beyond(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.accounted_bytes() > self.limits.memory_bytes_max
     }
 
@@ -461,12 +473,12 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Whether free memory is below the reserve plus one segment.
-    pub fn lacks_segment(&self) -> bool {
+    pub fn is_low_on_memory(&self) -> bool {
         self.headroom() < self.reserve_bytes() + self.segments.segment_len() as u64
     }
 
     /// Whether writes must reclaim memory in advance.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn is_below_reserve(&self) -> bool {
         self.headroom() < self.reserve_bytes()
     }
 
@@ -475,21 +487,21 @@ impl<E: Effects> Engine<E> {
     #[inline]
     pub(crate) fn reserve_bytes(&self) -> u64 {
         let segment_len = self.segments.segment_len();
-        let whole = if self.policy.spares_nothing() { 0 } else { segment_len };
+        let whole = if self.policy.can_evict_all() { 0 } else { segment_len };
         (whole + segment_len / RESERVE_SHARE) as u64 + self.index.footprint.growth_max
     }
 
     /// Bytes that writes leave free for the survivors of a segment being evacuated: a whole segment
     /// with protected items, otherwise one segment tail.
-    fn kept_bytes(&self) -> u64 {
+    fn evacuation_reserve_bytes(&self) -> u64 {
         let segment_len = self.segments.segment_len() as u64;
-        if self.policy.spares_nothing() { segment_len / SEGMENT_SHARE as u64 } else { segment_len }
+        if self.policy.can_evict_all() { segment_len / SEGMENT_SHARE as u64 } else { segment_len }
     }
 
     /// Extra bytes that an evacuation may need temporarily: the longest record and the unused tail
     /// of another segment.
     fn survivors_bytes(&self) -> u64 {
-        let longest = 2 * self.segments.segment_len() / SEGMENT_SHARE + BESIDE_LEN_MAX;
+        let longest = 2 * self.segments.segment_len() / SEGMENT_SHARE + RECORD_OVERHEAD_MAX;
         2 * longest as u64
     }
 
@@ -502,11 +514,11 @@ impl<E: Effects> Engine<E> {
             self.drain_step();
             return true;
         }
-        if self.tidy_step() || self.walk(STEP_BYTES_MAX, now_ms) {
+        if self.compact_index_step() || self.walk(STEP_BYTES_MAX, now_ms) {
             return true;
         }
-        if !self.policy.spares_nothing() {
-            return self.reclaim_sparing(now_ms);
+        if !self.policy.can_evict_all() {
+            return self.reclaim_with_protected(now_ms);
         }
         if self.is_only_growing_left() {
             return self.compact_any();
@@ -518,9 +530,9 @@ impl<E: Effects> Engine<E> {
             } else if self.is_small() {
                 // Evict the lowest-scored item first, and compact its segment later.
                 let is_wasteful = self.segments.totals().dead_bytes() > 2 * segment_len;
-                is_wasteful && self.compact_deadest(1) || self.evict_one(now_ms)
+                is_wasteful && self.compact_most_dead(1) || self.evict_one(now_ms)
             } else {
-                self.evict_poor_large(now_ms)
+                self.evict_cold_large(now_ms)
                     || self.choose_victim()
                     || self.evict_large(u64::MAX, |_| true, now_ms)
             };
@@ -533,17 +545,17 @@ impl<E: Effects> Engine<E> {
 
     /// The reclaim order with protected items: first dead bytes, then segments worth evacuating,
     /// then individual items.
-    fn reclaim_sparing(&mut self, now_ms: u64) -> bool {
+    fn reclaim_with_protected(&mut self, now_ms: u64) -> bool {
         let (segment_len, totals) = (self.segments.segment_len(), self.segments.totals());
-        let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / SPARING_DEAD_SHARE);
+        let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / PROTECTED_DEAD_SHARE);
         if totals.dead_bytes() > dead_max
-            && self.compact_deadest(segment_len / SPARING_DEAD_SHARE as usize)
+            && self.compact_most_dead(segment_len / PROTECTED_DEAD_SHARE as usize)
         {
             return true;
         }
-        self.may_any_go()
+        self.can_evict_any()
             && (!self.is_small() && !self.are_segments_coarse() && self.choose_victim()
-                || self.compact_deadest(segment_len / BEFORE_EVICTION_DEAD_SHARE)
+                || self.compact_most_dead(segment_len / BEFORE_EVICTION_DEAD_SHARE)
                 || self.evict_one(now_ms))
     }
 
@@ -554,13 +566,13 @@ impl<E: Effects> Engine<E> {
 
     /// The last resort before a write is rejected because all remaining items are protected.
     pub(crate) fn reclaim_last(&mut self) -> bool {
-        !self.policy.spares_nothing() && self.compact_any()
+        !self.policy.can_evict_all() && self.compact_any()
     }
 
     /// Starts to compact any segment that would free even a little memory.
     fn compact_any(&mut self) -> bool {
-        let dead_min = self.segments.segment_len() / BEFORE_REFUSAL_DEAD_SHARE;
-        self.compact_deadest(dead_min) || self.compact_unsealed(dead_min)
+        let dead_min = self.segments.segment_len() / BEFORE_REJECTION_DEAD_SHARE;
+        self.compact_most_dead(dead_min) || self.compact_unsealed(dead_min)
     }
 
     /// Seals and evacuates an open segment when no others are left.
@@ -569,7 +581,7 @@ impl<E: Effects> Engine<E> {
         let sealed = queues.find_map(|queue| self.segments.seal(queue));
         let Some(number) = sealed else { return false };
         if self.segments.segment(number).state == State::Sealed {
-            self.empty(number, Rule::EvictUpTo(u64::MAX));
+            self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX));
         }
         true
     }
@@ -587,7 +599,7 @@ impl<E: Effects> Engine<E> {
                 continue;
             }
             if !shape.is_plain() {
-                self.forget_value(at);
+                self.release_value(at);
             }
             self.segments.kill(at);
         }

@@ -22,7 +22,7 @@ impl<E: Effects> Engine<E> {
         found: Option<Address>,
         len: usize,
     ) -> Queue {
-        if self.policy.has_copies {
+        if self.policy.has_replica_slots {
             return self.queue_by_role(hash, len);
         }
         match self.policy.kind.order() {
@@ -37,9 +37,9 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn queue_by_role(&mut self, hash: KeyHash, len: usize) -> Queue {
         let margin = self.index.footprint.growth_max;
-        let is_copy =
-            self.index.is_copy(hash.slot) && self.has_room_or_opens(Queue::Copies, len, margin);
-        let queue = if is_copy { Queue::Copies } else { Queue::New };
+        let is_replica =
+            self.index.is_replica(hash.slot) && self.ensure_space(Queue::Replicas, len, margin);
+        let queue = if is_replica { Queue::Replicas } else { Queue::New };
         if self.policy.kind.order() == Order::Recency {
             self.segments.stamp(queue, self.policy.lru.now());
         }
@@ -54,7 +54,7 @@ impl<E: Effects> Engine<E> {
             None => self.policy.ghost.take(hash) || self.is_small_queue_full(),
         };
         let margin = self.index.footprint.growth_max;
-        let main = main && self.has_room_or_opens(Queue::Survivors, len, margin);
+        let main = main && self.ensure_space(Queue::Survivors, len, margin);
         if main { Queue::Survivors } else { Queue::New }
     }
 
@@ -63,8 +63,8 @@ impl<E: Effects> Engine<E> {
     fn is_small_queue_full(&self) -> bool {
         let (bytes, items) = self.segments.totals().live_in(Queue::New);
         let full = match self.limits.items_max {
-            Some(items_max) => items >= s3fifo::small_of(items_max),
-            None => bytes >= s3fifo::small_of(self.limits.memory_bytes_max),
+            Some(items_max) => items >= s3fifo::small_share(items_max),
+            None => bytes >= s3fifo::small_share(self.limits.memory_bytes_max),
         };
         full && !self.policy.is_full
     }
@@ -73,59 +73,59 @@ impl<E: Effects> Engine<E> {
     /// it fits.
     pub(super) fn queue_for_survivor(
         &mut self,
-        own: Queue,
-        worth: u64,
+        source_queue: Queue,
+        score: u64,
         len: usize,
     ) -> Option<Queue> {
         let wanted = match self.policy.kind.order() {
-            Order::Recency if self.policy.spares_nothing() => {
+            Order::Recency if self.policy.can_evict_all() => {
                 let segments = self.limits.memory_bytes_max / self.segments.segment_len() as u64;
                 let classes = (segments / SEGMENTS_PER_CLASS).clamp(1, CLASSES_MAX);
-                Queue::ALL[1 + self.policy.lru.class(worth, classes) as usize]
+                Queue::ALL[1 + self.policy.lru.class(score, classes) as usize]
             }
-            _ if own == Queue::Copies => own,
-            Order::Queues => own,
+            _ if source_queue == Queue::Replicas => source_queue,
+            Order::Queues => source_queue,
             _ => Queue::Survivors,
         };
-        if self.has_room_or_opens(wanted, len, 0) {
+        if self.ensure_space(wanted, len, 0) {
             return Some(wanted);
         }
-        let fits = self.accounted_bytes() + len as u64 <= self.most_bytes();
+        let fits = self.accounted_bytes() + len as u64 <= self.allowed_bytes();
         let mut others = Queue::ALL.into_iter().rev().filter(|_| fits);
-        others.find(|queue| self.segments.has_room(*queue, len))
+        others.find(|queue| self.segments.has_space(*queue, len))
     }
 
     /// Whether `len` bytes fit in `queue`. Opens another segment if that leaves `margin` bytes
     /// free.
-    pub(super) fn has_room_or_opens(&mut self, queue: Queue, len: usize, margin: u64) -> bool {
+    pub(super) fn ensure_space(&mut self, queue: Queue, len: usize, margin: u64) -> bool {
         let after = self.accounted_bytes() + len as u64 + margin;
-        if self.segments.has_room(queue, len) {
-            return after <= self.most_bytes();
+        if self.segments.has_space(queue, len) {
+            return after <= self.allowed_bytes();
         }
-        let Some(tail) = self.segments.charge_of_opening(queue) else { return false };
-        after + tail as u64 <= self.most_bytes() && self.segments.open_next(queue)
+        let Some(tail) = self.segments.open_cost(queue) else { return false };
+        after + tail as u64 <= self.allowed_bytes() && self.segments.open_next(queue)
     }
 
     /// Adds an evicted item to the ghost queue, which tracks about as many items as are stored.
     #[inline(never)]
-    pub(super) fn remember(&mut self, hash: KeyHash, len: u64) {
+    pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
         let (may_grow, items) = (self.has_margin(), self.index.items());
         let (weight, all) = match self.limits.items_max {
             Some(_) => (1, items),
             None => (len, self.segments.totals().live_bytes),
         };
-        let [names, window] = [items, all].map(s3fifo::ghost_of);
-        self.policy.ghost.insert(hash, weight, names, window, may_grow);
+        let [key_count, window] = [items, all].map(s3fifo::ghost_share);
+        self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
     }
 
     /// The first live record of the queue that is due, or of the next one if that queue is empty.
-    pub(super) fn next_in_turn(&mut self, work: &mut Work) -> Option<Address> {
+    pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
         let mut queues = Queue::ALL;
         queues.sort_by_key(|queue| self.due(*queue));
         queues.into_iter().find_map(|queue| {
             let head = self.segments.oldest_of(queue)?;
-            let emptied = self.segments.segment(head).state == State::Emptying;
-            if emptied { None } else { self.segments.skip_dead(head, work) }
+            let evacuating = self.segments.segment(head).state == State::Evacuating;
+            if evacuating { None } else { self.segments.skip_dead(head, work) }
         })
     }
 
@@ -135,7 +135,7 @@ impl<E: Effects> Engine<E> {
         let segment = self.segments.segment(head);
         match self.policy.kind.order() {
             Order::Queues => ((queue == Queue::New) == self.is_main_queue_due(), segment.serial),
-            _ => (false, segment.born),
+            _ => (false, segment.origin_serial),
         }
     }
 
@@ -145,9 +145,9 @@ impl<E: Effects> Engine<E> {
         let (bytes, items) = totals.live_in(Queue::New);
         match self.limits.items_max {
             Some(items_max) => {
-                s3fifo::main_pays(items, self.index.items().saturating_sub(items), items_max)
+                s3fifo::is_main_due(items, self.index.items().saturating_sub(items), items_max)
             }
-            None => s3fifo::main_pays(bytes, totals.live_bytes - bytes, totals.live_bytes),
+            None => s3fifo::is_main_due(bytes, totals.live_bytes - bytes, totals.live_bytes),
         }
     }
 }

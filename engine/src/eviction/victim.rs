@@ -24,13 +24,13 @@ const DUE_SHARE: usize = 8;
 /// A segment chosen by sampling must free at least 1/N of its size.
 const SAMPLED_SHARE: usize = 4;
 /// Items are evicted with their segment if their score is in the lowest 1/N of a sample.
-pub(super) const LAST_SHARE: usize = 8;
+pub(super) const CUTOFF_SHARE: usize = 8;
 /// Consecutive entries read from one table when scores are sampled.
 pub(super) const SAMPLE_RUN: usize = 8;
 
 /// Which records survive when their segment is evacuated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(super) enum SurvivalRule {
     /// All of them: the segment is compacted.
     KeepAll,
     /// Items with a higher score than this, and protected items.
@@ -43,7 +43,7 @@ pub(super) enum Rule {
 #[derive(Debug, Default)]
 pub(crate) struct Victim {
     /// Stays in state `Evacuating` until all of its records are dead or copied.
-    pub(super) emptied: Option<(u32, Rule)>,
+    pub(super) evacuating: Option<(u32, SurvivalRule)>,
     /// Segment number at which the next search begins.
     hand: usize,
     /// A survivor did not fit, so another attempt now would fail too.
@@ -53,19 +53,19 @@ pub(crate) struct Victim {
 }
 
 impl Victim {
-    pub(crate) fn is_any(&self) -> bool {
-        self.emptied.is_some()
+    pub(crate) fn is_active(&self) -> bool {
+        self.evacuating.is_some()
     }
 }
 
 /// How much memory a segment would free if its lowest-scored items were evicted.
 #[derive(Clone, Debug)]
-struct Prospect {
+struct ReclaimEstimate {
     number: u32,
     used: usize,
     live: usize,
     /// Scores of a sample of its evictable live records.
-    worths: Vec<u64>,
+    scores: Vec<u64>,
     /// Number of live records sampled.
     seen: usize,
 }
@@ -75,18 +75,18 @@ impl<E: Effects> Engine<E> {
     /// low-scored items. Returns whether there is one.
     pub(super) fn choose_victim(&mut self) -> bool {
         let candidates = self.candidates();
-        let Some((deadest, dead)) = self.deadest(&candidates) else { return false };
+        let Some((most_dead, dead)) = self.most_dead(&candidates) else { return false };
         if dead * COMPACT_SHARE >= self.segments.segment_len() {
-            return self.empty(deadest, Rule::KeepAll);
+            return self.evacuate(most_dead, SurvivalRule::KeepAll);
         }
-        let spares_nothing = self.policy.spares_nothing();
+        let can_evict_all = self.policy.can_evict_all();
         match self.policy.kind.order() {
-            Order::Recency if spares_nothing => self.choose_due(),
-            Order::Chance if spares_nothing => {
+            Order::Recency if can_evict_all => self.choose_due(),
+            Order::Random if can_evict_all => {
                 let number = candidates[self.rng.random_range(0..candidates.len())];
-                self.empty(number, Rule::EvictUpTo(u64::MAX))
+                self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX))
             }
-            _ => self.choose_sampled(candidates, deadest),
+            _ => self.choose_sampled(candidates, most_dead),
         }
     }
 
@@ -96,30 +96,30 @@ impl<E: Effects> Engine<E> {
     /// segment that frees the most memory makes it 0.017.
     fn choose_due(&mut self) -> bool {
         let heads = Queue::ALL.into_iter().filter_map(|queue| self.segments.oldest_of(queue));
-        let may_pay = |number: &u32| {
+        let is_eligible = |number: &u32| {
             let segment = self.segments.segment(*number);
             // A segment of survivors may take long to fill. It must be evictable while half full,
             // or its old items would outlive all others.
             let survivors = segment.queue != Queue::New && segment.live > 0;
             segment.state == State::Sealed || segment.state == State::Open && survivors
         };
-        let age = |number: &u32| self.segments.segment(*number).middle();
-        let Some(number) = heads.filter(may_pay).min_by_key(age) else { return false };
+        let age = |number: &u32| self.segments.segment(*number).mean_access_tick();
+        let Some(number) = heads.filter(is_eligible).min_by_key(age) else { return false };
         let segment = *self.segments.segment(number);
         if segment.state == State::Open {
             self.segments.seal(segment.queue);
         }
         let mut work = Work::default();
-        let mut prospect = self.prospect(number, DUE_SAMPLES_MAX, &mut work);
+        let mut estimate = self.estimate(number, DUE_SAMPLES_MAX, &mut work);
         self.counters.longest_step.raise(work);
-        self.policy.lru.fell_due(segment.middle());
-        let cutoff = prospect.cutoff_for(segment.newest, DUE_SHARE);
-        self.empty(number, Rule::EvictUpTo(cutoff))
+        self.policy.lru.set_horizon(segment.mean_access_tick());
+        let cutoff = estimate.cutoff_for(segment.newest, DUE_SHARE);
+        self.evacuate(number, SurvivalRule::EvictUpTo(cutoff))
     }
 
     /// Samples for the segment that frees the most memory by evicting low-scored items. With
     /// protected items, it must free enough to justify the copying.
-    fn choose_sampled(&mut self, mut shortlist: Vec<u32>, deadest: u32) -> bool {
+    fn choose_sampled(&mut self, mut shortlist: Vec<u32>, most_dead: u32) -> bool {
         let mut work = Work::default();
         let cutoff = self.cutoff(&mut work);
         // Compare the oldest segments, some others at random, and the one with the most dead bytes.
@@ -127,35 +127,38 @@ impl<E: Effects> Engine<E> {
         // promoted.
         shortlist.sort_unstable_by_key(|number| {
             let segment = self.segments.segment(*number);
-            (segment.queue == Queue::Copies, segment.serial)
+            (segment.queue == Queue::Replicas, segment.serial)
         });
         let others = shortlist.split_off(shortlist.len().min(VICTIM_SHORTLIST_MAX / 2));
         for _ in 1..VICTIM_SHORTLIST_MAX / 2 {
             let any = (!others.is_empty()).then(|| self.rng.random_range(0..others.len()));
             shortlist.extend(any.map(|at| others[at]));
         }
-        shortlist.push(deadest);
-        let prospects = shortlist.into_iter();
-        let prospects = prospects.map(|it| self.prospect(it, VICTIM_SAMPLES_MAX, &mut work));
+        shortlist.push(most_dead);
+        let estimates = shortlist.into_iter();
+        let estimates = estimates.map(|it| self.estimate(it, VICTIM_SAMPLES_MAX, &mut work));
         // With replica slots, a segment that is mostly evictable qualifies regardless of scores.
-        let (spares_nothing, has_copies) = (self.policy.spares_nothing(), self.policy.has_copies);
-        let worthwhile = |it: &Prospect| {
-            spares_nothing
+        let (can_evict_all, has_replica_slots) =
+            (self.policy.can_evict_all(), self.policy.has_replica_slots);
+        let worthwhile = |it: &ReclaimEstimate| {
+            can_evict_all
                 || it.reclaimed(cutoff) * SAMPLED_SHARE >= it.used
-                || has_copies && it.reclaimed(u64::MAX) * 2 >= it.used
+                || has_replica_slots && it.reclaimed(u64::MAX) * 2 >= it.used
         };
-        let best = prospects.filter(worthwhile).max_by_key(|prospect| prospect.reclaimed(cutoff));
+        let best = estimates.filter(worthwhile).max_by_key(|estimate| estimate.reclaimed(cutoff));
         self.counters.longest_step.raise(work);
         let Some(mut best) = best else { return false };
         let cutoff = best.cutoff_for(cutoff, SAMPLED_SHARE);
-        self.empty(best.number, Rule::EvictUpTo(cutoff))
+        self.evacuate(best.number, SurvivalRule::EvictUpTo(cutoff))
     }
 
     /// Compacts the segment with the most dead bytes, if it has at least `dead_min`.
-    pub(crate) fn compact_deadest(&mut self, dead_min: usize) -> bool {
+    pub(crate) fn compact_most_dead(&mut self, dead_min: usize) -> bool {
         let candidates = self.candidates();
-        match self.deadest(&candidates) {
-            Some((number, dead)) if dead >= dead_min => self.empty(number, Rule::KeepAll),
+        match self.most_dead(&candidates) {
+            Some((number, dead)) if dead >= dead_min => {
+                self.evacuate(number, SurvivalRule::KeepAll)
+            }
             _ => false,
         }
     }
@@ -169,32 +172,32 @@ impl<E: Effects> Engine<E> {
         let Some(number) = self.segments.seal(queue) else { return false };
         let segment = self.segments.segment(number);
         if segment.state == State::Sealed && segment.dead() >= dead_min {
-            self.empty(number, Rule::KeepAll);
+            self.evacuate(number, SurvivalRule::KeepAll);
         }
         true
     }
 
     /// Starts to evacuate the sealed segment `number`. `rule` decides which items survive.
-    pub(super) fn empty(&mut self, number: u32, rule: Rule) -> bool {
-        debug_assert!(!self.victim.is_any(), "only one segment is evacuated at a time");
+    pub(super) fn evacuate(&mut self, number: u32, rule: SurvivalRule) -> bool {
+        debug_assert!(!self.victim.is_active(), "only one segment is evacuated at a time");
         self.policy.is_full = true;
-        self.segments.start_emptying(number);
-        (self.victim.emptied, self.victim.is_stuck) = (Some((number, rule)), false);
+        self.segments.start_evacuation(number);
+        (self.victim.evacuating, self.victim.is_stuck) = (Some((number, rule)), false);
         true
     }
 
     /// Aborts the evacuation, because a survivor does not fit.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn abort_evacuation(&mut self) {
         self.victim.is_stuck = true;
-        if let Some((number, _)) = self.victim.emptied.take() {
-            self.segments.stop_emptying(number);
+        if let Some((number, _)) = self.victim.evacuating.take() {
+            self.segments.stop_evacuation(number);
         }
     }
 
     /// Whether there is enough free memory for protected survivors.
     fn survivors_fit(&self) -> bool {
-        let room = self.accounted_bytes() + self.survivors_bytes() <= self.most_bytes();
-        self.policy.spares_nothing() || room && !self.victim.is_stuck
+        let fits = self.accounted_bytes() + self.survivors_bytes() <= self.allowed_bytes();
+        self.policy.can_evict_all() || fits && !self.victim.is_stuck
     }
 
     /// The next few hundred sealed segments; none if their survivors would not fit.
@@ -220,7 +223,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The segment with the most dead bytes, and their number.
-    fn deadest(&self, candidates: &[u32]) -> Option<(u32, usize)> {
+    fn most_dead(&self, candidates: &[u32]) -> Option<(u32, usize)> {
         let dead = |number: &u32| (*number, self.segments.segment(*number).dead());
         candidates.iter().map(dead).max_by_key(|(_, dead)| *dead)
     }
@@ -228,51 +231,51 @@ impl<E: Effects> Engine<E> {
     /// The score up to which items are evicted with their segment, estimated by sampling the whole
     /// dataset.
     pub(super) fn cutoff(&mut self, work: &mut Work) -> u64 {
-        let mut worths = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
+        let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
             let (segments, policy) = (&self.segments, &self.policy);
             self.index.sample(&mut self.rng, SAMPLE_RUN, |_, at| {
                 work.items += 1;
                 let record = segments.record(at);
-                worths.extend(policy.may_go(record).then(|| policy.worth(record)));
+                scores.extend(policy.can_evict(record).then(|| policy.score(record)));
             });
         }
-        worths.sort_unstable();
-        worths.get(worths.len() / LAST_SHARE).copied().unwrap_or(0)
+        scores.sort_unstable();
+        scores.get(scores.len() / CUTOFF_SHARE).copied().unwrap_or(0)
     }
 
-    fn prospect(&self, number: u32, samples_max: usize, work: &mut Work) -> Prospect {
+    fn estimate(&self, number: u32, samples_max: usize, work: &mut Work) -> ReclaimEstimate {
         let segment = self.segments.segment(number);
-        let (mut worths, mut seen) = (Vec::with_capacity(samples_max), 0);
+        let (mut scores, mut seen) = (Vec::with_capacity(samples_max), 0);
         for (_, record) in self.segments.records(number, segment.front as usize).take(samples_max) {
             work.items += 1;
             if !record.shape().is_dead() {
                 seen += 1;
-                worths.extend(self.may_go(record).then(|| self.policy.worth(record)));
+                scores.extend(self.can_evict(record).then(|| self.policy.score(record)));
             }
         }
         let used = (segment.used - segment.front) as usize;
-        Prospect { number, used, live: segment.live as usize, worths, seen }
+        ReclaimEstimate { number, used, live: segment.live as usize, scores, seen }
     }
 }
 
-impl Prospect {
+impl ReclaimEstimate {
     /// Bytes freed if items with a score of at most `cutoff` are evicted.
     fn reclaimed(&self, cutoff: u64) -> usize {
-        let going = self.worths.iter().filter(|worth| **worth <= cutoff).count();
-        self.used - self.live + (self.live * going).checked_div(self.seen).unwrap_or(0)
+        let evicted = self.scores.iter().filter(|score| **score <= cutoff).count();
+        self.used - self.live + (self.live * evicted).checked_div(self.seen).unwrap_or(0)
     }
 
     /// Raises `cutoff` until at least 1/`share` of the segment is freed.
     fn cutoff_for(&mut self, cutoff: u64, share: usize) -> u64 {
         let wanted = self.used / share;
-        if self.reclaimed(cutoff) >= wanted || self.worths.is_empty() {
+        if self.reclaimed(cutoff) >= wanted || self.scores.is_empty() {
             return cutoff;
         }
         let dead = self.used - self.live;
         let count = (wanted.saturating_sub(dead) * self.seen).div_ceil(self.live.max(1));
-        self.worths.sort_unstable();
-        cutoff.max(self.worths[count.clamp(1, self.worths.len()) - 1])
+        self.scores.sort_unstable();
+        cutoff.max(self.scores[count.clamp(1, self.scores.len()) - 1])
     }
 }
 
@@ -282,13 +285,13 @@ mod tests {
 
     #[test]
     fn the_cutoff_rises_until_enough_is_freed() {
-        let prospect = |live, worths: &[u64]| {
-            let (worths, seen) = (worths.to_vec(), worths.len());
-            Prospect { number: 1, used: 1000, live, worths, seen }
+        let estimate = |live, scores: &[u64]| {
+            let (scores, seen) = (scores.to_vec(), scores.len());
+            ReclaimEstimate { number: 1, used: 1000, live, scores, seen }
         };
-        assert_eq!(prospect(900, &[99, 98, 97, 9]).reclaimed(25), 325);
-        assert_eq!(prospect(900, &[8, 9, 9, 99]).cutoff_for(25, 4), 25);
-        assert_eq!(prospect(1000, &[94, 92, 93, 91]).cutoff_for(25, 4), 91);
-        assert_eq!(prospect(1000, &[94, 92, 93, 91]).cutoff_for(25, 2), 92);
+        assert_eq!(estimate(900, &[99, 98, 97, 9]).reclaimed(25), 325);
+        assert_eq!(estimate(900, &[8, 9, 9, 99]).cutoff_for(25, 4), 25);
+        assert_eq!(estimate(1000, &[94, 92, 93, 91]).cutoff_for(25, 4), 91);
+        assert_eq!(estimate(1000, &[94, 92, 93, 91]).cutoff_for(25, 2), 92);
     }
 }

@@ -7,7 +7,7 @@
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
 use crate::eviction::policy::Order;
-use crate::eviction::victim::Rule;
+use crate::eviction::victim::SurvivalRule;
 use crate::key::KeyHash;
 use crate::limits::{PREFETCH_WALK_ITEMS_MIN, STEP_BYTES_MAX, STEP_ITEMS_MAX};
 use crate::memory::{Address, Queue, Segment, Shape};
@@ -18,13 +18,13 @@ const STEPS_PER_EVICTION_MAX: usize = 8;
 
 /// What happened to a record during the walk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Gone,
+enum WalkOutcome {
+    Removed,
     Copied,
     /// It belonged to a flushed slot or database.
-    Buried,
+    Discarded,
     /// It is protected and there is no space to copy it to, so the walk stops before it.
-    Stuck,
+    Blocked,
 }
 
 impl<E: Effects> Engine<E> {
@@ -33,7 +33,7 @@ impl<E: Effects> Engine<E> {
     /// This cuts the time of compaction by 20 % and of evicting writes by 8 %. Prefetching in every
     /// scan would save those writes 14 %, but add 119 instructions to each.
     pub(super) fn prefetch_walk(&self) {
-        let Some((number, _)) = self.victim.emptied else { return };
+        let Some((number, _)) = self.victim.evacuating else { return };
         if self.index.items() < PREFETCH_WALK_ITEMS_MIN {
             return;
         }
@@ -50,12 +50,12 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         let (mut work, mut scanned) = (Work::default(), 0);
         let mut is_retiring = self.large.is_retiring();
-        while scanned < scan_bytes && within(&work) && !is_retiring {
+        while scanned < scan_bytes && is_within_step(&work) && !is_retiring {
             let Some((at, rule)) = self.next_to_walk(&mut work) else { break };
             let shape = self.segments.record(at).shape();
             scanned += shape.len();
-            if self.walk_past(at, shape, rule, &mut work, now_ms) == Fate::Stuck {
-                self.give_up();
+            if self.walk_past(at, shape, rule, &mut work, now_ms) == WalkOutcome::Blocked {
+                self.abort_evacuation();
                 break;
             }
             is_retiring = !shape.is_plain() && self.large.is_retiring();
@@ -65,17 +65,17 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Evicts the next item in queue order. Returns whether there was one.
-    pub(super) fn evict_in_turn(&mut self, now_ms: u64) -> bool {
+    pub(super) fn evict_in_queue_order(&mut self, now_ms: u64) -> bool {
         for _ in 0..STEPS_PER_EVICTION_MAX {
-            let (mut work, mut fate) = (Work::default(), None);
-            while within(&work) && fate != Some(Fate::Gone) {
-                let Some(at) = self.next_in_turn(&mut work) else { break };
+            let (mut work, mut outcome) = (Work::default(), None);
+            while is_within_step(&work) && outcome != Some(WalkOutcome::Removed) {
+                let Some(at) = self.next_in_queue_order(&mut work) else { break };
                 let shape = self.segments.record(at).shape();
-                fate = Some(self.walk_past(at, shape, Rule::ByUses, &mut work, now_ms));
+                outcome = Some(self.walk_past(at, shape, SurvivalRule::ByUses, &mut work, now_ms));
             }
             self.counters.longest_step.raise(work);
-            if fate == Some(Fate::Gone) || within(&work) {
-                return fate == Some(Fate::Gone);
+            if outcome == Some(WalkOutcome::Removed) || is_within_step(&work) {
+                return outcome == Some(WalkOutcome::Removed);
             }
         }
         false
@@ -83,17 +83,19 @@ impl<E: Effects> Engine<E> {
 
     /// The next record, and the rule that applies to it.
     #[inline(always)]
-    fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, Rule)> {
-        let Some((number, rule)) = self.victim.emptied else {
+    fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, SurvivalRule)> {
+        let Some((number, rule)) = self.victim.evacuating else {
             let in_turn = self.policy.walks_queues() && !self.is_only_growing_left();
-            return in_turn.then(|| self.next_in_turn(work))?.map(|at| (at, Rule::ByUses));
+            return in_turn
+                .then(|| self.next_in_queue_order(work))?
+                .map(|at| (at, SurvivalRule::ByUses));
         };
         if self.segments.segment(number).live > 0 {
             return self.segments.skip_dead(number, work).map(|at| (at, rule));
         }
         work.items += 1;
-        self.victim.emptied = None;
-        self.segments.stop_emptying(number);
+        self.victim.evacuating = None;
+        self.segments.stop_evacuation(number);
         None
     }
 
@@ -103,15 +105,15 @@ impl<E: Effects> Engine<E> {
         &mut self,
         at: Address,
         shape: Shape,
-        rule: Rule,
+        rule: SurvivalRule,
         work: &mut Work,
         now_ms: u64,
-    ) -> Fate {
+    ) -> WalkOutcome {
         let (len, record, hash) = (shape.len(), self.segments.record(at), self.hash_at(at));
-        let is_own = !(self.policy.has_copies && self.index.is_copy(hash.slot));
-        let expired = is_own && record.is_expired(now_ms);
-        let (may_go, worth) =
-            (is_own && self.policy.is_evictable(record), self.policy.worth(record));
+        let is_primary = !(self.policy.has_replica_slots && self.index.is_replica(hash.slot));
+        let expired = is_primary && record.is_expired(now_ms);
+        let (can_evict, score) =
+            (is_primary && self.policy.is_evictable(record), self.policy.score(record));
         let (number, offset) = self.segments.locate(at);
         let queue = self.segments.segment(number).queue;
         // The record ends up dead here in every case, because a survivor is accounted at its new
@@ -119,36 +121,38 @@ impl<E: Effects> Engine<E> {
         self.segments.set_front(number, offset + len);
         if self.is_retired(hash, at) {
             // Its database or slot was flushed, but the drain has not reached this record yet.
-            self.bury(at);
-            return Fate::Buried;
+            self.discard_flushed(at);
+            return WalkOutcome::Discarded;
         }
         let access = match rule {
             _ if expired => None,
-            Rule::KeepAll => Some(shape.access()),
-            Rule::EvictUpTo(cutoff) => (!may_go || worth > cutoff).then_some(shape.access()),
-            Rule::ByUses => self.policy.again(shape.access(), queue == Queue::New),
+            SurvivalRule::KeepAll => Some(shape.access()),
+            SurvivalRule::EvictUpTo(cutoff) => {
+                (!can_evict || score > cutoff).then_some(shape.access())
+            }
+            SurvivalRule::ByUses => self.policy.reinserted(shape.access(), queue == Queue::New),
         };
         if let Some(access) = access
-            && self.copy_out(at, hash, rule, is_own, (access, worth))
+            && self.copy_out(at, hash, rule, is_primary, (access, score))
         {
             work.bytes += len;
-            return Fate::Copied;
+            return WalkOutcome::Copied;
         }
-        if !expired && !may_go {
+        if !expired && !can_evict {
             self.segments.set_front(number, offset);
-            return Fate::Stuck;
+            return WalkOutcome::Blocked;
         }
         if self.policy.growing.is_some() && self.requeue_growing(at, hash, queue) {
             work.bytes += len;
-            return Fate::Copied;
+            return WalkOutcome::Copied;
         }
         if !expired && queue == Queue::New && self.policy.kind.order() == Order::Queues {
-            self.remember(hash, len as u64);
+            self.add_to_ghost(hash, len as u64);
         }
         self.unlink(hash, at, if expired { Cause::Expired } else { Cause::Evicted }, None);
         // Records in the front are never reused, so skip the free list.
         self.segments.mark_dead(at, number, len);
-        Fate::Gone
+        WalkOutcome::Removed
     }
 
     /// Copies a survivor to a queue in which it fits. Returns whether there was one. A separate
@@ -158,22 +162,23 @@ impl<E: Effects> Engine<E> {
         &mut self,
         at: Address,
         hash: KeyHash,
-        rule: Rule,
-        is_own: bool,
-        (access, worth): (u32, u64),
+        rule: SurvivalRule,
+        is_primary: bool,
+        (access, score): (u32, u64),
     ) -> bool {
         let len = self.segments.record(at).shape().len();
-        let Segment { queue, born, .. } = *self.segments.segment(self.segments.locate(at).0);
-        let own = match rule {
-            _ if !is_own => Queue::Copies,
-            Rule::ByUses => Queue::Survivors,
-            _ if queue == Queue::Copies => Queue::Survivors,
+        let Segment { queue, origin_serial, .. } =
+            *self.segments.segment(self.segments.locate(at).0);
+        let source_queue = match rule {
+            _ if !is_primary => Queue::Replicas,
+            SurvivalRule::ByUses => Queue::Survivors,
+            _ if queue == Queue::Replicas => Queue::Survivors,
             _ => queue,
         };
-        let Some(queue) = self.queue_for_survivor(own, worth, len) else { return false };
+        let Some(queue) = self.queue_for_survivor(source_queue, score, len) else { return false };
         match self.policy.kind.order() {
-            Order::Recency => self.segments.stamp(queue, worth),
-            Order::Writing => self.segments.inherit(queue, born),
+            Order::Recency => self.segments.stamp(queue, score),
+            Order::Insertion => self.segments.inherit_origin(queue, origin_serial),
             _ => {}
         }
         let to = self.segments.append(queue, len);
@@ -194,7 +199,7 @@ impl<E: Effects> Engine<E> {
         // Under `s3fifo`, a queue that contains nothing else could stay due forever.
         let is_promoted = order == Order::Queues && from == Queue::New;
         let queue = if is_promoted { Queue::Survivors } else { Queue::New };
-        if !self.policy.is_growing(record) || !self.has_room_or_opens(queue, len, 0) {
+        if !self.policy.is_growing(record) || !self.ensure_space(queue, len, 0) {
             return false;
         }
         if order == Order::Recency {
@@ -209,11 +214,11 @@ impl<E: Effects> Engine<E> {
     /// Whether only a retired table points to the live record at `at`.
     #[inline]
     fn is_retired(&self, hash: KeyHash, at: Address) -> bool {
-        debug_assert!(self.index.is_draining() || self.index.holds(hash, at));
-        self.index.is_draining() && !self.index.holds(hash, at)
+        debug_assert!(self.index.is_draining() || self.index.contains(hash, at));
+        self.index.is_draining() && !self.index.contains(hash, at)
     }
 }
 
-fn within(work: &Work) -> bool {
+fn is_within_step(work: &Work) -> bool {
     work.items < STEP_ITEMS_MAX && work.bytes < STEP_BYTES_MAX
 }

@@ -12,7 +12,7 @@ use velodrome_collections::{Edits, Kind, View};
 
 use crate::change::{Effects, NewItem, Source};
 use crate::engine::Engine;
-use crate::expiry::{EXPIRED_COPY_MS, EXPIRY_STEP_ENTRIES};
+use crate::expiry::{EXPIRY_STEP_ENTRIES, REPLICA_RECHECK_MS};
 use crate::key::{Key, KeyHash};
 use crate::limits::{EXPIRED_FIELDS_MAX, STEP_ITEMS_MAX, WHEEL_STALE_MAX};
 use crate::memory::{Address, Meta};
@@ -57,30 +57,30 @@ impl FieldHints {
 impl<E: Effects> Engine<E> {
     /// Converts engine time to wall-clock time, which clients and files use.
     fn wall_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_add_signed(self.ahead_ms)
+        now_ms.saturating_add_signed(self.wall_offset_ms)
     }
 
     /// When the next field may expire, in the engine's time.
     pub(crate) fn fields_due_ms(&self) -> Option<u64> {
         let due_ms = self.field_hints.next_due_ms()?;
-        Some(due_ms.saturating_add_signed(self.ahead_ms.saturating_neg()))
+        Some(due_ms.saturating_add_signed(self.wall_offset_ms.saturating_neg()))
     }
 
     /// Schedules field expiry for a hash that is about to be written with these bytes.
     #[inline(never)]
-    pub(crate) fn watch_fields(&mut self, item: &NewItem<'_>, flat: &[u8]) {
+    pub(crate) fn schedule_field_expiry(&mut self, item: &NewItem<'_>, flat: &[u8]) {
         let next_ms = match &item.value {
-            Source::Collection(collection) => collection.view().next_deadline_ms(),
-            _ => View::flat(Kind::Hash, 0, flat).next_deadline_ms(),
+            Source::Collection(collection) => collection.view().next_expiry_ms(),
+            _ => View::flat(Kind::Hash, 0, flat).next_expiry_ms(),
         };
         if next_ms.is_some() {
             let before_ms = item.found.and_then(|at| self.next_field_ms(at));
-            self.watch_fields_from(item.key.hash(), before_ms, next_ms);
+            self.reschedule_field_expiry(item.key.hash(), before_ms, next_ms);
         }
     }
 
     /// Adds a hint if a hash's earliest field expiry has moved earlier.
-    pub(crate) fn watch_fields_from(
+    pub(crate) fn reschedule_field_expiry(
         &mut self,
         hash: KeyHash,
         before_ms: Option<u64>,
@@ -95,27 +95,27 @@ impl<E: Effects> Engine<E> {
 
     /// When the first field of the hash at this address expires.
     pub(crate) fn next_field_ms(&self, at: Address) -> Option<u64> {
-        self.ask_fields(at, |fields| fields.next_deadline_ms()).flatten()
+        self.with_hash_view(at, |fields| fields.next_expiry_ms()).flatten()
     }
 
     /// Calls `read` with a view of the item at this address, if it is a hash.
-    fn ask_fields<T>(&self, at: Address, ask: impl FnOnce(&View<'_>) -> T) -> Option<T> {
+    fn with_hash_view<T>(&self, at: Address, read: impl FnOnce(&View<'_>) -> T) -> Option<T> {
         let item = self.item(at);
         (item.tag == Kind::Hash.tag()).then(|| match item.value {
-            ValueRef::Collection(collection) => ask(&collection.view()),
-            short => ask(&View::flat(Kind::Hash, 0, &short.as_bytes())),
+            ValueRef::Collection(collection) => read(&collection.view()),
+            short => read(&View::flat(Kind::Hash, 0, &short.as_bytes())),
         })
     }
 
     /// Removes some of a hash's expired fields. Returns how many; 0 only if there are none, or if
     /// they cannot be removed now. A replica waits for its primary to remove them.
     pub fn expire_fields(&mut self, key: &Key<'_>, now_ms: u64) -> usize {
-        let found = self.find(key).filter(|_| !self.is_copy(key.slot) && !self.is_expiry_paused);
+        let found = self.find(key).filter(|_| !self.is_replica(key.slot) && !self.is_expiry_paused);
         let Some(at) = found.filter(|at| !self.segments.record(*at).is_expired(now_ms)) else {
             return 0;
         };
         let (wall_ms, mut edits, mut count) = (self.wall_ms(now_ms), Edits::new(Kind::Hash), 0);
-        self.ask_fields(at, |fields| {
+        self.with_hash_view(at, |fields| {
             let expired = fields.expired(wall_ms, EXPIRED_FIELDS_MAX);
             count = expired.len();
             expired.into_iter().for_each(|field| edits.remove(field));
@@ -123,10 +123,11 @@ impl<E: Effects> Engine<E> {
         if count == 0 {
             return 0;
         }
-        let edit = Edit { kind: Kind::Hash, bytes: edits.as_bytes(), adds: false, given: None };
-        self.effects.tell_as(&[FIELDS_EXPIRED]);
+        let edit =
+            Edit { kind: Kind::Hash, bytes: edits.as_bytes(), adds: false, source_version: None };
+        self.effects.set_event_names(&[FIELDS_EXPIRED]);
         let removed = self.edit_found(key, Some(at), Meta::default(), &edit, now_ms);
-        self.effects.tell_as(&[]);
+        self.effects.set_event_names(&[]);
         if removed.is_ok() { count } else { 0 }
     }
 
@@ -138,12 +139,12 @@ impl<E: Effects> Engine<E> {
             let Some((_, hash)) = due.copied() else { break };
             self.field_hints.hints.pop_first();
             hints += 1;
-            if self.is_copy(hash.slot) {
-                self.field_hints.hints.insert((wall_ms + EXPIRED_COPY_MS, hash));
+            if self.is_replica(hash.slot) {
+                self.field_hints.hints.insert((wall_ms + REPLICA_RECHECK_MS, hash));
                 continue;
             }
             let db = self.hasher.database(hash.store);
-            let found = self.items_of(hash).into_iter();
+            let found = self.addresses_of(hash).into_iter();
             let names: Vec<_> = found.map(|at| self.segments.record(at).key().to_vec()).collect();
             let expire =
                 |name: &Vec<u8>| self.expire_fields(&self.hasher.key(db, hash.slot, name), now_ms);
@@ -160,7 +161,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The items with this key hash. There is almost always at most one.
-    fn items_of(&self, hash: KeyHash) -> Vec<Address> {
+    fn addresses_of(&self, hash: KeyHash) -> Vec<Address> {
         let mut found = Vec::new();
         if let Some(tree) = self.index.tree(hash.store, hash.slot) {
             tree.find(hash.fragment, |at| {
@@ -172,7 +173,7 @@ impl<E: Effects> Engine<E> {
     }
 
     fn next_hint_ms(&self, hash: KeyHash) -> Option<u64> {
-        self.items_of(hash).into_iter().filter_map(|at| self.next_field_ms(at)).min()
+        self.addresses_of(hash).into_iter().filter_map(|at| self.next_field_ms(at)).min()
     }
 
     /// Sweeps a few stale hints once their number has doubled since the last sweep. Returns whether

@@ -11,7 +11,7 @@ mod wheel;
 
 pub use fields::FIELDS_EXPIRED;
 pub(crate) use fields::FieldHints;
-pub(crate) use wheel::{Watch, Wheel};
+pub(crate) use wheel::{Wheel, WheelEntry};
 
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
@@ -26,7 +26,7 @@ use crate::stats::Work;
 const EXPIRY_STEP_ENTRIES: usize = STEP_ITEMS_MAX / 16;
 /// Interval at which an expired item of a replica slot is rechecked. Usually its primary has
 /// removed it by then, but this node may have been promoted.
-const EXPIRED_COPY_MS: u64 = 16_000;
+const REPLICA_RECHECK_MS: u64 = 16_000;
 
 impl<E: Effects> Engine<E> {
     /// Pauses or resumes lazy expiry of keys and fields. Reads still hide expired ones. The caller
@@ -38,46 +38,49 @@ impl<E: Effects> Engine<E> {
     /// Removes expired items. Returns whether any wheel entry was due.
     pub(crate) fn expire_step(&mut self, now_ms: u64) -> bool {
         let mut due = Vec::new();
-        let look = |watch, mark| due.push((watch, mark));
-        let handled = self.wheel.step(now_ms, EXPIRY_STEP_ENTRIES, look);
+        let on_due = |wheel_entry, mark| due.push((wheel_entry, mark));
+        let handled = self.wheel.step(now_ms, EXPIRY_STEP_ENTRIES, on_due);
         // Prefetch the buckets first, then the records, so that the cache misses of many entries
         // overlap.
-        for (watch, _) in &due {
-            for_each_tree(&self.index, *watch, |_, tree| {
-                watch.fragments().for_each(|fragment| tree.leaf(fragment).0.touch(fragment));
+        for (wheel_entry, _) in &due {
+            for_each_tree(&self.index, *wheel_entry, |_, tree| {
+                wheel_entry
+                    .fragments()
+                    .for_each(|fragment| tree.leaf(fragment).0.prefetch_home(fragment));
             });
         }
-        let mut meant = Vec::with_capacity(due.len());
-        for (watch, mark) in due {
-            for_each_meant(&self.index, watch, |hash, at| {
+        let mut candidates = Vec::with_capacity(due.len());
+        for (wheel_entry, mark) in due {
+            for_each_candidate(&self.index, wheel_entry, |hash, at| {
                 self.segments.byte(at, 0).into_iter().for_each(prefetch);
-                meant.push((hash, at, mark));
+                candidates.push((hash, at, mark));
             });
         }
-        let work = Work { entries: handled, items: meant.len(), ..Work::default() };
-        for (hash, at, mark) in meant {
-            self.look_at(hash, at, mark, now_ms);
+        let work = Work { entries: handled, items: candidates.len(), ..Work::default() };
+        for (hash, at, mark) in candidates {
+            self.check_expiry(hash, at, mark, now_ms);
         }
         self.counters.longest_step.raise(work);
         handled > 0
     }
 
     /// Removes an expired item. An unexpired item is rescheduled if the entry was its newest.
-    fn look_at(&mut self, hash: KeyHash, at: Address, mark: Mark, now_ms: u64) {
+    fn check_expiry(&mut self, hash: KeyHash, at: Address, mark: Mark, now_ms: u64) {
         let record = self.segments.record(at);
         // Another entry in this step may have removed it already.
         if record.shape().is_dead() {
             return;
         }
-        let Some(watched) = record.watched() else { return };
-        let (mut due_ms, is_copy) = (watched.deadline_ms.get(), self.index.is_copy(hash.slot));
-        if due_ms <= now_ms && !is_copy {
+        let Some(scheduled_expiry) = record.scheduled_expiry() else { return };
+        let (mut due_ms, is_replica) =
+            (scheduled_expiry.expires_at_ms.get(), self.index.is_replica(hash.slot));
+        if due_ms <= now_ms && !is_replica {
             self.remove(hash, at, Cause::Expired, None);
-        } else if watched.is_marked(mark) {
+        } else if scheduled_expiry.is_marked(mark) {
             if due_ms <= now_ms {
-                due_ms = now_ms + EXPIRED_COPY_MS;
+                due_ms = now_ms + REPLICA_RECHECK_MS;
             }
-            let mark = self.wheel.push(Watch::of(hash), due_ms, now_ms);
+            let mark = self.wheel.push(WheelEntry::of(hash), due_ms, now_ms);
             self.segments.record_mut(at).set_mark(mark);
         }
     }
@@ -85,15 +88,15 @@ impl<E: Effects> Engine<E> {
     /// Drops stale wheel entries once there are half as many of them as live ones. Returns whether
     /// it did anything.
     pub(crate) fn sweep_step(&mut self) -> bool {
-        let wanted = self.index.deadlines();
+        let wanted = self.index.ttl_items();
         if self.wheel.entries() <= wanted + wanted / 2 + WHEEL_STALE_MAX {
             return false;
         }
         let (index, segments) = (&self.index, &mut self.segments);
-        let entries = self.wheel.sweep(STEP_ITEMS_MAX, |watch, old, new| {
+        let entries = self.wheel.sweep(STEP_ITEMS_MAX, |wheel_entry, old, new| {
             let mut kept = false;
-            for_each_meant(index, watch, |_, at| {
-                if segments.record(at).watched().is_some_and(|it| it.is_marked(old)) {
+            for_each_candidate(index, wheel_entry, |_, at| {
+                if segments.record(at).scheduled_expiry().is_some_and(|it| it.is_marked(old)) {
                     segments.record_mut(at).set_mark(new);
                     kept = true;
                 }
@@ -107,10 +110,14 @@ impl<E: Effects> Engine<E> {
 
 /// Visits the items that a wheel entry may refer to: those in its slot whose fragments start with
 /// its prefix.
-fn for_each_meant(index: &Index, watch: Watch, mut visit: impl FnMut(KeyHash, Address)) {
-    for_each_tree(index, watch, |store, tree| {
-        for fragment in watch.fragments() {
-            let hash = KeyHash { slot: watch.slot, store, fragment };
+fn for_each_candidate(
+    index: &Index,
+    wheel_entry: WheelEntry,
+    mut visit: impl FnMut(KeyHash, Address),
+) {
+    for_each_tree(index, wheel_entry, |store, tree| {
+        for fragment in wheel_entry.fragments() {
+            let hash = KeyHash { slot: wheel_entry.slot, store, fragment };
             tree.find(fragment, |at| {
                 visit(hash, at);
                 false
@@ -120,9 +127,9 @@ fn for_each_meant(index: &Index, watch: Watch, mut visit: impl FnMut(KeyHash, Ad
 }
 
 /// Visits the tree of an entry's slot in each store.
-fn for_each_tree(index: &Index, watch: Watch, mut visit: impl FnMut(u8, &Tree)) {
+fn for_each_tree(index: &Index, wheel_entry: WheelEntry, mut visit: impl FnMut(u8, &Tree)) {
     for store in 0..DATABASES_MAX as u8 {
-        if let Some(tree) = index.tree(store, watch.slot) {
+        if let Some(tree) = index.tree(store, wheel_entry.slot) {
             visit(store, tree);
         }
     }

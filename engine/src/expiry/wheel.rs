@@ -37,12 +37,12 @@ const _: () = assert!(MARK_BITS == DIGIT_BITS + 1);
 
 /// Identifies the part of the index to check for expired items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Watch {
+pub(crate) struct WheelEntry {
     pub(crate) slot: u16,
     prefix: u32,
 }
 
-impl Watch {
+impl WheelEntry {
     pub(crate) fn of(hash: KeyHash) -> Self {
         Self { slot: hash.slot, prefix: hash.fragment >> SUFFIX_BITS }
     }
@@ -52,13 +52,13 @@ impl Watch {
         self.prefix << SUFFIX_BITS..(self.prefix + 1) << SUFFIX_BITS
     }
 
-    fn pack(self) -> [u8; ENTRY_LEN] {
+    fn encode(self) -> [u8; ENTRY_LEN] {
         let word = (u64::from(self.slot) << PREFIX_BITS) | u64::from(self.prefix);
         let [bytes @ .., _, _, _] = word.to_le_bytes();
         bytes
     }
 
-    fn unpack([a, b, c, d, e]: [u8; ENTRY_LEN]) -> Self {
+    fn decode([a, b, c, d, e]: [u8; ENTRY_LEN]) -> Self {
         let word = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]);
         Self { slot: (word >> PREFIX_BITS) as u16, prefix: word as u32 & ((1 << PREFIX_BITS) - 1) }
     }
@@ -135,12 +135,17 @@ impl Wheel {
     }
 
     /// Schedules a check at `expires_at_ms`. Returns the mark that the item must store.
-    pub(crate) fn push(&mut self, watch: Watch, deadline_ms: u64, now_ms: u64) -> Mark {
+    pub(crate) fn push(
+        &mut self,
+        wheel_entry: WheelEntry,
+        expires_at_ms: u64,
+        now_ms: u64,
+    ) -> Mark {
         if self.entries == 0 {
             self.tick = self.tick.max(now_ms / WHEEL_TICK_MS);
         }
-        let (level, digit) = self.bucket_of(deadline_ms / WHEEL_TICK_MS);
-        self.put(level, digit, watch);
+        let (level, digit) = self.bucket_of(expires_at_ms / WHEEL_TICK_MS);
+        self.put(level, digit, wheel_entry);
         self.entries += 1;
         mark_of(digit, self.round)
     }
@@ -155,8 +160,9 @@ impl Wheel {
         (level, digit as usize)
     }
 
-    fn put(&mut self, level: usize, digit: usize, watch: Watch) {
-        self.chunks += usize::from(self.levels[level][digit][self.round].push(watch.pack()));
+    fn put(&mut self, level: usize, digit: usize, wheel_entry: WheelEntry) {
+        self.chunks +=
+            usize::from(self.levels[level][digit][self.round].push(wheel_entry.encode()));
         self.filled[level] |= 1 << digit;
     }
 
@@ -166,15 +172,15 @@ impl Wheel {
         &mut self,
         now_ms: u64,
         budget: usize,
-        mut look: impl FnMut(Watch, Mark),
+        mut on_due: impl FnMut(WheelEntry, Mark),
     ) -> usize {
         let now = now_ms / WHEEL_TICK_MS;
         let mut handled = 0;
         while handled < budget {
             if let Some((entry, round)) = self.pop_due() {
                 handled += 1;
-                look(Watch::unpack(entry), mark_of(self.due_digit, round));
-            } else if !self.turn(now) {
+                on_due(WheelEntry::decode(entry), mark_of(self.due_digit, round));
+            } else if !self.advance(now) {
                 break;
             }
         }
@@ -194,7 +200,7 @@ impl Wheel {
 
     /// Advances to the next filled bucket that is due before tick `now`. Returns whether there is
     /// one.
-    fn turn(&mut self, now: u64) -> bool {
+    fn advance(&mut self, now: u64) -> bool {
         while let Some((tick, level)) = self.next_filled() {
             // A bucket of the lowest level is due when its tick is over, a bucket of a higher level
             // when its range begins.
@@ -241,11 +247,11 @@ impl Wheel {
     fn next_of_level(&self, level: usize) -> Option<u64> {
         let shift = level as u32 * DIGIT_BITS;
         let current = ((self.tick >> shift) & DIGIT_MASK) as u32;
-        let turned = self.filled[level].rotate_right(current);
-        if turned == 0 {
+        let rotated = self.filled[level].rotate_right(current);
+        if rotated == 0 {
             return None;
         }
-        let ahead = u64::from(turned.trailing_zeros());
+        let ahead = u64::from(rotated.trailing_zeros());
         Some((((self.tick >> shift) + ahead) << shift).max(self.tick))
     }
 
@@ -265,7 +271,7 @@ impl Wheel {
     pub(crate) fn sweep(
         &mut self,
         budget: usize,
-        mut keep: impl FnMut(Watch, Mark, Mark) -> bool,
+        mut keep: impl FnMut(WheelEntry, Mark, Mark) -> bool,
     ) -> usize {
         for seen in 0..budget {
             if self.swept == BUCKETS * WHEEL_LEVELS {
@@ -278,9 +284,9 @@ impl Wheel {
                 self.swept += 1;
                 continue;
             };
-            let watch = Watch::unpack(entry);
-            if keep(watch, mark_of(digit, old), mark_of(digit, new)) {
-                self.put(level, digit, watch);
+            let wheel_entry = WheelEntry::decode(entry);
+            if keep(wheel_entry, mark_of(digit, old), mark_of(digit, new)) {
+                self.put(level, digit, wheel_entry);
             } else {
                 self.entries -= 1;
             }
@@ -338,46 +344,50 @@ mod tests {
     const START_MS: u64 = 1_800_000_000_123;
 
     /// A wheel and its items: expiry time and mark by item number.
-    struct Watched {
+    struct Fixture {
         wheel: Wheel,
         items: HashMap<u32, (u64, Mark)>,
-        looks: u64,
+        checks: u64,
     }
 
-    fn watch(number: u32) -> Watch {
+    fn wheel_entry(number: u32) -> WheelEntry {
         let slot = (number % 16384) as u16;
         let hash = KeyHash { slot, store: 0, fragment: number << SUFFIX_BITS };
-        Watch::of(hash)
+        WheelEntry::of(hash)
     }
 
-    fn number(watch: Watch) -> u32 {
-        watch.fragments().start >> SUFFIX_BITS
+    fn number(wheel_entry: WheelEntry) -> u32 {
+        wheel_entry.fragments().start >> SUFFIX_BITS
     }
 
-    impl Watched {
+    impl Fixture {
         fn new() -> Self {
-            Self { wheel: Wheel::new(), items: HashMap::new(), looks: 0 }
+            Self { wheel: Wheel::new(), items: HashMap::new(), checks: 0 }
         }
 
-        fn push(&mut self, number: u32, deadline_ms: u64, now_ms: u64) {
-            let mark = self.wheel.push(watch(number), deadline_ms, now_ms);
-            self.items.insert(number, (deadline_ms, mark));
+        fn push(&mut self, number: u32, expires_at_ms: u64, now_ms: u64) {
+            let mark = self.wheel.push(wheel_entry(number), expires_at_ms, now_ms);
+            self.items.insert(number, (expires_at_ms, mark));
         }
 
         /// Advances the wheel and reschedules the items that have not expired.
-        fn turn(&mut self, now_ms: u64) {
-            let mut looked = Vec::new();
-            while self.wheel.step(now_ms, 100, |watch, mark| looked.push((watch, mark))) > 0 {
-                for (watch, mark) in looked.drain(..) {
-                    self.looks += 1;
-                    let number = number(watch);
-                    assert_eq!(watch, self::watch(number));
+        fn advance(&mut self, now_ms: u64) {
+            let mut due_entries = Vec::new();
+            while self
+                .wheel
+                .step(now_ms, 100, |wheel_entry, mark| due_entries.push((wheel_entry, mark)))
+                > 0
+            {
+                for (wheel_entry, mark) in due_entries.drain(..) {
+                    self.checks += 1;
+                    let number = number(wheel_entry);
+                    assert_eq!(wheel_entry, self::wheel_entry(number));
                     match self.items.get(&number).copied() {
-                        Some((deadline_ms, _)) if deadline_ms <= now_ms => {
+                        Some((expires_at_ms, _)) if expires_at_ms <= now_ms => {
                             self.items.remove(&number);
                         }
-                        Some((deadline_ms, kept)) if kept == mark => {
-                            self.push(number, deadline_ms, now_ms);
+                        Some((expires_at_ms, kept)) if kept == mark => {
+                            self.push(number, expires_at_ms, now_ms);
                         }
                         _ => {}
                     }
@@ -387,8 +397,8 @@ mod tests {
 
         fn sweep(&mut self, budget: usize) {
             let items = &mut self.items;
-            let seen = self.wheel.sweep(budget, |watch, old, new| {
-                let item = items.get_mut(&number(watch)).filter(|item| item.1 == old);
+            let seen = self.wheel.sweep(budget, |wheel_entry, old, new| {
+                let item = items.get_mut(&number(wheel_entry)).filter(|item| item.1 == old);
                 item.map(|item| item.1 = new).is_some()
             });
             assert!(seen <= budget);
@@ -407,75 +417,75 @@ mod tests {
 
     #[test]
     fn every_item_expires_within_a_tick() {
-        let (mut rng, mut watched) = (SmallRng::seed_from_u64(3), Watched::new());
+        let (mut rng, mut fixture) = (SmallRng::seed_from_u64(3), Fixture::new());
         let mut now_ms = START_MS;
         for _ in 0..3000 {
             for _ in 0..rng.random_range(0..8) {
-                let fresh = watched.items.len() as u32 * 7919 % (1 << 26);
-                watched.push(fresh, now_ms + delay(&mut rng), now_ms);
+                let fresh = fixture.items.len() as u32 * 7919 % (1 << 26);
+                fixture.push(fresh, now_ms + delay(&mut rng), now_ms);
             }
             let range = [100, 5000, 300_000, 3 * DAY_MS][rng.random_range(0..4)];
             now_ms += rng.random_range(0..range);
-            watched.turn(now_ms);
-            assert_eq!(watched.late(now_ms), 0);
+            fixture.advance(now_ms);
+            assert_eq!(fixture.late(now_ms), 0);
         }
-        watched.turn(now_ms + 500 * DAY_MS);
-        let wheel = &watched.wheel;
-        assert_eq!((watched.items.len(), wheel.entries(), wheel.bytes()), (0, 0, 0));
+        fixture.advance(now_ms + 500 * DAY_MS);
+        let wheel = &fixture.wheel;
+        assert_eq!((fixture.items.len(), wheel.entries(), wheel.bytes()), (0, 0, 0));
     }
 
     #[test]
     fn items_expire_on_time_after_ttl_changes_and_sweeps() {
         for seed in 0..8 {
-            let (mut rng, mut watched) = (SmallRng::seed_from_u64(seed), Watched::new());
+            let (mut rng, mut fixture) = (SmallRng::seed_from_u64(seed), Fixture::new());
             let mut now_ms = START_MS;
             for _ in 0..20_000 {
                 let number = rng.random_range(0..200);
-                let deadline_ms = now_ms + delay(&mut rng);
-                match watched.items.get_mut(&number) {
+                let expires_at_ms = now_ms + delay(&mut rng);
+                match fixture.items.get_mut(&number) {
                     // A later expiry time keeps the entry; an earlier one needs a new entry.
-                    Some(item) if item.0 <= deadline_ms && rng.random_bool(0.5) => {
-                        item.0 = deadline_ms;
+                    Some(item) if item.0 <= expires_at_ms && rng.random_bool(0.5) => {
+                        item.0 = expires_at_ms;
                     }
                     Some(_) if rng.random_bool(0.1) => {
-                        watched.items.remove(&number);
+                        fixture.items.remove(&number);
                     }
-                    _ => watched.push(number, deadline_ms, now_ms),
+                    _ => fixture.push(number, expires_at_ms, now_ms),
                 }
                 if rng.random_bool(0.3) {
                     let widest = [50, 5000, 500_000][rng.random_range(0..3)];
                     now_ms += rng.random_range(0..widest);
-                    watched.turn(now_ms);
-                    assert_eq!(watched.late(now_ms), 0, "seed {seed}");
+                    fixture.advance(now_ms);
+                    assert_eq!(fixture.late(now_ms), 0, "seed {seed}");
                 }
-                watched.sweep(rng.random_range(0..40));
+                fixture.sweep(rng.random_range(0..40));
             }
             // After two rounds without a change, every remaining entry refers to an item.
-            (0..100).for_each(|_| watched.sweep(200));
-            assert!(watched.wheel.entries() <= watched.items.len() as u64);
-            watched.turn(now_ms + 500 * DAY_MS);
-            assert_eq!((watched.items.len(), watched.wheel.bytes()), (0, 0));
+            (0..100).for_each(|_| fixture.sweep(200));
+            assert!(fixture.wheel.entries() <= fixture.items.len() as u64);
+            fixture.advance(now_ms + 500 * DAY_MS);
+            assert_eq!((fixture.items.len(), fixture.wheel.bytes()), (0, 0));
         }
     }
 
     #[test]
     fn an_item_is_checked_once_per_level() {
-        let mut watched = Watched::new();
+        let mut fixture = Fixture::new();
         for i in 0..1000_u32 {
-            watched.push(i, START_MS + u64::from(i) * 100_000, START_MS);
+            fixture.push(i, START_MS + u64::from(i) * 100_000, START_MS);
         }
         for now_ms in (START_MS..START_MS + 100_200_000).step_by(777) {
-            watched.turn(now_ms);
+            fixture.advance(now_ms);
         }
         // Slightly more than a day spans three levels.
-        assert!(watched.items.is_empty() && watched.looks <= 3 * 1000, "{}", watched.looks);
+        assert!(fixture.items.is_empty() && fixture.checks <= 3 * 1000, "{}", fixture.checks);
     }
 
     #[test]
     fn the_next_due_time_is_when_a_step_finds_something() {
         let mut wheel = Wheel::new();
         assert_eq!(wheel.next_due_ms(), None);
-        wheel.push(watch(1), START_MS + 30_000, START_MS);
+        wheel.push(wheel_entry(1), START_MS + 30_000, START_MS);
         let due_ms = wheel.next_due_ms().expect("is due");
         assert!(due_ms <= START_MS + 30_000 + 2 * WHEEL_TICK_MS);
         assert_eq!(wheel.step(due_ms - 1, 10, |_, _| ()), 0);
@@ -484,26 +494,26 @@ mod tests {
 
     #[test]
     fn a_sweep_round_drops_stale_entries() {
-        let mut watched = Watched::new();
+        let mut fixture = Fixture::new();
         for i in 0..10_000 {
-            watched.push(i, START_MS + u64::from(i) * 77_777, START_MS);
+            fixture.push(i, START_MS + u64::from(i) * 77_777, START_MS);
         }
-        watched.items.retain(|number, _| number % 10 == 0);
+        fixture.items.retain(|number, _| number % 10 == 0);
         // Push one item into the same bucket over and over: all its entries are equal and have the
         // same mark.
         for _ in 0..1000 {
-            watched.push(0, START_MS + DAY_MS, START_MS);
+            fixture.push(0, START_MS + DAY_MS, START_MS);
         }
-        (0..200).for_each(|_| watched.sweep(100));
-        assert_eq!(watched.wheel.entries(), 1000);
-        assert!(watched.wheel.bytes() < 448 * 512);
+        (0..200).for_each(|_| fixture.sweep(100));
+        assert_eq!(fixture.wheel.entries(), 1000);
+        assert!(fixture.wheel.bytes() < 448 * 512);
     }
 
     #[test]
     fn an_entry_takes_little_more_than_five_bytes() {
         let mut wheel = Wheel::new();
         for i in 0..1_000_000 {
-            wheel.push(watch(i), START_MS + u64::from(i) * 77, START_MS);
+            wheel.push(wheel_entry(i), START_MS + u64::from(i) * 77, START_MS);
         }
         assert!(wheel.bytes() < 5_300_000, "{}", wheel.bytes());
     }

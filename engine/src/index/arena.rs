@@ -114,7 +114,7 @@ impl DerefMut for Buckets {
 
 /// The blocks of one size class.
 #[derive(Debug)]
-struct Size {
+struct SizeClass {
     chunks: Vec<u32>,
     /// Lines of the last chunk that are taken by blocks and gaps.
     used: u32,
@@ -131,15 +131,15 @@ pub(crate) struct Arena {
     mapping: ManuallyDrop<Mapping>,
     /// For each chunk, the line from which no page is resident.
     touched: Vec<u32>,
-    sizes: [Size; SIZES],
+    sizes: [SizeClass; SIZES],
     /// Bitmaps of the size classes that have gaps, and of those that may have pages to release.
-    gapped: u64,
-    loose: u64,
+    sizes_with_gaps: u64,
+    sizes_to_release: u64,
     /// Chunks that belong to no size class: with resident pages, and without.
     idle: Vec<u32>,
     released: Vec<u32>,
     /// Number of lines in blocks, and in gaps.
-    lent: u32,
+    allocated: u32,
     waste: u32,
     /// Scratch space for rebuilding a table: how full each bucket is.
     pub(super) lens: Vec<u8>,
@@ -153,12 +153,12 @@ impl Arena {
         Ok(Self {
             mapping: ManuallyDrop::new(Mapping::reserve(len)?),
             touched: Vec::new(),
-            sizes: core::array::from_fn(|_| Size { chunks: Vec::new(), used: 0, gap: NONE }),
-            gapped: 0,
-            loose: 0,
+            sizes: core::array::from_fn(|_| SizeClass { chunks: Vec::new(), used: 0, gap: NONE }),
+            sizes_with_gaps: 0,
+            sizes_to_release: 0,
             idle: Vec::new(),
             released: Vec::new(),
-            lent: 0,
+            allocated: 0,
             waste: 0,
             lens: Vec::new(),
         })
@@ -168,7 +168,7 @@ impl Arena {
     /// class.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        (self.lent + self.waste) as usize * LINE_LEN
+        (self.allocated + self.waste) as usize * LINE_LEN
     }
 
     /// Memory of the chunks that were returned to the system.
@@ -182,8 +182,8 @@ impl Arena {
     }
 
     #[cfg(test)]
-    pub(super) fn lent_bytes(&self) -> usize {
-        self.lent as usize * LINE_LEN
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.allocated as usize * LINE_LEN
     }
 
     /// Allocates a block of empty buckets. Their number must be a size class.
@@ -197,11 +197,11 @@ impl Arena {
         let line = match self.sizes[size].gap {
             NONE => self.append(size),
             gap => {
-                self.close(size, gap);
+                self.close_gap(size, gap);
                 gap
             }
         };
-        self.lent += lines;
+        self.allocated += lines;
         let at = self.bucket(line);
         for nth in 0..buckets {
             // SAFETY: the lines belonged to no block, and `append` made sure that they are mapped.
@@ -211,16 +211,16 @@ impl Arena {
     }
 
     /// Frees a block.
-    pub(super) fn give_back(&mut self, buckets: Buckets) {
+    pub(super) fn free(&mut self, buckets: Buckets) {
         if buckets.count == 0 {
             return;
         }
         let (line, size) = (self.line_of(&buckets), size_for(buckets.count));
-        self.lent -= buckets.count;
+        self.allocated -= buckets.count;
         if self.last_of(size) == Some(line) {
             self.shorten(size);
         } else {
-            self.open(size, line);
+            self.open_gap(size, line);
         }
     }
 
@@ -258,7 +258,7 @@ impl Arena {
 
     /// The first line of the last block of a size class. It may be a gap.
     fn last_of(&self, size: usize) -> Option<u32> {
-        let Size { chunks, used, .. } = &self.sizes[size];
+        let SizeClass { chunks, used, .. } = &self.sizes[size];
         Some(chunks.last()? * CHUNK_LINES + used - lines_of(size))
     }
 
@@ -270,9 +270,9 @@ impl Arena {
             self.sizes[size].chunks.push(chunk);
             self.sizes[size].used = 0;
             // The chunk may have belonged to another size class and still have many resident pages.
-            self.loose |= 1 << size;
+            self.sizes_to_release |= 1 << size;
         }
-        let Size { chunks, used, .. } = &mut self.sizes[size];
+        let SizeClass { chunks, used, .. } = &mut self.sizes[size];
         let number = *chunks.last().expect("a chunk was just added");
         let line = number * CHUNK_LINES + *used;
         *used += lines;
@@ -297,7 +297,7 @@ impl Arena {
     /// Removes the last block of a size class, which must not be in use.
     fn shorten(&mut self, size: usize) {
         let lines = lines_of(size);
-        let Size { chunks, used, .. } = &mut self.sizes[size];
+        let SizeClass { chunks, used, .. } = &mut self.sizes[size];
         let number = *chunks.last().expect("a block has a chunk");
         *used -= lines;
         if *used == 0 {
@@ -305,12 +305,12 @@ impl Arena {
             *used = CHUNK_LINES / lines * lines;
             self.idle.push(number);
         } else if self.touched[number as usize] > whole_pages(*used + 2 * IDLE_LINES) {
-            self.loose |= 1 << size;
+            self.sizes_to_release |= 1 << size;
         }
     }
 
     /// Turns a free block into a gap.
-    fn open(&mut self, size: usize, line: u32) {
+    fn open_gap(&mut self, size: usize, line: u32) {
         let next = core::mem::replace(&mut self.sizes[size].gap, line);
         // SAFETY: the line no longer belongs to a block.
         unsafe { self.bucket(line).cast::<u64>().write(GAP) };
@@ -319,12 +319,12 @@ impl Arena {
         if next != NONE {
             self.set_word(next, PREVIOUS, line);
         }
-        self.gapped |= 1 << size;
+        self.sizes_with_gaps |= 1 << size;
         self.waste += lines_of(size);
     }
 
     /// Unlinks a gap from the list of its size class.
-    fn close(&mut self, size: usize, line: u32) {
+    fn close_gap(&mut self, size: usize, line: u32) {
         let (previous, next) = (self.word(line, PREVIOUS), self.word(line, NEXT));
         if previous == NONE {
             self.sizes[size].gap = next;
@@ -335,7 +335,7 @@ impl Arena {
             self.set_word(next, PREVIOUS, previous);
         }
         if self.sizes[size].gap == NONE {
-            self.gapped &= !(1 << size);
+            self.sizes_with_gaps &= !(1 << size);
         }
         self.waste -= lines_of(size);
     }
@@ -343,24 +343,24 @@ impl Arena {
     /// Whether gaps waste more than is allowed.
     #[inline]
     fn is_wasteful(&self) -> bool {
-        self.waste > self.lent / WASTE_SHARE + WASTE_LINES.min(self.lent)
+        self.waste > self.allocated / WASTE_SHARE + WASTE_LINES.min(self.allocated)
     }
 
     /// Whether there are blocks to move or pages to release.
     #[inline]
-    pub(super) fn is_untidy(&self) -> bool {
-        self.is_wasteful() || self.loose != 0 || !self.idle.is_empty()
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.is_wasteful() || self.sizes_to_release != 0 || !self.idle.is_empty()
     }
 
     /// While gaps waste too much, returns an entry of the last block of some size class; its table
     /// should then `fill` a gap. Removes up to `gaps` trailing gaps to reach that block.
-    pub(super) fn displaced(&mut self, gaps: &mut usize) -> Option<Entry> {
+    pub(super) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
         while *gaps > 0 && self.is_wasteful() {
-            let size = self.gapped.trailing_zeros() as usize;
+            let size = self.sizes_with_gaps.trailing_zeros() as usize;
             let last = self.last_of(size).expect("a gap is in a chunk");
             if self.is_gap(last) {
                 *gaps -= 1;
-                self.close(size, last);
+                self.close_gap(size, last);
                 self.shorten(size);
                 continue;
             }
@@ -384,7 +384,7 @@ impl Arena {
         if gap == NONE || self.last_of(size) != Some(self.line_of(buckets)) {
             return 0;
         }
-        self.close(size, gap);
+        self.close_gap(size, gap);
         let target = self.bucket(gap);
         // SAFETY: both ranges are mapped and as long as the block. The source is exclusively owned
         // and the target belongs to no block, so they do not overlap.
@@ -403,15 +403,15 @@ impl Arena {
             }
             return released;
         }
-        if self.loose == 0 {
+        if self.sizes_to_release == 0 {
             return 0;
         }
-        let size = self.loose.trailing_zeros() as usize;
-        let Size { chunks, used, .. } = &self.sizes[size];
+        let size = self.sizes_to_release.trailing_zeros() as usize;
+        let SizeClass { chunks, used, .. } = &self.sizes[size];
         let kept = whole_pages(used + IDLE_LINES);
         let released = chunks.last().copied().map_or(0, |number| self.release(number, kept));
         if released == 0 {
-            self.loose &= !(1 << size);
+            self.sizes_to_release &= !(1 << size);
         }
         released
     }
@@ -434,7 +434,7 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        if self.lent == 0 {
+        if self.allocated == 0 {
             // SAFETY: no block points into the mapping, and it is not used again.
             unsafe { ManuallyDrop::drop(&mut self.mapping) };
         }
@@ -459,9 +459,9 @@ mod tests {
 
     /// Checks that all blocks kept their contents, and that blocks and gaps cover the chunks of
     /// each size class.
-    fn check(arena: &Arena, held: &[(u64, Buckets)]) {
+    fn check(arena: &Arena, blocks: &[(u64, Buckets)]) {
         let mut lines: Vec<Vec<u32>> = vec![Vec::new(); SIZES];
-        for (name, block) in held {
+        for (name, block) in blocks {
             let named = Some(Entry::new(Address(*name), 5));
             assert!(block.iter().all(|it| it.get(0) == named && it.get(1).is_none()));
             lines[size_for(block.count)].push(arena.line_of(block));
@@ -486,14 +486,17 @@ mod tests {
             }
             expected.sort_unstable();
             assert_eq!(*lines, expected);
-            assert_eq!(arena.gapped >> size & 1 != 0, of_size.gap != NONE);
+            assert_eq!(arena.sizes_with_gaps >> size & 1 != 0, of_size.gap != NONE);
         }
-        assert_eq!((arena.waste, arena.lent), (waste, held.iter().map(|it| it.1.count).sum()));
+        assert_eq!(
+            (arena.waste, arena.allocated),
+            (waste, blocks.iter().map(|it| it.1.count).sum())
+        );
     }
 
-    fn pack_one(arena: &mut Arena, held: &mut [(u64, Buckets)]) -> bool {
-        let Some(entry) = arena.displaced(&mut { usize::MAX }) else { return false };
-        let owner = held.iter_mut().find(|it| it.0 == entry.address().0).expect("is allocated");
+    fn compact_one(arena: &mut Arena, blocks: &mut [(u64, Buckets)]) -> bool {
+        let Some(entry) = arena.next_to_move(&mut { usize::MAX }) else { return false };
+        let owner = blocks.iter_mut().find(|it| it.0 == entry.address().0).expect("is allocated");
         assert!(arena.fill(&mut owner.1) > 0);
         true
     }
@@ -503,40 +506,40 @@ mod tests {
         for seed in 0..6 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut arena = Arena::reserve(64 << 20).expect("reserves");
-            let mut held: Vec<(u64, Buckets)> = Vec::new();
+            let mut blocks: Vec<(u64, Buckets)> = Vec::new();
             for name in 0..30_000 {
                 // Alternate between many and few blocks, and between long and short ones.
                 let wanted = [20, 900, 300][name as usize / 3000 % 3];
-                if rng.random_range(0..2 * wanted) >= held.len() {
+                if rng.random_range(0..2 * wanted) >= blocks.len() {
                     let longest = [8, 60, 200][name as usize / 1000 % 3];
                     let block = named(&mut arena, rng.random_range(1..longest), name);
-                    held.push((name, block));
+                    blocks.push((name, block));
                 } else {
-                    let at = rng.random_range(0..held.len());
-                    arena.give_back(held.swap_remove(at).1);
+                    let at = rng.random_range(0..blocks.len());
+                    arena.free(blocks.swap_remove(at).1);
                 }
                 if rng.random_bool(0.1) {
-                    pack_one(&mut arena, &mut held);
+                    compact_one(&mut arena, &mut blocks);
                     arena.release_step();
                 }
                 if name % 100 == 0 {
-                    check(&arena, &held);
+                    check(&arena, &blocks);
                 }
             }
-            while pack_one(&mut arena, &mut held) {}
-            check(&arena, &held);
-            while arena.is_untidy() {
+            while compact_one(&mut arena, &mut blocks) {}
+            check(&arena, &blocks);
+            while arena.is_fragmented() {
                 arena.release_step();
             }
-            let idle = |size: &Size| {
+            let idle = |size: &SizeClass| {
                 let last = size.chunks.last();
                 last.map_or(0, |number| arena.touched[*number as usize] - size.used)
             };
             let idle_max = 2 * IDLE_LINES + whole_pages(1);
             assert!(arena.sizes.iter().all(|size| idle(size) <= idle_max));
-            held.into_iter().for_each(|(_, block)| arena.give_back(block));
-            while pack_one(&mut arena, &mut []) {}
-            while arena.is_untidy() {
+            blocks.into_iter().for_each(|(_, block)| arena.free(block));
+            while compact_one(&mut arena, &mut []) {}
+            while arena.is_fragmented() {
                 arena.release_step();
             }
             assert!(arena.bytes() == 0 && arena.touched.iter().all(|lines| *lines == 0));
@@ -556,7 +559,7 @@ mod tests {
     fn freeing_a_block_of_another_engine_panics() {
         let [mut one, mut other] = [0; 2].map(|_| Arena::reserve(1 << 20).expect("reserves"));
         let (block, _kept) = (one.take(4), other.take(4));
-        other.give_back(block);
+        other.free(block);
     }
 
     #[test]

@@ -80,16 +80,16 @@ impl Bucket {
         #[cfg(target_arch = "x86_64")]
         // SAFETY: every x86-64 CPU has SSE2.
         unsafe {
-            self.match_at_once(fragment)
+            self.match_simd(fragment)
         }
         #[cfg(not(target_arch = "x86_64"))]
-        self.match_one_by_one(fragment)
+        self.match_scalar(fragment)
     }
 
     #[cfg(target_arch = "x86_64")]
     #[target_feature(enable = "sse2")]
     #[inline]
-    fn match_at_once(&self, fragment: u32) -> Matches {
+    fn match_simd(&self, fragment: u32) -> Matches {
         use core::arch::x86_64::{
             __m128i, _mm_and_si128, _mm_castps_si128, _mm_castsi128_ps, _mm_cmpeq_epi32,
             _mm_loadu_si128, _mm_movemask_epi8, _mm_packs_epi32, _mm_set1_epi32, _mm_shuffle_ps,
@@ -110,7 +110,7 @@ impl Bucket {
     }
 
     #[cfg(any(test, not(target_arch = "x86_64")))]
-    fn match_one_by_one(&self, fragment: u32) -> Matches {
+    fn match_scalar(&self, fragment: u32) -> Matches {
         let mut cells = 0;
         for (cell, entry) in self.0.iter().enumerate() {
             cells |= u32::from(entry.fragment() == fragment) << (2 * cell);
@@ -208,7 +208,7 @@ mod tests {
         });
         let matches = |fragment: u32| {
             let cells = bucket.matches(fragment);
-            assert_eq!(cells, bucket.match_one_by_one(fragment));
+            assert_eq!(cells, bucket.match_scalar(fragment));
             cells.collect::<Vec<_>>()
         };
         assert_eq!(matches(0x0abc_def0), [0, 2]);

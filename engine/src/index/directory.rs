@@ -22,7 +22,7 @@ struct Page {
     trees: [Tree; PAGE_SLOTS],
     lens: [u32; PAGE_SLOTS],
     /// Number of items with a TTL, by slot.
-    deadlines: [u32; PAGE_SLOTS],
+    ttl_items: [u32; PAGE_SLOTS],
 }
 
 /// A bit for each slot.
@@ -35,61 +35,61 @@ pub(crate) struct Directory {
     /// Which slots have items.
     filled: SlotSet,
     /// Which slots are replica slots.
-    copies: SlotSet,
+    replica_slots: SlotSet,
     /// Number of items by page, excluding replica slots.
     page_lens: [u64; PAGES],
     len: u64,
-    deadlines: u64,
+    ttl_items: u64,
     /// Items in replica slots, and those of them with a TTL. `len` and `ttl_items` include them.
-    copied: u64,
-    copied_deadlines: u64,
+    replica_len: u64,
+    replica_ttl_items: u64,
 }
 
 impl Directory {
-    pub(crate) fn new(copies: SlotSet, footprint: &mut Footprint) -> Box<Self> {
+    pub(crate) fn new(replica_slots: SlotSet, footprint: &mut Footprint) -> Box<Self> {
         footprint.fixed_bytes += size_of::<Self>();
         let pages = [const { None }; PAGES];
         let (filled, page_lens) = ([0; PAGES], [0; PAGES]);
-        let (len, deadlines, copied, copied_deadlines) = (0, 0, 0, 0);
+        let (len, ttl_items, replica_len, replica_ttl_items) = (0, 0, 0, 0);
         Box::new(Self {
             pages,
             filled,
-            copies,
+            replica_slots,
             page_lens,
             len,
-            deadlines,
-            copied,
-            copied_deadlines,
+            ttl_items,
+            replica_len,
+            replica_ttl_items,
         })
     }
 
     /// Sets whether a slot is a replica slot.
-    pub(super) fn set_copy(&mut self, slot: u16, is_copy: bool) {
-        if has(&self.copies, slot) == is_copy {
+    pub(super) fn set_replica(&mut self, slot: u16, is_replica: bool) {
+        if has(&self.replica_slots, slot) == is_replica {
             return;
         }
         let (number, nth) = split(slot);
-        self.copies[number] ^= 1 << nth;
+        self.replica_slots[number] ^= 1 << nth;
         let Some(page) = &self.pages[number] else { return };
-        let [items, deadlines] = [page.lens[nth], page.deadlines[nth]].map(u64::from);
-        if is_copy {
-            self.copied += items;
-            self.copied_deadlines += deadlines;
+        let [items, ttl_items] = [page.lens[nth], page.ttl_items[nth]].map(u64::from);
+        if is_replica {
+            self.replica_len += items;
+            self.replica_ttl_items += ttl_items;
             self.page_lens[number] -= items;
         } else {
-            self.copied -= items;
-            self.copied_deadlines -= deadlines;
+            self.replica_len -= items;
+            self.replica_ttl_items -= ttl_items;
             self.page_lens[number] += items;
         }
     }
 
     /// Number of items, excluding replica slots.
     pub(crate) fn len(&self) -> u64 {
-        self.len - self.copied
+        self.len - self.replica_len
     }
 
     /// Number of items, including replica slots.
-    pub(super) fn len_with_copies(&self) -> u64 {
+    pub(super) fn len_with_replicas(&self) -> u64 {
         self.len
     }
 
@@ -99,28 +99,28 @@ impl Directory {
     }
 
     /// Number of items with a TTL, excluding replica slots.
-    pub(crate) fn deadlines(&self) -> u64 {
-        self.deadlines - self.copied_deadlines
+    pub(crate) fn ttl_items(&self) -> u64 {
+        self.ttl_items - self.replica_ttl_items
     }
 
     /// Number of items with a TTL, including replica slots.
-    pub(super) fn deadlines_with_copies(&self) -> u64 {
-        self.deadlines
+    pub(super) fn ttl_items_with_replicas(&self) -> u64 {
+        self.ttl_items
     }
 
     /// Counts an item of `slot` that gained or lost a TTL.
-    pub(crate) fn count_deadline(&mut self, slot: u16, has: bool) {
+    pub(crate) fn count_ttl(&mut self, slot: u16, has: bool) {
         let (page, nth) = split(slot);
         let page = self.pages[page].as_mut().expect("a slot with items has a page");
-        let copied = u64::from(self::has(&self.copies, slot));
+        let replica_len = u64::from(self::has(&self.replica_slots, slot));
         if has {
-            page.deadlines[nth] += 1;
-            self.deadlines += 1;
-            self.copied_deadlines += copied;
+            page.ttl_items[nth] += 1;
+            self.ttl_items += 1;
+            self.replica_ttl_items += replica_len;
         } else {
-            page.deadlines[nth] -= 1;
-            self.deadlines -= 1;
-            self.copied_deadlines -= copied;
+            page.ttl_items[nth] -= 1;
+            self.ttl_items -= 1;
+            self.replica_ttl_items -= replica_len;
         }
     }
 
@@ -143,13 +143,13 @@ impl Directory {
         let page = self.pages[number].get_or_insert_with(|| {
             footprint.fixed_bytes += size_of::<Page>();
             let trees = core::array::from_fn(|_| Tree::empty());
-            Box::new(Page { trees, lens: [0; PAGE_SLOTS], deadlines: [0; PAGE_SLOTS] })
+            Box::new(Page { trees, lens: [0; PAGE_SLOTS], ttl_items: [0; PAGE_SLOTS] })
         });
         page.trees[nth].insert(entry, footprint);
         page.lens[nth] += 1;
         self.len += 1;
-        if has(&self.copies, slot) {
-            self.copied += 1;
+        if has(&self.replica_slots, slot) {
+            self.replica_len += 1;
         } else {
             self.page_lens[number] += 1;
         }
@@ -166,8 +166,8 @@ impl Directory {
         page.lens[nth] -= 1;
         let emptied = page.lens[nth] == 0;
         self.len -= 1;
-        if has(&self.copies, slot) {
-            self.copied -= 1;
+        if has(&self.replica_slots, slot) {
+            self.replica_len -= 1;
         } else {
             self.page_lens[number] -= 1;
         }
@@ -190,13 +190,13 @@ impl Directory {
         let (number, nth) = split(slot);
         let page = self.pages[number].as_mut()?;
         let len = u64::from(core::mem::take(&mut page.lens[nth]));
-        let deadlines = u64::from(core::mem::take(&mut page.deadlines[nth]));
+        let ttl_items = u64::from(core::mem::take(&mut page.ttl_items[nth]));
         let tree = core::mem::replace(&mut page.trees[nth], Tree::empty());
         self.len -= len;
-        self.deadlines -= deadlines;
-        if has(&self.copies, slot) {
-            self.copied -= len;
-            self.copied_deadlines -= deadlines;
+        self.ttl_items -= ttl_items;
+        if has(&self.replica_slots, slot) {
+            self.replica_len -= len;
+            self.replica_ttl_items -= ttl_items;
         } else {
             self.page_lens[number] -= len;
         }
@@ -210,13 +210,15 @@ impl Directory {
     }
 
     /// The first non-empty primary slot, starting at `slot`.
-    fn next_own(&self, slot: usize) -> Option<u16> {
-        next(slot, |page| Some(self.filled.get(page)? & !self.copies[page]))
+    fn next_primary(&self, slot: usize) -> Option<u16> {
+        next(slot, |page| Some(self.filled.get(page)? & !self.replica_slots[page]))
     }
 
     /// The non-empty primary slots, starting at `slot`.
     pub(crate) fn slots(&self, slot: usize) -> impl Iterator<Item = u16> {
-        core::iter::successors(self.next_own(slot), |slot| self.next_own(usize::from(*slot) + 1))
+        core::iter::successors(self.next_primary(slot), |slot| {
+            self.next_primary(usize::from(*slot) + 1)
+        })
     }
 
     /// The slot of item number `at`, counting slot by slot.
@@ -227,17 +229,17 @@ impl Directory {
             number += 1;
         }
         let page = self.pages[number].as_ref().expect("a page with items exists");
-        let nth = nth_of(&page.lens, self.copies[number], &mut at)
+        let nth = nth_of(&page.lens, self.replica_slots[number], &mut at)
             .expect("the page has as many items as were counted");
         (number * PAGE_SLOTS + nth) as u16
     }
 
     /// The slot of item number `at` among those with a TTL, counting slot by slot.
-    pub(crate) fn slot_of_dated(&self, mut at: u64) -> u16 {
+    pub(crate) fn slot_of_ttl_item(&self, mut at: u64) -> u16 {
         let pages = self.pages.iter().enumerate();
         let mut pages = pages.filter_map(|(number, page)| Some((number, page.as_ref()?)));
         let found = pages.find_map(|(number, page)| {
-            let nth = nth_of(&page.deadlines, self.copies[number], &mut at)?;
+            let nth = nth_of(&page.ttl_items, self.replica_slots[number], &mut at)?;
             Some((number * PAGE_SLOTS + nth) as u16)
         });
         found.expect("the TTL count matches the slots")
@@ -260,7 +262,7 @@ impl Directory {
                 visit(slot, entry);
                 left -= 1;
             });
-            let next = self.next_own(usize::from(slot) + 1).or_else(|| self.next_own(0));
+            let next = self.next_primary(usize::from(slot) + 1).or_else(|| self.next_primary(0));
             let Some(next) = next.filter(|_| left > 0) else { break };
             slot = next;
         }
@@ -301,9 +303,9 @@ impl Directory {
 
 /// The slot that contains item number `at`, counting through the primary slots. Subtracts the items
 /// of the preceding slots from `at`.
-fn nth_of(lens: &[u32; PAGE_SLOTS], copies: u64, at: &mut u64) -> Option<usize> {
+fn nth_of(lens: &[u32; PAGE_SLOTS], replica_slots: u64, at: &mut u64) -> Option<usize> {
     lens.iter().enumerate().position(|(nth, len)| {
-        let len = if copies >> nth & 1 == 0 { u64::from(*len) } else { 0 };
+        let len = if replica_slots >> nth & 1 == 0 { u64::from(*len) } else { 0 };
         let found = *at < len;
         *at -= if found { 0 } else { len };
         found

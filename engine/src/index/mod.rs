@@ -12,9 +12,9 @@
 
 mod arena;
 mod bucket;
+mod compaction;
 mod directory;
 mod table;
-mod tidy;
 mod tree;
 
 use core::ops::Range;
@@ -22,12 +22,12 @@ use std::collections::VecDeque;
 use std::io;
 
 pub(crate) use bucket::Entry;
+use compaction::Trimming;
 pub(crate) use directory::Directory;
 use directory::SlotSet;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use table::Table;
-use tidy::Trimming;
 pub(crate) use tree::{Footprint, Tree};
 
 use crate::key::KeyHash;
@@ -51,7 +51,7 @@ struct Retired {
 pub(crate) struct Index {
     stores: [Option<Box<Directory>>; DATABASES_MAX],
     /// Which slots are replica slots. Each directory duplicates this set.
-    copies: SlotSet,
+    replica_slots: SlotSet,
     items: u64,
     pub(crate) footprint: Footprint,
     trimming: Trimming,
@@ -63,28 +63,29 @@ impl Index {
     pub(crate) fn reserve(bytes_max: u64) -> io::Result<Self> {
         let footprint = Footprint::reserve(bytes_max)?;
         let (trimming, retired) = (Trimming::default(), VecDeque::new());
-        let (stores, copies) = (Default::default(), [0; _]);
-        Ok(Self { stores, copies, items: 0, footprint, trimming, retired })
+        let (stores, replica_slots) = (Default::default(), [0; _]);
+        Ok(Self { stores, replica_slots, items: 0, footprint, trimming, retired })
     }
 
     /// Whether this node is a replica for the slot.
     #[inline]
-    pub(crate) fn is_copy(&self, slot: u16) -> bool {
-        directory::has(&self.copies, slot)
+    pub(crate) fn is_replica(&self, slot: u16) -> bool {
+        directory::has(&self.replica_slots, slot)
     }
 
     /// Marks slots as replica or primary slots. Returns whether there are any replica slots now.
-    pub(crate) fn set_copy(&mut self, slots: Range<u16>, is_copy: bool) -> bool {
+    pub(crate) fn set_replica(&mut self, slots: Range<u16>, is_replica: bool) -> bool {
         for slot in slots {
             let (page, bit) = (usize::from(slot) / 64, 1 << (slot % 64));
-            self.copies[page] = self.copies[page] & !bit | if is_copy { bit } else { 0 };
-            self.stores.iter_mut().flatten().for_each(|it| it.set_copy(slot, is_copy));
+            self.replica_slots[page] =
+                self.replica_slots[page] & !bit | if is_replica { bit } else { 0 };
+            self.stores.iter_mut().flatten().for_each(|it| it.set_replica(slot, is_replica));
         }
-        self.copies.iter().any(|word| *word != 0)
+        self.replica_slots.iter().any(|word| *word != 0)
     }
 
     /// Number of items in all databases, excluding replica slots.
-    pub(crate) fn own_items(&self) -> u64 {
+    pub(crate) fn primary_items(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.len()).sum()
     }
 
@@ -113,7 +114,7 @@ impl Index {
         hashes.clone().filter_map(|hash| self.tree(hash.store, hash.slot)).for_each(prefetch);
         for hash in hashes {
             if let Some(tree) = self.tree(hash.store, hash.slot) {
-                tree.leaf(hash.fragment).0.touch(hash.fragment);
+                tree.leaf(hash.fragment).0.prefetch_home(hash.fragment);
             }
         }
     }
@@ -123,15 +124,15 @@ impl Index {
     pub(crate) fn find(
         &self,
         hash: KeyHash,
-        is_it: impl FnMut(Address) -> bool,
+        is_match: impl FnMut(Address) -> bool,
     ) -> Option<Address> {
-        self.tree(hash.store, hash.slot)?.find(hash.fragment, is_it)
+        self.tree(hash.store, hash.slot)?.find(hash.fragment, is_match)
     }
 
     /// Whether the index contains `address` for the key of `hash`. Not inlined, as most callers
     /// seldom need it.
     #[inline(never)]
-    pub(crate) fn holds(&self, hash: KeyHash, address: Address) -> bool {
+    pub(crate) fn contains(&self, hash: KeyHash, address: Address) -> bool {
         self.find(hash, |at| at == address).is_some()
     }
 
@@ -139,7 +140,7 @@ impl Index {
     pub(crate) fn insert(&mut self, hash: KeyHash, address: Address) {
         let footprint = &mut self.footprint;
         let directory = self.stores[hash.store as usize]
-            .get_or_insert_with(|| Directory::new(self.copies, footprint));
+            .get_or_insert_with(|| Directory::new(self.replica_slots, footprint));
         directory.insert(hash.slot, Entry::new(address, hash.fragment), footprint);
         self.items += 1;
     }
@@ -190,28 +191,28 @@ impl Index {
 
     /// Counts an item that gained or lost a TTL.
     #[inline]
-    pub(crate) fn count_deadline(&mut self, hash: KeyHash, had: bool, has: bool) {
+    pub(crate) fn count_ttl(&mut self, hash: KeyHash, had: bool, has: bool) {
         if had == has {
             return;
         }
         let directory = self.stores[hash.store as usize].as_mut();
-        directory.expect("an item has a directory").count_deadline(hash.slot, has);
+        directory.expect("an item has a directory").count_ttl(hash.slot, has);
     }
 
     /// Number of items with a TTL in all databases.
-    pub(crate) fn deadlines(&self) -> u64 {
-        self.stores.iter().flatten().map(|directory| directory.deadlines_with_copies()).sum()
+    pub(crate) fn ttl_items(&self) -> u64 {
+        self.stores.iter().flatten().map(|directory| directory.ttl_items_with_replicas()).sum()
     }
 
     /// Number of items with a TTL in all databases, excluding replica slots.
-    pub(crate) fn own_deadlines(&self) -> u64 {
-        self.stores.iter().flatten().map(|directory| directory.deadlines()).sum()
+    pub(crate) fn primary_items_with_ttl(&self) -> u64 {
+        self.stores.iter().flatten().map(|directory| directory.ttl_items()).sum()
     }
 
     /// Detaches all tables of a store. Their records are drained later.
     pub(crate) fn retire_store(&mut self, store: u8, segment_serial: u64) {
         let Some(directory) = self.stores[store as usize].take() else { return };
-        self.items -= directory.len_with_copies();
+        self.items -= directory.len_with_replicas();
         let (directory, trees, table) = (Some(directory), Vec::new(), None);
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
@@ -255,7 +256,9 @@ impl Index {
         count: usize,
         mut visit: impl FnMut(KeyHash, Address),
     ) {
-        if let Some((store, directory, _)) = self.any_store(rng, self.own_items(), Directory::len) {
+        if let Some((store, directory, _)) =
+            self.any_store(rng, self.primary_items(), Directory::len)
+        {
             directory.sample(rng, count, |slot, entry| {
                 visit(hash_of(store, slot, entry), entry.address())
             });
@@ -263,15 +266,15 @@ impl Index {
     }
 
     /// Visits up to `count` items of a random slot that has items with a TTL.
-    pub(crate) fn sample_dated(
+    pub(crate) fn sample_with_ttl(
         &self,
         rng: &mut SmallRng,
         count: usize,
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
-        let found = self.any_store(rng, self.own_deadlines(), Directory::deadlines);
+        let found = self.any_store(rng, self.primary_items_with_ttl(), Directory::ttl_items);
         let Some((store, directory, at)) = found else { return };
-        let slot = directory.slot_of_dated(at);
+        let slot = directory.slot_of_ttl_item(at);
         directory.sample_slot(rng, slot, count, |entry| {
             visit(hash_of(store, slot, entry), entry.address())
         });
@@ -317,18 +320,18 @@ impl Drop for Index {
     fn drop(&mut self) {
         (0..DATABASES_MAX as u8).for_each(|store| self.retire_store(store, 0));
         for mut retired in core::mem::take(&mut self.retired) {
-            retired.give_back(&mut self.footprint);
+            retired.free(&mut self.footprint);
         }
     }
 }
 
 impl Retired {
     /// Frees all tables at once.
-    fn give_back(&mut self, footprint: &mut Footprint) {
+    fn free(&mut self, footprint: &mut Footprint) {
         let table = self.table.take();
-        table.into_iter().for_each(|(table, _)| table.give_back(&mut footprint.arena));
+        table.into_iter().for_each(|(table, _)| table.free(&mut footprint.arena));
         loop {
-            self.trees.drain(..).for_each(|mut tree| tree.give_back(footprint));
+            self.trees.drain(..).for_each(|mut tree| tree.free(footprint));
             if !self.take_page(footprint) {
                 break;
             }
@@ -355,7 +358,7 @@ impl Retired {
             }
             work.tables += 1;
             let table = self.table.take();
-            table.into_iter().for_each(|(table, _)| table.give_back(&mut footprint.arena));
+            table.into_iter().for_each(|(table, _)| table.free(&mut footprint.arena));
         }
         match self.trees.pop() {
             Some(Tree::Table(table)) => self.table = Some((table, 0)),
@@ -394,19 +397,19 @@ mod tests {
     }
 
     /// Like `hash`, but spread as unevenly as random hashes.
-    fn any_place(i: u64) -> KeyHash {
+    fn random_hash(i: u64) -> KeyHash {
         let mixed = (i ^ (i >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         hash(mixed ^ (mixed >> 27), 0)
     }
 
     /// Shrinks tables and moves them into gaps. Maintenance does the same, but finds a table's hash
     /// through the record.
-    fn pack(index: &mut Index, hash: impl Fn(u64) -> KeyHash) {
+    fn compact(index: &mut Index, hash: impl Fn(u64) -> KeyHash) {
         while index.is_loose() {
             index.trim_step();
         }
         let mut holes = usize::MAX;
-        while let Some(entry) = index.footprint.arena.displaced(&mut holes) {
+        while let Some(entry) = index.footprint.arena.next_to_move(&mut holes) {
             assert!(index.fill_gap(hash(entry.address().0)) > 0);
         }
     }
@@ -416,12 +419,12 @@ mod tests {
         // Insert and remove items in one slot, in a page of slots, and in all slots.
         for slots in [1, 64, SLOT_COUNT as u16] {
             let mut index = Index::reserve(256 << 20).expect("reserves");
-            let hash = |i: u64| KeyHash { slot: any_place(i).slot % slots, ..any_place(i) };
+            let hash = |i: u64| KeyHash { slot: random_hash(i).slot % slots, ..random_hash(i) };
             for i in 0..100_000 {
-                let (before, said) = (index.footprint.bytes(), index.footprint.growth_max);
+                let (before, declared) = (index.footprint.bytes(), index.footprint.growth_max);
                 index.insert(hash(i), Address(i));
                 let added = index.footprint.bytes().saturating_sub(before) + WHEEL_CHUNK_BYTES;
-                assert!(added as u64 <= said, "{added} of {said} in {slots} slots");
+                assert!(added as u64 <= declared, "{added} of {declared} in {slots} slots");
                 if i % 3 == 0 {
                     index.remove(hash(i / 2), Address(i / 2));
                     index.insert(hash(i / 2), Address(i / 2));
@@ -456,7 +459,7 @@ mod tests {
             index.drain(|_, _| ());
         }
         let Footprint { fixed_bytes, arena, .. } = &index.footprint;
-        assert_eq!((index.items(), *fixed_bytes, arena.lent_bytes()), (0, 0, 0));
+        assert_eq!((index.items(), *fixed_bytes, arena.allocated_bytes()), (0, 0, 0));
     }
 
     #[test]
@@ -464,9 +467,9 @@ mod tests {
         let mut index = Index::reserve(256 << 20).expect("reserves");
         let mut count = 0;
         for wanted in [3_700_000, 5_000_000, 7_000_000] {
-            (count..wanted).for_each(|i| index.insert(any_place(i), Address(i)));
+            (count..wanted).for_each(|i| index.insert(random_hash(i), Address(i)));
             count = wanted;
-            pack(&mut index, any_place);
+            compact(&mut index, random_hash);
             let each = index.footprint.bytes() as f64 / count as f64;
             println!("{count} items: {each:.2} bytes each");
             assert!(each <= 11.0);
@@ -477,19 +480,20 @@ mod tests {
     fn churn_does_not_increase_bytes_per_item() {
         // As many items per slot as with 3.7, 5 and 7 million items in all slots.
         let slots = SLOT_COUNT as u64 / 32;
-        let hash = |i| KeyHash { slot: any_place(i).slot % slots as u16, ..any_place(i) };
-        for a_slot in [226, 305, 427] {
-            let (mut index, count) = (Index::reserve(256 << 20).expect("reserves"), a_slot * slots);
+        let hash = |i| KeyHash { slot: random_hash(i).slot % slots as u16, ..random_hash(i) };
+        for per_slot in [226, 305, 427] {
+            let (mut index, count) =
+                (Index::reserve(256 << 20).expect("reserves"), per_slot * slots);
             (0..count).for_each(|i| index.insert(hash(i), Address(i)));
-            pack(&mut index, hash);
+            compact(&mut index, hash);
             let fresh = index.footprint.bytes() as f64 / count as f64;
             for i in count..11 * count {
                 index.remove(hash(i - count), Address(i - count));
                 index.insert(hash(i), Address(i));
             }
-            pack(&mut index, hash);
+            compact(&mut index, hash);
             let churned = index.footprint.bytes() as f64 / count as f64;
-            println!("{a_slot} items per slot: {fresh:.2} bytes each, {churned:.2} after churn");
+            println!("{per_slot} items per slot: {fresh:.2} bytes each, {churned:.2} after churn");
             assert!(churned <= 11.3 && churned <= fresh * 1.1);
         }
     }
@@ -497,9 +501,9 @@ mod tests {
     #[test]
     fn tables_are_trimmed_after_many_removals() {
         let (mut index, count) = (Index::reserve(256 << 20).expect("reserves"), 5_000_000);
-        (0..count).for_each(|i| index.insert(any_place(i), Address(i)));
-        (0..count / 2).for_each(|i| index.remove(any_place(i), Address(i)));
-        pack(&mut index, any_place);
+        (0..count).for_each(|i| index.insert(random_hash(i), Address(i)));
+        (0..count / 2).for_each(|i| index.remove(random_hash(i), Address(i)));
+        compact(&mut index, random_hash);
         let each = index.footprint.bytes() as f64 / index.items() as f64;
         println!("{each:.2} bytes each");
         assert!(each <= 11.3);
@@ -517,6 +521,6 @@ mod tests {
             index.drain(|_, _| drained += 1);
         }
         assert_eq!((drained, index.items()), (5000, 10));
-        assert!(index.holds(at(10, 4), Address(4)) && !index.holds(at(9, 4), Address(4)));
+        assert!(index.contains(at(10, 4), Address(4)) && !index.contains(at(9, 4), Address(4)));
     }
 }

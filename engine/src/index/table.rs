@@ -63,7 +63,7 @@ pub(crate) struct Table {
 
 /// Whether a table can take one more entry.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum Capacity {
     /// It has spare capacity.
     Ready,
     /// It was rebuilt with more buckets.
@@ -90,12 +90,12 @@ impl Table {
     }
 
     /// An empty table with enough buckets for `len` entries.
-    pub(crate) fn with_room_for(len: usize, arena: &mut Arena) -> Self {
+    pub(crate) fn with_capacity(len: usize, arena: &mut Arena) -> Self {
         Self { buckets: arena.take(buckets_for(len)) }
     }
 
-    pub(crate) fn give_back(self, arena: &mut Arena) {
-        arena.give_back(self.buckets);
+    pub(crate) fn free(self, arena: &mut Arena) {
+        arena.free(self.buckets);
     }
 
     /// Moves the table into a gap of its size class. Returns the number of bytes moved.
@@ -153,14 +153,14 @@ impl Table {
     fn search(
         &self,
         fragment: u32,
-        mut is_it: impl FnMut(Entry) -> bool,
+        mut is_match: impl FnMut(Entry) -> bool,
     ) -> Option<(Entry, usize, usize)> {
         let (mut at, mut wanted) = (self.home(fragment), fragment);
         loop {
             let bucket = self.buckets.get(at)?;
             for cell in bucket.matches(wanted) {
                 if let Some(entry) = bucket.get(cell)
-                    && is_it(entry)
+                    && is_match(entry)
                 {
                     return Some((entry, at, cell));
                 }
@@ -169,7 +169,7 @@ impl Table {
             if !bucket.is_full() {
                 return None;
             }
-            (at, wanted) = self.search_on(at, wanted);
+            (at, wanted) = self.next_probe(at, wanted);
         }
     }
 
@@ -177,7 +177,7 @@ impl Table {
     /// needed; preparing it would cost every search a dozen instructions.
     #[cold]
     #[inline(never)]
-    fn search_on(&self, at: usize, wanted: u32) -> (usize, u32) {
+    fn next_probe(&self, at: usize, wanted: u32) -> (usize, u32) {
         (self.after(at), wanted)
     }
 
@@ -186,39 +186,39 @@ impl Table {
     pub(crate) fn find(
         &self,
         fragment: u32,
-        mut is_it: impl FnMut(Address) -> bool,
+        mut is_match: impl FnMut(Address) -> bool,
     ) -> Option<Address> {
         let found = self.search(
             fragment,
             #[inline(always)]
-            |entry| is_it(entry.address()),
+            |entry| is_match(entry.address()),
         );
         found.map(|(entry, _, _)| entry.address())
     }
 
     /// Prefetches the cache line in which a search for `fragment` begins.
     #[inline]
-    pub(crate) fn touch(&self, fragment: u32) {
+    pub(crate) fn prefetch_home(&self, fragment: u32) {
         self.buckets.get(self.home(fragment)).into_iter().for_each(prefetch);
     }
 
     /// Ensures capacity for one more entry. `unbounded` lets the table grow beyond its maximum.
     #[inline]
-    pub(crate) fn make_room(&mut self, unbounded: bool, arena: &mut Arena) -> Room {
+    pub(crate) fn reserve_one(&mut self, unbounded: bool, arena: &mut Arena) -> Capacity {
         if self.len() < full(self.buckets.len()) {
-            return Room::Ready;
+            return Capacity::Ready;
         }
-        self.make_room_slowly(unbounded, arena)
+        self.grow(unbounded, arena)
     }
 
     #[cold]
-    fn make_room_slowly(&mut self, unbounded: bool, arena: &mut Arena) -> Room {
+    fn grow(&mut self, unbounded: bool, arena: &mut Arena) -> Capacity {
         let wanted = block_for(self.buckets.len() + 1);
         if wanted > TABLE_BUCKETS_MAX && !unbounded {
-            return Room::Full;
+            return Capacity::Full;
         }
         self.rebuild(wanted, arena);
-        Room::Rebuilt
+        Capacity::Rebuilt
     }
 
     /// Adds an entry, which must not exist yet. The caller must have called `reserve_one`.
@@ -247,7 +247,7 @@ impl Table {
         self.vacate(bucket, cell);
         self.buckets.entries -= 1;
         if self.len() == 0 {
-            core::mem::replace(self, Self::new()).give_back(arena);
+            core::mem::replace(self, Self::new()).free(arena);
             return Some(Removed::Shrunk);
         }
         if !self.fits_smaller(TRIM_SLACK) {
@@ -263,11 +263,11 @@ impl Table {
 
     /// Shrinks the table if it is loose. Returns whether it was.
     pub(crate) fn trim(&mut self, arena: &mut Arena) -> bool {
-        let loose = self.fits_smaller(TRIM_SLACK);
-        if loose {
+        let is_loose = self.fits_smaller(TRIM_SLACK);
+        if is_loose {
             self.shrink(arena);
         }
-        loose
+        is_loose
     }
 
     /// Whether the entries would fit the next smaller size and still leave one cell in `slack`
@@ -309,8 +309,9 @@ impl Table {
             let bucket = &self.buckets[at];
             let cell = bucket.iter().position(|entry| {
                 let home = self.home(entry.fragment());
-                let displaced = if home <= at { at - home } else { at + self.buckets.len() - home };
-                displaced >= distance
+                let displacement =
+                    if home <= at { at - home } else { at + self.buckets.len() - home };
+                displacement >= distance
             });
             if let Some(cell) = cell {
                 return Some((at, cell));
@@ -331,7 +332,7 @@ impl Table {
 
     fn rebuild(&mut self, buckets: usize, arena: &mut Arena) {
         let rebuilt = Self::of(self.iter(), buckets, arena);
-        core::mem::replace(self, rebuilt).give_back(arena);
+        core::mem::replace(self, rebuilt).free(arena);
     }
 
     /// Builds a table with these entries. A separate list counts how full each bucket is, because
@@ -375,7 +376,7 @@ mod tests {
 
     fn fill(table: &mut Table, numbers: core::ops::Range<u64>, arena: &mut Arena) {
         for i in numbers {
-            assert_ne!(table.make_room(false, arena), Room::Full);
+            assert_ne!(table.reserve_one(false, arena), Capacity::Full);
             table.insert(entry(i));
         }
     }
@@ -392,7 +393,7 @@ mod tests {
             size = next;
         }
         for len in 1..=full(TABLE_BUCKETS_MAX) {
-            let buckets = Table::with_room_for(len, arena).buckets.len();
+            let buckets = Table::with_capacity(len, arena).buckets.len();
             assert!(full(buckets) >= len && full(smaller(buckets)) < len, "{len}: {buckets}");
         }
     }
@@ -403,12 +404,12 @@ mod tests {
         let mut table = Table::new();
         assert_eq!((table.bytes(), table.cells(), table.find(1, |_| true)), (0, 0, None));
         fill(&mut table, 0..928, arena);
-        assert_eq!((table.cells(), table.make_room(false, arena)), (1024, Room::Full));
+        assert_eq!((table.cells(), table.reserve_one(false, arena)), (1024, Capacity::Full));
         for i in 0..928 {
             assert_eq!(table.find(entry(i).fragment(), |at| at.0 == i), Some(Address(i)));
         }
         assert_eq!(table.find(entry(5).fragment(), |at| at.0 == 6), None);
-        assert_eq!(table.make_room(true, arena), Room::Rebuilt);
+        assert_eq!(table.reserve_one(true, arena), Capacity::Rebuilt);
         assert_eq!((table.cells(), table.iter().count()), (160 * 8, 928));
     }
 
@@ -485,8 +486,8 @@ mod tests {
 
     /// Checks that a search finds every entry, and that no bucket has gaps.
     fn check(table: &Table, model: &BTreeSet<(u32, u64)>) {
-        let held = table.iter().map(|entry| (entry.fragment(), entry.address().0));
-        assert!(held.collect::<BTreeSet<_>>() == *model && table.len() == model.len());
+        let actual = table.iter().map(|entry| (entry.fragment(), entry.address().0));
+        assert!(actual.collect::<BTreeSet<_>>() == *model && table.len() == model.len());
         assert!(table.len() <= full(table.buckets.len()));
         for (cell, entry) in (0..table.cells()).filter_map(|at| Some((at, table.get(at)?))) {
             let mut at = table.home(entry.fragment());
@@ -507,7 +508,7 @@ mod tests {
         let (mut model, mut order) = (BTreeSet::new(), Vec::new());
         for number in 0..6000 {
             let grows = rng.random_range(0..2 * wanted) >= model.len();
-            if grows && table.make_room(false, arena) != Room::Full {
+            if grows && table.reserve_one(false, arena) != Capacity::Full {
                 let fragment = draw(&mut rng);
                 table.insert(Entry::new(Address(number), fragment));
                 model.insert((fragment, number));

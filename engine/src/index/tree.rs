@@ -9,7 +9,7 @@ use std::io;
 
 use crate::index::arena::Arena;
 use crate::index::bucket::{BUCKET_CELLS, Entry};
-use crate::index::table::{HOME_IGNORES_BITS, Removed, Room, Table};
+use crate::index::table::{Capacity, HOME_IGNORES_BITS, Removed, Table};
 use crate::limits::{
     BRANCH_FANOUT, FRAGMENT_BITS, INDEX_GROWTH_BYTES_MAX, SMALL_GROWTH_BYTES_MAX,
     SMALL_TABLE_BUCKETS_MAX,
@@ -101,7 +101,7 @@ impl Tree {
                 Self::Table(table) => return (table, ((fragment >> shift) + 1) << shift),
                 Self::Branch(children) => {
                     shift -= BRANCH_BITS;
-                    tree = &children[part(fragment, shift)];
+                    tree = &children[child_index(fragment, shift)];
                 }
             }
         }
@@ -127,7 +127,7 @@ impl Tree {
                 Self::Table(table) => return table,
                 Self::Branch(children) => {
                     shift -= BRANCH_BITS;
-                    tree = &mut children[part(fragment, shift)];
+                    tree = &mut children[child_index(fragment, shift)];
                 }
             }
         }
@@ -139,19 +139,19 @@ impl Tree {
         loop {
             if let Self::Table(table) = tree {
                 let unbounded = shift < BRANCH_BITS + HOME_IGNORES_BITS;
-                match table.make_room(unbounded, &mut footprint.arena) {
-                    Room::Ready => return table.insert(entry),
-                    Room::Rebuilt => {
+                match table.reserve_one(unbounded, &mut footprint.arena) {
+                    Capacity::Ready => return table.insert(entry),
+                    Capacity::Rebuilt => {
                         footprint.rebuilt(2, table.len());
                         footprint.grew(table);
                         return table.insert(entry);
                     }
-                    Room::Full => tree.split(shift - BRANCH_BITS, footprint),
+                    Capacity::Full => tree.split(shift - BRANCH_BITS, footprint),
                 }
             }
             if let Self::Branch(children) = tree {
                 shift -= BRANCH_BITS;
-                tree = &mut children[part(entry.fragment(), shift)];
+                tree = &mut children[child_index(entry.fragment(), shift)];
             } else {
                 unreachable!("a full table was split");
             }
@@ -163,17 +163,17 @@ impl Tree {
         let Self::Table(table) = core::mem::replace(self, Self::empty()) else { return };
         let mut lens = [0_usize; BRANCH_FANOUT];
         for entry in table.iter() {
-            lens[part(entry.fragment(), shift)] += 1;
+            lens[child_index(entry.fragment(), shift)] += 1;
         }
         let arena = &mut footprint.arena;
-        let mut children = Box::new(lens.map(|len| Self::Table(Table::with_room_for(len, arena))));
+        let mut children = Box::new(lens.map(|len| Self::Table(Table::with_capacity(len, arena))));
         for entry in table.iter() {
-            if let Self::Table(child) = &mut children[part(entry.fragment(), shift)] {
+            if let Self::Table(child) = &mut children[child_index(entry.fragment(), shift)] {
                 child.insert(entry);
             }
         }
         footprint.rebuilt(BRANCH_FANOUT + 1, table.len());
-        table.give_back(&mut footprint.arena);
+        table.free(&mut footprint.arena);
         footprint.fixed_bytes += size_of_val(&*children);
         *self = Self::Branch(children);
     }
@@ -191,11 +191,11 @@ impl Tree {
 
     /// Shrinks the leaf for `fragment` if it is loose. Returns whether it was.
     pub(crate) fn trim(&mut self, fragment: u32, footprint: &mut Footprint) -> bool {
-        let loose = self.leaf_mut(fragment).trim(&mut footprint.arena);
-        if loose {
+        let is_loose = self.leaf_mut(fragment).trim(&mut footprint.arena);
+        if is_loose {
             self.shrank(fragment, footprint);
         }
-        loose
+        is_loose
     }
 
     /// Handles a leaf that was rebuilt with fewer buckets.
@@ -209,7 +209,7 @@ impl Tree {
     fn merge_above(&mut self, fragment: u32, shift: u32, footprint: &mut Footprint) -> bool {
         let Self::Branch(children) = self else { return true };
         let shift = shift - BRANCH_BITS;
-        children[part(fragment, shift)].merge_above(fragment, shift, footprint)
+        children[child_index(fragment, shift)].merge_above(fragment, shift, footprint)
             && self.merge(footprint)
     }
 
@@ -224,24 +224,24 @@ impl Tree {
         if len > MERGE_ENTRIES_MAX {
             return false;
         }
-        let mut merged = Table::with_room_for(len, &mut footprint.arena);
+        let mut merged = Table::with_capacity(len, &mut footprint.arena);
         for child in children.iter() {
             if let Self::Table(table) = child {
                 table.iter().for_each(|entry| merged.insert(entry));
             }
         }
         footprint.rebuilt(BRANCH_FANOUT + 1, len);
-        self.give_back(footprint);
+        self.free(footprint);
         *self = Self::Table(merged);
         true
     }
 
     /// Frees all tables and leaves an empty tree.
-    pub(crate) fn give_back(&mut self, footprint: &mut Footprint) {
+    pub(crate) fn free(&mut self, footprint: &mut Footprint) {
         match core::mem::replace(self, Self::empty()) {
-            Self::Table(table) => table.give_back(&mut footprint.arena),
+            Self::Table(table) => table.free(&mut footprint.arena),
             Self::Branch(mut children) => {
-                children.iter_mut().for_each(|child| child.give_back(footprint));
+                children.iter_mut().for_each(|child| child.free(footprint));
                 footprint.fixed_bytes -= size_of_val(&*children);
             }
         }
@@ -252,14 +252,14 @@ impl Tree {
     pub(crate) fn find(
         &self,
         fragment: u32,
-        is_it: impl FnMut(Address) -> bool,
+        is_match: impl FnMut(Address) -> bool,
     ) -> Option<Address> {
-        self.leaf(fragment).0.find(fragment, is_it)
+        self.leaf(fragment).0.find(fragment, is_match)
     }
 }
 
 #[inline]
-fn part(fragment: u32, shift: u32) -> usize {
+fn child_index(fragment: u32, shift: u32) -> usize {
     (fragment >> shift) as usize & (BRANCH_FANOUT - 1)
 }
 
@@ -278,14 +278,14 @@ mod tests {
         Footprint::reserve(64 << 20).expect("reserves")
     }
 
-    fn weigh(tree: &Tree) -> usize {
+    fn memory_of(tree: &Tree) -> usize {
         match tree {
             Tree::Table(table) => {
                 assert!(table.cells() <= TABLE_CELLS_MAX);
                 table.bytes()
             }
             Tree::Branch(children) => {
-                size_of_val(&**children) + children.iter().map(weigh).sum::<usize>()
+                size_of_val(&**children) + children.iter().map(memory_of).sum::<usize>()
             }
         }
     }
@@ -297,8 +297,8 @@ mod tests {
         for i in 0..count {
             tree.insert(entry(i), &mut footprint);
         }
-        let weight = footprint.fixed_bytes + footprint.arena.lent_bytes();
-        assert_eq!(weight, weigh(&tree));
+        let weight = footprint.fixed_bytes + footprint.arena.allocated_bytes();
+        assert_eq!(weight, memory_of(&tree));
         assert!(weight < 12 * count as usize, "{weight}");
         assert!(footprint.longest.entries <= TABLE_CELLS_MAX);
         for i in 0..count {
@@ -308,8 +308,8 @@ mod tests {
             assert!(tree.remove(entry(i), &mut footprint));
         }
         assert!(!tree.remove(entry(3), &mut footprint));
-        let left = footprint.fixed_bytes + footprint.arena.lent_bytes();
-        assert_eq!((left, weigh(&tree)), (0, 0));
+        let left = footprint.fixed_bytes + footprint.arena.allocated_bytes();
+        assert_eq!((left, memory_of(&tree)), (0, 0));
     }
 
     #[test]

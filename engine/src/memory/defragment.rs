@@ -152,7 +152,7 @@ impl Pass {
     /// Visits the next collections. Returns whether they were the last.
     fn step(&mut self, large: &mut LargeValues) -> bool {
         self.work = Work::default();
-        while self.number < large.numbers_end() && !self.is_spent() {
+        while self.number < large.numbers_end() && !self.is_exhausted() {
             self.work.items += 1;
             let collection = large.collection_mut(self.number);
             match collection.and_then(|it| defragment(it, self.cursor, self)) {
@@ -190,7 +190,7 @@ impl Relocator for Pass {
         }
     }
 
-    fn is_spent(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         // Half the budget, because a step overshoots to the collection's next page, through the
         // branches above it.
         self.work.items >= STEP_ITEMS_MAX / 2 || self.work.bytes >= STEP_BYTES_MAX

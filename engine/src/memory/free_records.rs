@@ -33,12 +33,12 @@ impl Link {
     const NONE: Self = Self { at: Address(0), serial: (1 << SERIAL_BITS) - 1 };
 
     /// The link as a dead record stores it, in place of its version and access field.
-    pub(super) fn pack(self) -> (u64, u32) {
+    pub(super) fn encode(self) -> (u64, u32) {
         let low = self.serial & ((1 << SERIAL_LOW_BITS) - 1);
         ((self.at.0 << SERIAL_LOW_BITS) | low, (self.serial >> SERIAL_LOW_BITS) as u32)
     }
 
-    pub(super) fn unpack((word, access): (u64, u32)) -> Self {
+    pub(super) fn decode((word, access): (u64, u32)) -> Self {
         let low = word & ((1 << SERIAL_LOW_BITS) - 1);
         let serial = low | (u64::from(access) << SERIAL_LOW_BITS);
         Self { at: Address(word >> SERIAL_LOW_BITS), serial }
@@ -54,11 +54,11 @@ pub(super) struct FreeRecords(Box<[Link]>);
 
 impl FreeRecords {
     /// Empty stacks. With `per_queue`, survivors have separate ones.
-    pub(super) fn new(apart: bool) -> Self {
-        Self(vec![Link::NONE; if apart { 2 * STACKS } else { STACKS }].into())
+    pub(super) fn new(per_queue: bool) -> Self {
+        Self(vec![Link::NONE; if per_queue { 2 * STACKS } else { STACKS }].into())
     }
 
-    pub(super) fn tells_apart(&self) -> bool {
+    pub(super) fn is_per_queue(&self) -> bool {
         self.0.len() > STACKS
     }
 
@@ -66,7 +66,7 @@ impl FreeRecords {
     #[inline(always)]
     fn stack(&self, queue: Queue, len: usize) -> usize {
         let stack = len / RECORD_ALIGN;
-        if queue == Queue::New || !self.tells_apart() {
+        if queue == Queue::New || !self.is_per_queue() {
             return if stack < STACKS { stack } else { usize::MAX };
         }
         STACKS + stack
@@ -97,9 +97,9 @@ mod tests {
         for at in [0, 1, (1 << 36) - 1] {
             for serial in [0, 1, (1 << 28) - 1, 1 << 28, (1 << 48) - 2] {
                 let link = Link { at: Address(at), serial };
-                let packed = link.pack();
-                assert!(packed.1 < 1 << ACCESS_BITS);
-                assert_eq!(Link::unpack(packed), link);
+                let encoded = link.encode();
+                assert!(encoded.1 < 1 << ACCESS_BITS);
+                assert_eq!(Link::decode(encoded), link);
             }
         }
     }
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn queues_have_separate_stacks() {
         let links = [1, 2].map(|serial| Link { at: Address(serial), serial });
-        for (apart, main) in [(false, links[0]), (true, links[1])] {
-            let mut free = FreeRecords::new(apart);
+        for (per_queue, main) in [(false, links[0]), (true, links[1])] {
+            let mut free = FreeRecords::new(per_queue);
             assert_eq!(free.top(Queue::New, 16), Some(Link::NONE), "the stack starts empty");
             free.set_top(Queue::Survivors, 16, links[1]);
             free.set_top(Queue::New, 16, links[0]);

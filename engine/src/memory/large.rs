@@ -13,12 +13,12 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_collections::Collection;
 
+use crate::error::EngineError;
 use crate::limits::STEP_BYTES_MAX;
 use crate::memory::busy::{Busy, BusyMark};
 use crate::memory::defragment::Defragmenter;
 use crate::memory::mapping::{Mapping, page_len};
 use crate::memory::segments::Address;
-use crate::refused::Refused;
 
 /// Bytes of the surrounding request that may stay in a value's mapping.
 const REQUEST_BYTES_KEPT_MAX: usize = 8 << 10;
@@ -60,16 +60,16 @@ impl AsRef<[u8]> for LargeValue {
 impl LargeValue {
     /// An unwritten value of `len` bytes at offset `start` of a mapping of `capacity` bytes. Pages
     /// become resident only as they are written.
-    fn within(start: usize, len: usize, room: usize) -> Result<Self, Refused> {
-        assert!(start + len <= room, "the value fits in its mapping");
-        let mapped = pages(room);
+    fn with_capacity(start: usize, len: usize, capacity: usize) -> Result<Self, EngineError> {
+        assert!(start + len <= capacity, "the value fits in its mapping");
+        let mapped = pages(capacity);
         let mapping = Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?;
         Ok(Self { mapping, start, len, written: 0 })
     }
 
     /// A copy of `bytes` that can grow to `capacity` bytes in place.
-    pub(crate) fn copied(bytes: &[u8], room: usize) -> Result<Self, Refused> {
-        let mut value = Self::within(0, bytes.len(), room.max(bytes.len()))?;
+    pub(crate) fn copied(bytes: &[u8], capacity: usize) -> Result<Self, EngineError> {
+        let mut value = Self::with_capacity(0, bytes.len(), capacity.max(bytes.len()))?;
         value.fill(bytes);
         Ok(value)
     }
@@ -78,7 +78,7 @@ impl LargeValue {
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
-    pub fn of(bytes: &[u8]) -> Result<Self, Refused> {
+    pub fn of(bytes: &[u8]) -> Result<Self, EngineError> {
         Self::copied(bytes, bytes.len())
     }
 
@@ -88,14 +88,14 @@ impl LargeValue {
     }
 
     /// The length to which the value can grow in place.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.mapping.len() - self.start
     }
 
     /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
     fn fill(&mut self, bytes: &[u8]) -> usize {
-        let (from, room) = (self.written, self.mapping.len() - self.written);
-        let taken = bytes.len().min(room);
+        let (from, capacity) = (self.written, self.mapping.len() - self.written);
+        let taken = bytes.len().min(capacity);
         // One system call instead of a page fault for each page.
         self.mapping.populate(from..from + taken);
         self.mapping.bytes_mut()[from..from + taken].copy_from_slice(&bytes[..taken]);
@@ -110,9 +110,9 @@ impl LargeValue {
     }
 
     /// Extends the value to `len` bytes with zeroes. A full mapping grows by an eighth.
-    pub(crate) fn lengthen(&mut self, len: usize) -> Result<(), Refused> {
+    pub(crate) fn grow(&mut self, len: usize) -> Result<(), EngineError> {
         if self.start + len > self.mapping.len() {
-            let wanted = lengthened(self.start + len);
+            let wanted = grown_mapping_len(self.start + len);
             self.mapping.resize(wanted).map_err(|_| out_of_memory(wanted))?;
         }
         let end = self.start + self.len;
@@ -145,7 +145,7 @@ pub(crate) fn mapping_slack_max() -> usize {
 }
 
 /// Length of the mapping for a value that grew to `len`.
-pub(crate) fn lengthened(len: usize) -> usize {
+pub(crate) fn grown_mapping_len(len: usize) -> usize {
     pages(len + len / 8)
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn pages(len: usize) -> usize {
     len.max(1).next_multiple_of(page_len())
 }
 
-fn out_of_memory(needed: usize) -> Refused {
-    Refused::OutOfMemory { needed: needed as u64, limit: 0 }
+fn out_of_memory(needed: usize) -> EngineError {
+    EngineError::OutOfMemory { needed: needed as u64, limit: 0 }
 }
 
 /// A request with a large value, received directly into the mapping in which the value will be
@@ -168,18 +168,18 @@ fn out_of_memory(needed: usize) -> Refused {
 /// The request is contiguous, as the parser requires, and [`Engine::offer`](crate::Engine::offer)
 /// lets the value be stored zero-copy.
 #[derive(Debug)]
-pub struct Collected {
+pub struct LargeRequest {
     pub(crate) value: Arc<LargeValue>,
 }
 
-impl Collected {
+impl LargeRequest {
     /// Prepares to receive a request whose large value will be at the range `value`.
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
-    pub fn new(value: Range<usize>) -> Result<Self, Refused> {
-        let room = value.end + LINE_END_LEN;
-        Ok(Self { value: Arc::new(LargeValue::within(value.start, value.len(), room)?) })
+    pub fn new(value: Range<usize>) -> Result<Self, EngineError> {
+        let capacity = value.end + LINE_END_LEN;
+        Ok(Self { value: Arc::new(LargeValue::with_capacity(value.start, value.len(), capacity)?) })
     }
 
     /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
@@ -187,7 +187,7 @@ impl Collected {
     /// # Panics
     /// If the value has already been stored.
     pub fn extend(&mut self, bytes: &[u8]) -> usize {
-        self.own().fill(bytes)
+        self.unshared_value().fill(bytes)
     }
 
     /// Grows the mapping to fit a request of `capacity` bytes.
@@ -197,13 +197,13 @@ impl Collected {
     ///
     /// # Panics
     /// If the value has already been stored.
-    pub fn widen(&mut self, room: usize) -> Result<(), Refused> {
-        let mapping = &mut self.own().mapping;
-        let mapped = pages(room).max(mapping.len());
+    pub fn reserve(&mut self, capacity: usize) -> Result<(), EngineError> {
+        let mapping = &mut self.unshared_value().mapping;
+        let mapped = pages(capacity).max(mapping.len());
         mapping.resize(mapped).map_err(|_| out_of_memory(mapped))
     }
 
-    fn own(&mut self) -> &mut LargeValue {
+    fn unshared_value(&mut self) -> &mut LargeValue {
         Arc::get_mut(&mut self.value).expect("a request grows before it is executed")
     }
 
@@ -220,19 +220,19 @@ impl Collected {
 }
 
 /// Whether `bytes` is the value of this request, and its mapping is not much longer than the value.
-pub(crate) fn is_value_of(bytes: &[u8], collected: &LargeValue) -> bool {
-    let snug = collected.mapped_len() <= pages(bytes.len()) + mapping_slack_max();
-    core::ptr::eq::<[u8]>(bytes, &**collected) && snug
+pub(crate) fn is_value_of(bytes: &[u8], large_request: &LargeValue) -> bool {
+    let is_tight = large_request.mapped_len() <= pages(bytes.len()) + mapping_slack_max();
+    core::ptr::eq::<[u8]>(bytes, &**large_request) && is_tight
 }
 
 /// A value that is stored outside its record.
 #[derive(Clone, Debug)]
-pub(crate) enum Beside {
+pub(crate) enum OutOfLine {
     Value(Arc<LargeValue>),
     Collection(Arc<Collection>),
 }
 
-impl Beside {
+impl OutOfLine {
     /// Its memory usage in bytes.
     pub(crate) fn memory(&self) -> u64 {
         match self {
@@ -244,9 +244,9 @@ impl Beside {
 
 /// The entry for one number.
 #[derive(Debug)]
-struct Stored {
+struct Entry {
     /// `None` if the number is free, and for a moment while the value is being changed.
-    value: Option<Beside>,
+    value: Option<OutOfLine>,
     /// Address of the record.
     at: Address,
     busy: BusyMark,
@@ -254,7 +254,7 @@ struct Stored {
 
 #[derive(Debug, Default)]
 pub(crate) struct LargeValues {
-    stored: Vec<Stored>,
+    stored: Vec<Entry>,
     free: BTreeSet<u32>,
     busy: Busy,
     pub(super) defragmenter: Option<Box<Defragmenter>>,
@@ -267,18 +267,18 @@ pub(crate) struct LargeValues {
     bytes: u64,
     /// The part of `bytes` reserved for codecs. Including it there saves an addition on the write
     /// path.
-    set_apart_bytes: u64,
+    codec_bytes: u64,
     /// Memory that only clients still reference: values that were pinned when they were retired, or
     /// never stored.
     pinned_bytes: u64,
     retired: VecDeque<Arc<LargeValue>>,
     /// Retired collections that have no readers left.
-    emptied: VecDeque<Arc<Collection>>,
+    retired_collections: VecDeque<Arc<Collection>>,
     /// How many of the stored values are collections, which need no mapping.
     collections: usize,
     pinned: VecDeque<Arc<LargeValue>>,
     /// The value that is being freed, and whether `bytes` includes it.
-    leaving: Option<(LargeValue, bool)>,
+    freeing: Option<(LargeValue, bool)>,
 }
 
 impl LargeValues {
@@ -287,22 +287,22 @@ impl LargeValues {
         self.bytes
     }
 
-    pub(crate) fn set_apart_bytes(&self) -> u64 {
-        self.set_apart_bytes
+    pub(crate) fn codec_bytes(&self) -> u64 {
+        self.codec_bytes
     }
 
-    pub(crate) fn set_apart(&mut self, bytes: u64) {
-        self.bytes = self.bytes - self.set_apart_bytes + bytes;
-        self.set_apart_bytes = bytes;
+    pub(crate) fn set_codec_bytes(&mut self, bytes: u64) {
+        self.bytes = self.bytes - self.codec_bytes + bytes;
+        self.codec_bytes = bytes;
     }
 
     /// Memory of stored values only.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let retired = self.retired.iter().map(|value| value.mapped_len() as u64).sum::<u64>();
-        let leaving = self.leaving.as_ref().filter(|(_, counts)| *counts);
-        let leaving = leaving.map_or(0, |(value, _)| value.mapped_len() as u64);
-        let emptied: u64 = self.emptied.iter().map(|it| it.memory()).sum();
-        self.bytes.saturating_sub(self.set_apart_bytes + retired + leaving + emptied)
+        let freeing = self.freeing.as_ref().filter(|(_, counts)| *counts);
+        let freeing = freeing.map_or(0, |(value, _)| value.mapped_len() as u64);
+        let retired_collections: u64 = self.retired_collections.iter().map(|it| it.memory()).sum();
+        self.bytes.saturating_sub(self.codec_bytes + retired + freeing + retired_collections)
     }
 
     pub(crate) fn collection_bytes(&self) -> u64 {
@@ -334,14 +334,14 @@ impl LargeValues {
     }
 
     /// Stores a value and returns its number. The caller writes the record and then calls `moved`.
-    pub(crate) fn insert(&mut self, value: Beside) -> u32 {
+    pub(crate) fn insert(&mut self, value: OutOfLine) -> u32 {
         self.bytes += value.memory();
-        if let Beside::Collection(collection) = &value {
+        if let OutOfLine::Collection(collection) = &value {
             self.collections += 1;
             self.collection_bytes += collection.memory();
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
-            self.stored.push(Stored { value: None, at: Address(0), busy: BusyMark::NONE });
+            self.stored.push(Entry { value: None, at: Address(0), busy: BusyMark::NONE });
             (self.stored.len() - 1) as u32
         });
         self.stored[number as usize].value = Some(value);
@@ -349,14 +349,14 @@ impl LargeValues {
     }
 
     #[inline]
-    pub(crate) fn get(&self, number: u32) -> &Beside {
+    pub(crate) fn get(&self, number: u32) -> &OutOfLine {
         self.stored[number as usize].value.as_ref().expect("a large record's value is stored")
     }
 
     /// Edits a collection, copy-on-write: other handles keep the old contents.
     pub(crate) fn edit(&mut self, number: u32, edits: &[u8], now_ms: u64) -> Option<&Collection> {
-        let Stored { value, busy, .. } = &mut self.stored[number as usize];
-        let Some(Beside::Collection(collection)) = value else { return None };
+        let Entry { value, busy, .. } = &mut self.stored[number as usize];
+        let Some(OutOfLine::Collection(collection)) = value else { return None };
         let collection = Arc::make_mut(collection);
         let before = collection.memory();
         collection.apply(edits);
@@ -372,7 +372,7 @@ impl LargeValues {
     /// The collection with this number, unless it is shared.
     pub(crate) fn collection_mut(&mut self, number: u32) -> Option<&mut Arc<Collection>> {
         match &mut self.stored.get_mut(number as usize)?.value {
-            Some(Beside::Collection(it)) if Arc::strong_count(it) == 1 => Some(it),
+            Some(OutOfLine::Collection(it)) if Arc::strong_count(it) == 1 => Some(it),
             _ => None,
         }
     }
@@ -408,11 +408,11 @@ impl LargeValues {
     }
 
     /// Takes out a value that is about to be replaced. Its number stays reserved until `retire`.
-    pub(crate) fn lend(&mut self, number: u32) -> Beside {
+    pub(crate) fn take(&mut self, number: u32) -> OutOfLine {
         let stored = &mut self.stored[number as usize];
         let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
-        if let Beside::Collection(collection) = &value {
+        if let OutOfLine::Collection(collection) = &value {
             self.collections -= 1;
             self.collection_bytes -= collection.memory();
             self.busy.remove(&mut stored.busy, collection.memory());
@@ -425,25 +425,25 @@ impl LargeValues {
         self.free.insert(number);
         match self.stored[number as usize].value.take() {
             None => {}
-            Some(Beside::Value(value)) if Arc::strong_count(&value) == 1 => {
+            Some(OutOfLine::Value(value)) if Arc::strong_count(&value) == 1 => {
                 self.retired.push_back(value);
             }
-            Some(Beside::Value(value)) => {
+            Some(OutOfLine::Value(value)) => {
                 self.bytes -= value.mapped_len() as u64;
                 self.pin(value);
             }
-            Some(Beside::Collection(collection)) => {
+            Some(OutOfLine::Collection(collection)) => {
                 self.collections -= 1;
                 self.busy.remove(&mut self.stored[number as usize].busy, collection.memory());
                 match Arc::strong_count(&collection) {
-                    1 => self.emptied.push_back(collection),
-                    _ => self.freed_of_collections(collection.memory()),
+                    1 => self.retired_collections.push_back(collection),
+                    _ => self.account_collection_freed(collection.memory()),
                 }
             }
         }
     }
 
-    fn freed_of_collections(&mut self, bytes: u64) {
+    fn account_collection_freed(&mut self, bytes: u64) {
         self.bytes -= bytes;
         self.collection_bytes -= bytes;
         self.churn_bytes += bytes;
@@ -455,12 +455,13 @@ impl LargeValues {
     }
 
     /// Incrementally frees a value that may never have been stored.
-    pub(crate) fn let_go(&mut self, mut value: Arc<LargeValue>) {
-        if let Some(own) = Arc::get_mut(&mut value) {
+    pub(crate) fn release_large(&mut self, mut value: Arc<LargeValue>) {
+        if let Some(unshared) = Arc::get_mut(&mut value) {
             // The part that was never received is not resident. Truncating it cannot fail for lack
             // of memory.
-            if own.mapping.resize(pages(own.written)).is_ok() {
-                own.len = own.len.min(own.mapping.len().saturating_sub(own.start));
+            if unshared.mapping.resize(pages(unshared.written)).is_ok() {
+                unshared.len =
+                    unshared.len.min(unshared.mapping.len().saturating_sub(unshared.start));
             }
             self.pin(value);
         }
@@ -478,7 +479,7 @@ impl LargeValues {
 
     /// Whether there may be unpinned retired values to free.
     pub(crate) fn is_retiring(&self) -> bool {
-        self.leaving.is_some() || !self.retired.is_empty() || !self.emptied.is_empty()
+        self.freeing.is_some() || !self.retired.is_empty() || !self.retired_collections.is_empty()
     }
 
     /// Whether retired values are still pinned.
@@ -488,29 +489,31 @@ impl LargeValues {
 
     /// Frees retired memory in one bounded step. Returns the number of bytes.
     pub(crate) fn free_step(&mut self) -> usize {
-        if let Some(collection) = self.emptied.front_mut() {
+        if let Some(collection) = self.retired_collections.front_mut() {
             let mut freed = Arc::make_mut(collection).shed(STEP_BYTES_MAX);
             if freed == 0 {
                 freed = collection.memory() as usize;
-                self.emptied.pop_front();
-                if self.emptied.capacity() > RETIRED_KEPT_MAX.max(4 * self.emptied.len()) {
-                    self.emptied.shrink_to(2 * self.emptied.len());
+                self.retired_collections.pop_front();
+                if self.retired_collections.capacity()
+                    > RETIRED_KEPT_MAX.max(4 * self.retired_collections.len())
+                {
+                    self.retired_collections.shrink_to(2 * self.retired_collections.len());
                 }
             }
-            self.freed_of_collections(freed as u64);
+            self.account_collection_freed(freed as u64);
             return freed;
         }
-        if self.leaving.is_none() {
-            self.leaving = self.next_leaving();
+        if self.freeing.is_none() {
+            self.freeing = self.next_to_free();
         }
-        let Some((value, counted)) = self.leaving.take() else { return 0 };
-        let (given, rest) = value.shrink(STEP_BYTES_MAX);
-        *(if counted { &mut self.bytes } else { &mut self.pinned_bytes }) -= given as u64;
-        self.leaving = rest.map(|value| (value, counted));
-        given
+        let Some((value, counted)) = self.freeing.take() else { return 0 };
+        let (freed_len, rest) = value.shrink(STEP_BYTES_MAX);
+        *(if counted { &mut self.bytes } else { &mut self.pinned_bytes }) -= freed_len as u64;
+        self.freeing = rest.map(|value| (value, counted));
+        freed_len
     }
 
-    fn next_leaving(&mut self) -> Option<(LargeValue, bool)> {
+    fn next_to_free(&mut self) -> Option<(LargeValue, bool)> {
         if let Some(value) = self.retired.pop_front() {
             let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");
             return Some((value, true));
@@ -539,56 +542,60 @@ mod tests {
     fn a_value_keeps_its_bytes_when_it_grows() {
         let mut value = copied(10_000);
         assert_eq!((value.len(), value[9_999]), (10_000, (9_999 % 251) as u8));
-        value.lengthen(19_000).expect("grows");
+        value.grow(19_000).expect("grows");
         assert_eq!((value.len(), value[9_999], value[18_999]), (19_000, (9_999 % 251) as u8, 0));
     }
 
     #[test]
     fn memory_is_freed_incrementally() {
         let mut left = Some(copied(100_000));
-        let mut given = 0;
+        let mut freed_len = 0;
         while let Some(value) = left.take() {
             let (bytes, rest) = value.shrink(65536);
             assert!(bytes <= 65536);
-            given += bytes;
+            freed_len += bytes;
             left = rest;
         }
-        assert_eq!(given, pages(100_000));
+        assert_eq!(freed_len, pages(100_000));
     }
 
     #[test]
     fn a_request_is_contiguous_around_its_value() {
-        let head = b"*3 SET k ";
+        let header = b"*3 SET k ";
         let value: Vec<u8> = (0..300_000).map(|i| (i % 251) as u8).collect();
-        let mut collected = Collected::new(head.len()..head.len() + value.len()).expect("maps");
-        let request = [&head[..], &value, b"\r\nEX 5", &[7; 5000]].concat();
+        let mut large_request =
+            LargeRequest::new(header.len()..header.len() + value.len()).expect("maps");
+        let request = [&header[..], &value, b"\r\nEX 5", &[7; 5000]].concat();
         let mut taken = 0;
-        for part in request.chunks(100_000) {
-            taken += collected.extend(part);
+        for chunk in request.chunks(100_000) {
+            taken += large_request.extend(chunk);
         }
-        assert_eq!(taken, pages(head.len() + value.len() + 2));
-        assert_eq!(collected.as_bytes(), &request[..taken]);
-        assert_eq!(collected.memory_bytes(), taken);
-        assert!(is_value_of(&collected.as_bytes()[head.len()..][..value.len()], &collected.value));
-        assert!(!is_value_of(&collected.as_bytes()[..value.len()], &collected.value));
-        collected.widen(request.len()).expect("grows");
-        assert_eq!(collected.extend(&request[taken..]), request.len() - taken);
-        assert_eq!(collected.as_bytes(), request);
-        collected.widen(request.len() + 3 * page_len()).expect("grows");
-        let same = &collected.as_bytes()[head.len()..][..value.len()];
-        assert!(!is_value_of(same, &collected.value), "the mapping has too much slack");
+        assert_eq!(taken, pages(header.len() + value.len() + 2));
+        assert_eq!(large_request.as_bytes(), &request[..taken]);
+        assert_eq!(large_request.memory_bytes(), taken);
+        assert!(is_value_of(
+            &large_request.as_bytes()[header.len()..][..value.len()],
+            &large_request.value
+        ));
+        assert!(!is_value_of(&large_request.as_bytes()[..value.len()], &large_request.value));
+        large_request.reserve(request.len()).expect("grows");
+        assert_eq!(large_request.extend(&request[taken..]), request.len() - taken);
+        assert_eq!(large_request.as_bytes(), request);
+        large_request.reserve(request.len() + 3 * page_len()).expect("grows");
+        let same = &large_request.as_bytes()[header.len()..][..value.len()];
+        assert!(!is_value_of(same, &large_request.value), "the mapping has too much slack");
     }
 
     #[test]
     fn growing_a_received_value_zero_fills() {
-        let mut collected = Collected::new(3..200_003).expect("maps");
-        collected.extend(&[9; 200_003]);
-        collected.extend(b"\r\nbehind");
-        let mut value = Arc::into_inner(collected.value).expect("is not shared");
-        value.lengthen(200_040).expect("grows");
+        let mut large_request = LargeRequest::new(3..200_003).expect("maps");
+        large_request.extend(&[9; 200_003]);
+        large_request.extend(b"\r\nbehind");
+        let mut value = Arc::into_inner(large_request.value).expect("is not shared");
+        value.grow(200_040).expect("grows");
         assert_eq!((value.len(), value[199_999]), (200_040, 9));
         assert!(value[200_000..].iter().all(|byte| *byte == 0));
-        value.lengthen(400_000).expect("grows");
+        value.grow(400_000).expect("grows");
         value.bytes_mut()[399_999] = 1;
         assert_eq!((value[0], value[300_000], value[399_999]), (9, 0, 1));
         let mut left = Some(value);
@@ -599,40 +606,40 @@ mod tests {
 
     #[test]
     fn retired_memory_is_accounted_until_it_is_freed() {
-        let mut larges = LargeValues::default();
-        let number = larges.insert(Beside::Value(Arc::new(copied(1 << 20))));
-        assert_eq!(larges.bytes(), 1 << 20);
-        larges.retire(number);
+        let mut values = LargeValues::default();
+        let number = values.insert(OutOfLine::Value(Arc::new(copied(1 << 20))));
+        assert_eq!(values.bytes(), 1 << 20);
+        values.retire(number);
         let mut steps = 0;
-        while larges.is_retiring() {
-            assert!(larges.free_step() <= STEP_BYTES_MAX);
+        while values.is_retiring() {
+            assert!(values.free_step() <= STEP_BYTES_MAX);
             steps += 1;
         }
-        assert_eq!((steps, larges.bytes(), larges.count()), (16, 0, 0));
+        assert_eq!((steps, values.bytes(), values.count()), (16, 0, 0));
     }
 
     #[test]
     fn a_pinned_value_is_freed_after_its_last_handle() {
-        let mut larges = LargeValues::default();
+        let mut values = LargeValues::default();
         let pin = Arc::new(copied(200_000));
-        let number = larges.insert(Beside::Value(Arc::clone(&pin)));
-        larges.retire(number);
-        assert_eq!((larges.bytes(), larges.free_step()), (0, 0));
-        assert_eq!(larges.pinned_bytes(), pages(200_000) as u64, "counted as pinned");
+        let number = values.insert(OutOfLine::Value(Arc::clone(&pin)));
+        values.retire(number);
+        assert_eq!((values.bytes(), values.free_step()), (0, 0));
+        assert_eq!(values.pinned_bytes(), pages(200_000) as u64, "counted as pinned");
         assert_eq!((pin[250], pin[251]), (250, 0));
         drop(pin);
-        while larges.free_step() > 0 {}
-        assert_eq!((larges.pinned_bytes(), larges.is_pinned()), (0, false));
+        while values.free_step() > 0 {}
+        assert_eq!((values.pinned_bytes(), values.is_pinned()), (0, false));
     }
 
     #[test]
     fn unreceived_bytes_are_freed_at_once() {
-        let mut larges = LargeValues::default();
-        let mut value = LargeValue::within(10, 64 << 20, (64 << 20) + 12).expect("maps");
+        let mut values = LargeValues::default();
+        let mut value = LargeValue::with_capacity(10, 64 << 20, (64 << 20) + 12).expect("maps");
         value.fill(&[7; 100_000]);
-        larges.let_go(Arc::new(value));
-        assert_eq!(larges.pinned_bytes(), pages(100_010) as u64);
-        assert_eq!((larges.free_step(), larges.free_step()), (65_536, pages(100_010) - 65_536));
-        assert_eq!((larges.free_step(), larges.pinned_bytes(), larges.bytes()), (0, 0, 0));
+        values.release_large(Arc::new(value));
+        assert_eq!(values.pinned_bytes(), pages(100_010) as u64);
+        assert_eq!((values.free_step(), values.free_step()), (65_536, pages(100_010) - 65_536));
+        assert_eq!((values.free_step(), values.pinned_bytes(), values.bytes()), (0, 0, 0));
     }
 }

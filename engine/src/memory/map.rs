@@ -23,11 +23,11 @@ impl<E: Effects> Engine<E> {
     /// The segments in use by queue, oldest first. If there are more than `count_max`, neighbours
     /// are aggregated, so that little more than `count_max` entries remain.
     pub fn segment_map(&self, count_max: usize, now_ms: u64) -> Vec<SegmentUse> {
-        let together = self.segments.in_use().div_ceil(count_max).max(1);
+        let chunk_len = self.segments.in_use().div_ceil(count_max).max(1);
         let mut map = Vec::new();
         for queue in Queue::ALL {
             let segments: Vec<&Segment> = self.segments.in_queue(queue).collect();
-            map.extend(segments.chunks(together).map(|group| SegmentUse {
+            map.extend(segments.chunks(chunk_len).map(|group| SegmentUse {
                 kind: kind(queue),
                 bytes: (group.len() * self.segments.segment_len()) as u64,
                 live_bytes: group.iter().map(|segment| u64::from(segment.live)).sum(),
@@ -45,7 +45,7 @@ fn kind(queue: Queue) -> &'static str {
         Queue::Survivors => "survivors",
         Queue::Cooler => "cooler",
         Queue::Cold => "cold",
-        Queue::Copies => "copies",
+        Queue::Replicas => "copies",
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
         assert_eq!(map.len() as u64, stats.segments);
         assert!(map.is_sorted_by(|one, next| one.age_ms > next.age_ms), "{map:?}");
         assert_eq!(map[0].age_ms, 5000);
-        let sum = |figure: fn(&SegmentUse) -> u64| map.iter().map(figure).sum::<u64>();
+        let sum = |metric: fn(&SegmentUse) -> u64| map.iter().map(metric).sum::<u64>();
         assert_eq!(sum(|it| it.live_bytes), stats.live_bytes);
         assert!(sum(|it| it.dead_bytes) >= 80 * 1000);
         assert!(sum(|it| it.live_bytes + it.dead_bytes) <= sum(|it| it.bytes));

@@ -21,7 +21,7 @@ const SMALL_PAGES_BYTES: usize = 32 << 20;
 #[inline]
 pub(crate) fn page_len() -> usize {
     #[cfg(test)]
-    if let Some(len) = tests::PAGE_LEN_GIVEN.get() {
+    if let Some(len) = tests::PAGE_LEN_OVERRIDE.get() {
         return len;
     }
     rustix::param::page_size()
@@ -143,11 +143,11 @@ impl Mapping {
         assert!(range.start <= range.end && range.end <= self.usable);
         // SAFETY: the range is within the usable prefix and is not borrowed (`&mut self`). A
         // released page of a private anonymous mapping reads as zero, which is a valid byte.
-        let given = unsafe {
+        let result = unsafe {
             let from = self.base.as_ptr().add(range.start);
             mm::madvise(from.cast(), range.len(), Advice::LinuxDontNeed)
         };
-        assert!(given.is_ok(), "MADV_DONTNEED succeeds on an owned range");
+        assert!(result.is_ok(), "MADV_DONTNEED succeeds on an owned range");
     }
 
     /// Prefaults the pages of `range`. This is a hint; pages that were already written are
@@ -208,28 +208,28 @@ pub(crate) const LINE_LEN: usize = 64;
 
 /// Prefetches the cache line of `target`. This is a hint and reads nothing.
 #[inline(always)]
-pub(crate) fn prefetch<T>(place: &T) {
+pub(crate) fn prefetch<T>(target: &T) {
     #[cfg(target_arch = "x86_64")]
     {
         use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: a prefetch is a hint and never faults, and the reference is valid anyway.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::from_ref(place).cast()) }
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::from_ref(target).cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = place;
+    let _ = target;
 }
 
 /// Like [`prefetch`], but not into the L1 cache, which is left to more important lines.
 #[inline(always)]
-pub(crate) fn prefetch_near<T>(place: &T) {
+pub(crate) fn prefetch_l2<T>(target: &T) {
     #[cfg(target_arch = "x86_64")]
     {
         use core::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
         // SAFETY: as in `prefetch`.
-        unsafe { _mm_prefetch::<_MM_HINT_T1>(core::ptr::from_ref(place).cast()) }
+        unsafe { _mm_prefetch::<_MM_HINT_T1>(core::ptr::from_ref(target).cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = place;
+    let _ = target;
 }
 
 #[cfg(test)]
@@ -239,7 +239,7 @@ pub(crate) mod tests {
     use super::*;
 
     thread_local! {
-        pub(super) static PAGE_LEN_GIVEN: Cell<Option<usize>> = const { Cell::new(None) };
+        pub(super) static PAGE_LEN_OVERRIDE: Cell<Option<usize>> = const { Cell::new(None) };
     }
 
     /// Runs a test with simulated page sizes of 4, 16 and 64 KiB, skipping those below the real
@@ -248,11 +248,11 @@ pub(crate) mod tests {
         for len in [4 << 10, 16 << 10, 64 << 10] {
             if len >= rustix::param::page_size() {
                 println!("pages of {len} bytes");
-                PAGE_LEN_GIVEN.set(Some(len));
+                PAGE_LEN_OVERRIDE.set(Some(len));
                 test(len);
             }
         }
-        PAGE_LEN_GIVEN.set(None);
+        PAGE_LEN_OVERRIDE.set(None);
     }
 
     #[test]

@@ -16,14 +16,16 @@ mod record;
 mod segments;
 
 pub use defragment::{Allocator, HeapPage};
-pub(crate) use large::{Beside, LargeValues, is_value_of, lengthened, mapping_slack_max, pages};
-pub use large::{Collected, LargeValue};
+pub use large::{LargeRequest, LargeValue};
+pub(crate) use large::{
+    LargeValues, OutOfLine, grown_mapping_len, is_value_of, mapping_slack_max, pages,
+};
 pub use map::SegmentUse;
 #[cfg(test)]
 pub(crate) use mapping::tests::with_each_page_len;
-pub(crate) use mapping::{LINE_LEN, Mapping, page_len, prefetch, prefetch_near};
+pub(crate) use mapping::{LINE_LEN, Mapping, page_len, prefetch, prefetch_l2};
 pub(crate) use record::{
-    ACCESS_BITS, BESIDE_LEN_MAX, Head, INLINE_LEN_MAX, LARGE_NUMBER_LEN, MARK_BITS, Meta,
-    PACKED_PLACE_LEN, RECORD_ALIGN, Record, Shape, Watched,
+    ACCESS_BITS, COMPRESSED_REF_LEN, Header, INLINE_LEN_MAX, LARGE_NUMBER_LEN, MARK_BITS, Meta,
+    RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, ScheduledExpiry, Shape,
 };
 pub(crate) use segments::{Address, Queue, Segment, Segments, State};

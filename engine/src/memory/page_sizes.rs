@@ -1,7 +1,7 @@
 //! Tests of a whole engine with each page size that Linux has on ARM64.
 
 use crate::memory::with_each_page_len;
-use crate::{Collected, Config, Engine, Key, KeyHasher, Write};
+use crate::{Config, Engine, Key, KeyHasher, LargeRequest, Write};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
@@ -14,7 +14,7 @@ fn key<'a>(engine: &Engine<()>, bytes: &'a [u8]) -> Key<'a> {
     engine.hasher().key(0, bytes[0].into(), bytes)
 }
 
-fn settle(engine: &mut Engine<()>) {
+fn run_maintenance(engine: &mut Engine<()>) {
     assert!((0..10_000).any(|_| !engine.maintain(NOW_MS, 16).more));
 }
 
@@ -31,14 +31,14 @@ fn the_index_and_segments_release_whole_pages_and_lose_no_item() {
             assert!(engine.delete(&key(&engine, name), NOW_MS));
             engine.maintain(NOW_MS, 1);
         }
-        engine.end_respite();
-        settle(&mut engine);
+        engine.compact_now();
+        run_maintenance(&mut engine);
         for name in kept {
             let item = engine.peek(&key(&engine, name), NOW_MS).expect("it was kept");
             assert_eq!(*item.value.as_bytes(), *name);
         }
         engine.flush(None);
-        settle(&mut engine);
+        run_maintenance(&mut engine);
         assert!(engine.accounted_bytes() < 256 << 10, "{:?}", engine.stats());
     });
 }
@@ -52,7 +52,7 @@ fn large_values_are_accounted_in_whole_pages() {
         assert_eq!(engine.stats().large_bytes, value.len().next_multiple_of(page_len) as u64);
         assert_eq!(engine.append(&first, &value, 0, NOW_MS), Ok(2 * value.len()));
 
-        let mut request = Collected::new(9..9 + value.len()).expect("maps");
+        let mut request = LargeRequest::new(9..9 + value.len()).expect("maps");
         request.extend(&[&[0; 9], &value[..]].concat());
         engine.offer(&request);
         let received = &request.as_bytes()[9..];
@@ -60,7 +60,7 @@ fn large_values_are_accounted_in_whole_pages() {
         engine.end_offer();
         let stored = engine.peek(&first, NOW_MS).expect("exists").value.as_bytes();
         assert!(core::ptr::eq(&*stored, received), "it is stored without a copy");
-        engine.let_go(request);
+        engine.release_large(request);
 
         for number in 0..300_usize {
             let (name, len) = (number.to_le_bytes(), 8_200 + number * 200);
@@ -68,7 +68,7 @@ fn large_values_are_accounted_in_whole_pages() {
             assert!(engine.accounted_bytes() <= 4 << 20);
         }
         engine.flush(None);
-        settle(&mut engine);
+        run_maintenance(&mut engine);
         assert_eq!((engine.stats().large_bytes, engine.pinned_bytes()), (0, 0));
     });
 }

@@ -26,7 +26,9 @@ use crate::limits::{
 };
 use crate::memory::free_records::{FreeRecords, Link};
 use crate::memory::mapping::{LINE_LEN, Mapping, prefetch};
-use crate::memory::record::{Head, RECORD_ALIGN, Record, RecordMut, Watched, copy_changed};
+use crate::memory::record::{
+    Header, RECORD_ALIGN, Record, RecordMut, ScheduledExpiry, copy_changed,
+};
 use crate::stats::Work;
 
 /// Segments are oversized if fewer than this many fit into the memory limit, unless they are short
@@ -46,7 +48,7 @@ pub(crate) enum State {
     /// Full; nothing more is appended.
     Sealed,
     /// Its survivors are being copied out.
-    Emptying,
+    Evacuating,
 }
 
 /// The kind of items in a segment. Survivors are accessed more than new items. Within a queue,
@@ -67,14 +69,14 @@ pub(crate) enum Queue {
     /// have to copy them.
     ///
     /// Eviction moves 1 to 1.5 bytes per byte written; with mixed segments it would move 10 to 16.
-    Copies,
+    Replicas,
 }
 
 const QUEUES: usize = 5;
 
 impl Queue {
     pub(crate) const ALL: [Self; QUEUES] =
-        [Self::New, Self::Survivors, Self::Cooler, Self::Cold, Self::Copies];
+        [Self::New, Self::Survivors, Self::Cooler, Self::Cold, Self::Replicas];
 }
 
 /// State and counters of one segment.
@@ -93,7 +95,7 @@ pub(crate) struct Segment {
     /// Sequence number, incremented each time any segment is opened.
     pub(crate) serial: u64,
     /// Serial of the segment to which its oldest records were first written.
-    pub(crate) born: u64,
+    pub(crate) origin_serial: u64,
     /// The earliest and the latest access tick of its records when they were added, on the LRU
     /// clock.
     oldest: u64,
@@ -110,7 +112,7 @@ const FREE: Segment = Segment {
     front: 0,
     tail: 0,
     serial: u64::MAX,
-    born: u64::MAX,
+    origin_serial: u64::MAX,
     oldest: u64::MAX,
     newest: 0,
     opened_ms: 0,
@@ -123,7 +125,7 @@ impl Segment {
     }
 
     /// The midpoint of its records' access ticks; 0 if unknown.
-    pub(crate) fn middle(&self) -> u64 {
+    pub(crate) fn mean_access_tick(&self) -> u64 {
         if self.newest == 0 { 0 } else { self.oldest.midpoint(self.newest) }
     }
 }
@@ -157,14 +159,14 @@ impl Totals {
     }
 
     #[inline(always)]
-    fn came(&mut self, queue: Queue, len: usize) {
+    fn add_record(&mut self, queue: Queue, len: usize) {
         self.live_of[queue as usize] += len as u64;
         self.items_of[queue as usize] += 1;
         self.live_bytes += len as u64;
     }
 
     #[inline(always)]
-    fn went(&mut self, queue: Queue, len: usize) {
+    fn remove_record(&mut self, queue: Queue, len: usize) {
         self.live_of[queue as usize] -= len as u64;
         self.items_of[queue as usize] -= 1;
         self.live_bytes -= len as u64;
@@ -321,22 +323,22 @@ impl Segments {
 
     /// Whether `len` bytes fit in the queue's open or spare segment.
     #[inline]
-    pub(crate) fn has_room(&self, queue: Queue, len: usize) -> bool {
-        self.room_in(self.open[queue as usize]) >= len
-            || self.room_in(self.spare[queue as usize]) >= len
+    pub(crate) fn has_space(&self, queue: Queue, len: usize) -> bool {
+        self.space_in(self.open[queue as usize]) >= len
+            || self.space_in(self.spare[queue as usize]) >= len
     }
 
     #[inline]
-    fn room_in(&self, number: Option<u32>) -> usize {
+    fn space_in(&self, number: Option<u32>) -> usize {
         number.map_or(0, |number| self.segment_len() - self.segment(number).used as usize)
     }
 
     /// Bytes that become charged when the queue opens a segment: the unused tail of the one that
     /// this seals. `None` if the address range is exhausted.
-    pub(crate) fn charge_of_opening(&self, queue: Queue) -> Option<usize> {
+    pub(crate) fn open_cost(&self, queue: Queue) -> Option<usize> {
         let more = (self.segments.len() + 1) << self.len_bits <= self.mapping.len();
         let any = more || self.in_use() < self.segments.len();
-        any.then(|| self.spare[queue as usize].map_or(0, |spare| self.room_in(Some(spare))))
+        any.then(|| self.spare[queue as usize].map_or(0, |spare| self.space_in(Some(spare))))
     }
 
     /// Opens a free segment for the queue. The open one becomes the spare, and the old spare is
@@ -344,7 +346,7 @@ impl Segments {
     pub(crate) fn open_next(&mut self, queue: Queue) -> bool {
         let Some(next) = self.take_free() else { return false };
         if let Some(spare) = self.spare[queue as usize] {
-            let tail = self.room_in(Some(spare));
+            let tail = self.space_in(Some(spare));
             self.segments[spare as usize].tail = tail as u32;
             self.totals.tail_bytes += tail as u64;
             self.seal_spare(queue);
@@ -358,7 +360,7 @@ impl Segments {
         let serial = self.serial;
         let (state, opened_ms) = (State::Open, self.now_ms);
         self.segments[next as usize] =
-            Segment { state, queue, serial, born: serial, opened_ms, ..FREE };
+            Segment { state, queue, serial, origin_serial: serial, opened_ms, ..FREE };
         let (segments, others) = (&self.segments, &mut self.queues[queue as usize]);
         if others.len() > 2 * segments.len() {
             others.retain(|(number, serial)| segments[*number as usize].serial == *serial);
@@ -428,10 +430,10 @@ impl Segments {
 
     /// Records that the queue's open segment receives a record from a segment with this
     /// `origin_serial`.
-    pub(crate) fn inherit(&mut self, queue: Queue, born: u64) {
+    pub(crate) fn inherit_origin(&mut self, queue: Queue, origin_serial: u64) {
         if let Some(open) = self.open[queue as usize] {
             let segment = &mut self.segments[open as usize];
-            segment.born = segment.born.min(born);
+            segment.origin_serial = segment.origin_serial.min(origin_serial);
         }
     }
 
@@ -440,14 +442,14 @@ impl Segments {
     #[inline(always)]
     pub(crate) fn append(&mut self, queue: Queue, len: usize) -> Address {
         let spare = self.spare[queue as usize];
-        let fits = self.room_in(spare) >= len;
+        let fits = self.space_in(spare) >= len;
         let number = if fits { spare } else { self.open[queue as usize] };
         let number = number.expect("space was reserved");
         let segment = &mut self.segments[number as usize];
         let offset = segment.used as usize;
         segment.used += len as u32;
         segment.live += len as u32;
-        self.totals.came(queue, len);
+        self.totals.add_record(queue, len);
         self.totals.used_bytes += len as u64;
         assert!(segment.used as usize <= 1 << self.len_bits, "space was reserved");
         self.address(number, offset)
@@ -461,34 +463,34 @@ impl Segments {
     }
 
     /// Sets whether new items may only reuse dead records of their own queue.
-    pub(crate) fn tell_queues_apart(&mut self, apart: bool) {
-        if self.free_records.tells_apart() != apart {
-            self.free_records = FreeRecords::new(apart);
+    pub(crate) fn set_per_queue_free_lists(&mut self, per_queue: bool) {
+        if self.free_records.is_per_queue() != per_queue {
+            self.free_records = FreeRecords::new(per_queue);
         }
     }
 
     /// Whether a new record of this length can be allocated.
     #[inline(always)]
-    pub(crate) fn has_place(&self, len: usize) -> bool {
-        self.reusable(Queue::New, len).is_some() || self.has_room(Queue::New, len)
+    pub(crate) fn can_allocate(&self, len: usize) -> bool {
+        self.reusable(Queue::New, len).is_some() || self.has_space(Queue::New, len)
     }
 
     /// The address of a reusable dead record of this length.
     #[inline(always)]
     pub(crate) fn reusable(&self, queue: Queue, len: usize) -> Option<Address> {
-        if !self.reuses || queue == Queue::Copies {
+        if !self.reuses || queue == Queue::Replicas {
             return None;
         }
         let Link { at, serial } = self.free_records.top(queue, len)?;
         let (number, offset) = self.locate(at);
         let segment = self.segments.get(number as usize)?;
-        let stands = segment.serial == serial && segment.state != State::Emptying;
-        (stands && offset >= segment.front as usize).then_some(at)
+        let is_valid = segment.serial == serial && segment.state != State::Evacuating;
+        (is_valid && offset >= segment.front as usize).then_some(at)
     }
 
     /// Allocates a new record. `can_allocate` must have returned true.
     #[inline(always)]
-    pub(crate) fn take_place(&mut self, queue: Queue, len: usize) -> Address {
+    pub(crate) fn allocate(&mut self, queue: Queue, len: usize) -> Address {
         let Some(at) = self.reusable(queue, len) else { return self.append(queue, len) };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
@@ -496,18 +498,18 @@ impl Segments {
         // cache.
         // An MSET of 100 deleted keys takes 0.57 of Valkey's time with the prefetch, and 0.83
         // without.
-        let next = Link::unpack(dead.link());
+        let next = Link::decode(dead.link());
         self.prefetch(next.at);
         self.free_records.set_top(queue, len, next);
         let segment = &mut self.segments[byte_of(at) >> self.len_bits];
         segment.live += len as u32;
-        self.totals.came(segment.queue, len);
+        self.totals.add_record(segment.queue, len);
         at
     }
 
     #[inline(always)]
-    pub(crate) fn write(&mut self, at: Address, head: &Head<'_>, value: &[u8]) {
-        head.write(self.record_mut(at).bytes, value);
+    pub(crate) fn write(&mut self, at: Address, header: &Header<'_>, value: &[u8]) {
+        header.write(self.record_mut(at).bytes, value);
     }
 
     /// Copies a record unchanged.
@@ -523,11 +525,11 @@ impl Segments {
         from: Address,
         to: Address,
         version: Version,
-        watched: Option<Watched>,
+        scheduled_expiry: Option<ScheduledExpiry>,
         tag: u8,
     ) {
         let bytes = self.mapping.bytes_mut();
-        copy_changed(bytes, (byte_of(from), byte_of(to)), version, watched, tag);
+        copy_changed(bytes, (byte_of(from), byte_of(to)), version, scheduled_expiry, tag);
     }
 
     /// Marks a record as dead and puts it on its free list.
@@ -539,11 +541,11 @@ impl Segments {
         // Replicated items are removed in roughly insertion order, so their segments drain without
         // reuse.
         if matches!(state, State::Open | State::Sealed)
-            && queue != Queue::Copies
+            && queue != Queue::Replicas
             && self.locate(at).1 >= front as usize
             && let Some(top) = self.free_records.top(queue, len)
         {
-            self.record_mut(at).set_link(top.pack());
+            self.record_mut(at).set_link(top.encode());
             self.free_records.set_top(queue, len, Link { at, serial });
         }
     }
@@ -564,16 +566,16 @@ impl Segments {
         self.record_mut(at).set_dead();
         let segment = &mut self.segments[number as usize];
         segment.live -= len as u32;
-        self.totals.went(segment.queue, len);
+        self.totals.remove_record(segment.queue, len);
         if segment.live == 0 {
-            self.empty(number);
+            self.free_if_unused(number);
         }
     }
 
     /// Frees a segment without live records, unless new items will be written to it.
     #[cold]
     #[inline(never)]
-    fn empty(&mut self, number: u32) {
+    fn free_if_unused(&mut self, number: u32) {
         let Segment { state, queue, .. } = *self.segment(number);
         let (open, spare) = (&mut self.open[queue as usize], &mut self.spare[queue as usize]);
         if *spare == Some(number) {
@@ -589,15 +591,15 @@ impl Segments {
 
     /// Starts copying the survivors out of a sealed segment. It is not freed before
     /// `stop_evacuation`.
-    pub(crate) fn start_emptying(&mut self, number: u32) {
+    pub(crate) fn start_evacuation(&mut self, number: u32) {
         let segment = &mut self.segments[number as usize];
         assert_eq!(segment.state, State::Sealed);
-        segment.state = State::Emptying;
+        segment.state = State::Evacuating;
     }
 
     /// Ends the evacuation of a segment, and frees it if no live records are left.
-    pub(crate) fn stop_emptying(&mut self, number: u32) {
-        assert_eq!(self.segment(number).state, State::Emptying);
+    pub(crate) fn stop_evacuation(&mut self, number: u32) {
+        assert_eq!(self.segment(number).state, State::Evacuating);
         self.seal_number(number);
     }
 
@@ -697,14 +699,14 @@ mod tests {
 
     fn append(segments: &mut Segments, key: &[u8], value: &[u8]) -> Address {
         let shape = Shape::new(0, (key.len(), value.len()), &Meta::default());
-        let (version, watched) = (Version(1), None);
-        let head = Head { version, shape, tag: 0, watched, client_flags: 0, key };
+        let (version, scheduled_expiry) = (Version(1), None);
+        let header = Header { version, shape, tag: 0, scheduled_expiry, client_flags: 0, key };
         let len = shape.len();
-        if !segments.has_room(Queue::New, len) {
+        if !segments.has_space(Queue::New, len) {
             assert!(segments.open_next(Queue::New));
         }
         let at = segments.append(Queue::New, len);
-        segments.write(at, &head, value);
+        segments.write(at, &header, value);
         at
     }
 
@@ -736,13 +738,13 @@ mod tests {
         [3, 4, 5].into_iter().for_each(|i: usize| segments.kill(at[i]));
         segments.abandon(at[6]);
         let dead = segments.totals().dead_bytes();
-        assert_eq!(segments.take_place(Queue::New, len), Address(30 * 1016), "nothing is reused");
+        assert_eq!(segments.allocate(Queue::New, len), Address(30 * 1016), "nothing is reused");
         segments.set_reuse(true);
-        assert_eq!(segments.take_place(Queue::New, len), at[5]);
-        let shorter = segments.take_place(Queue::New, len - 2);
+        assert_eq!(segments.allocate(Queue::New, len), at[5]);
+        let shorter = segments.allocate(Queue::New, len - 2);
         assert_eq!(shorter, Address(31 * 1016), "another length");
         assert_eq!(
-            (segments.take_place(Queue::New, len), segments.take_place(Queue::New, len)),
+            (segments.allocate(Queue::New, len), segments.allocate(Queue::New, len)),
             (at[4], at[3])
         );
         assert_eq!(segments.totals().dead_bytes(), dead - 3 * len as u64);
@@ -763,11 +765,11 @@ mod tests {
         segments.kill(at[1]);
         assert_eq!(segments.reusable(Queue::New, len), Some(at[1]));
         assert_eq!(segments.seal_spare(Queue::New), Some(first));
-        segments.start_emptying(first);
+        segments.start_evacuation(first);
         assert_eq!(segments.reusable(Queue::New, len), None);
         let rest: Vec<_> = at.iter().filter(|it| segments.locate(**it).0 == first).collect();
         rest.into_iter().filter(|it| **it != at[1]).for_each(|it| segments.kill(*it));
-        segments.stop_emptying(first);
+        segments.stop_evacuation(first);
         assert_eq!(segments.reusable(Queue::New, len), None);
         segments.set_reuse(false);
         (0..64_u8).for_each(|i| _ = append(&mut segments, &[i], &[i; 2015]));
@@ -775,7 +777,7 @@ mod tests {
         assert_ne!(segments.segment(first).state, State::Free);
         assert_eq!(segments.reusable(Queue::New, len), None, "the segment has a new serial");
         segments.kill(at[41]);
-        assert_eq!(segments.take_place(Queue::New, len), at[41]);
+        assert_eq!(segments.allocate(Queue::New, len), at[41]);
     }
 
     #[test]
@@ -787,7 +789,7 @@ mod tests {
         segments.kill(at[7]);
         segments.set_front(0, len);
         segments.kill(at[0]);
-        assert_eq!(segments.take_place(Queue::New, len), at[7]);
+        assert_eq!(segments.allocate(Queue::New, len), at[7]);
     }
 
     #[test]
@@ -799,14 +801,14 @@ mod tests {
         assert_eq!(segments.totals().charged_bytes(), 3 * len as u64);
         // The fourth record makes the first segment the spare, and the seventh seals it.
         (0..3).for_each(|_| _ = append(&mut segments));
-        assert_eq!(segments.charge_of_opening(Queue::New), Some(LEN - 3 * len));
+        assert_eq!(segments.open_cost(Queue::New), Some(LEN - 3 * len));
         append(&mut segments);
         assert_eq!(segments.totals().charged_bytes(), (LEN + 4 * len) as u64);
-        segments.start_emptying(0);
+        segments.start_evacuation(0);
         segments.set_front(0, len);
         segments.kill(at[0]);
         assert_eq!(segments.totals().charged_bytes(), (LEN + 3 * len) as u64);
-        segments.stop_emptying(0);
+        segments.stop_evacuation(0);
         assert_eq!((segments.segment(0).dead(), segments.totals().dead_bytes()), (0, 0));
         segments.set_reuse(true);
         assert_eq!(segments.reusable(Queue::New, len), None, "the front is never reused");

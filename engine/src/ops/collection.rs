@@ -10,11 +10,11 @@ use velodrome_collections::{Collection, Edits, FLAT_LEN_MAX, Kind};
 
 use crate::change::{Cause, Change, Effect, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::COLLECTION_LEN_BYTES_MAX;
-use crate::memory::{Address, Beside, Meta};
-use crate::ops::{Condition, Deadline, ValueRef, Write};
-use crate::refused::Refused;
+use crate::memory::{Address, Meta, OutOfLine};
+use crate::ops::{Condition, ExpiryUpdate, ValueRef, Write};
 
 /// Edits of one collection, local or replicated.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Edit<'a> {
     /// Whether it may need more memory.
     pub(crate) adds: bool,
     /// The version that the originating engine assigned, if it is replayed.
-    pub(crate) given: Option<Version>,
+    pub(crate) source_version: Option<Version>,
 }
 
 impl<E: Effects> Engine<E> {
@@ -43,17 +43,19 @@ impl<E: Effects> Engine<E> {
         &mut self,
         key: &Key<'_>,
         edits: &Edits,
-        deadline: Deadline,
+        expiry: ExpiryUpdate,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         self.check(key.bytes.len(), 0)?;
         let found = self.find_live(key, now_ms);
         let (kind, bytes, adds) = (edits.kind(), edits.as_bytes(), edits.adds());
-        let new = match deadline {
-            Deadline::At(deadline_ms) => Meta { deadline_ms: Some(deadline_ms), ..Meta::default() },
-            Deadline::Keep | Deadline::Never => Meta::default(),
+        let new = match expiry {
+            ExpiryUpdate::At(expires_at_ms) => {
+                Meta { expires_at_ms: Some(expires_at_ms), ..Meta::default() }
+            }
+            ExpiryUpdate::Keep | ExpiryUpdate::Never => Meta::default(),
         };
-        self.edit_found(key, found, new, &Edit { kind, bytes, adds, given: None }, now_ms)
+        self.edit_found(key, found, new, &Edit { kind, bytes, adds, source_version: None }, now_ms)
     }
 
     /// Writes a whole collection in its flat form.
@@ -65,12 +67,12 @@ impl<E: Effects> Engine<E> {
         key: &Key<'_>,
         kind: Kind,
         flat: &[u8],
-        deadline: Deadline,
+        expiry: ExpiryUpdate,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let write = Write {
             value: flat,
-            deadline,
+            expiry,
             condition: Condition::Always,
             client_flags: 0,
             tag: kind.tag(),
@@ -87,19 +89,19 @@ impl<E: Effects> Engine<E> {
         &mut self,
         key: &Key<'_>,
         collection: &Collection,
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let tag = collection.kind().tag();
         self.check_item(key.bytes.len(), collection.flat_len(), tag)?;
         let found = self.find_live(key, now_ms);
-        if deadline_ms.is_some_and(|deadline_ms| deadline_ms.get() <= now_ms) {
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms) {
             if let Some(at) = found {
                 self.remove_found(key.hash(), at, Cause::Deleted, now_ms);
             }
             return Ok(());
         }
-        let meta = Meta { deadline_ms, client_flags: 0, tag };
+        let meta = Meta { expires_at_ms, client_flags: 0, tag };
         let value = Source::shared(collection);
         self.store(NewItem { key, found, value, meta }, None, now_ms).map(|_| ())
     }
@@ -112,17 +114,17 @@ impl<E: Effects> Engine<E> {
         new: Meta,
         edit: &Edit<'_>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let flat = match found.map(|at| self.item(at).value) {
             Some(ValueRef::Collection(collection)) => {
                 let (len, max) =
                     (collection.flat_len() + edit.bytes.len(), COLLECTION_LEN_BYTES_MAX);
                 if edit.adds && len > max {
-                    return Err(Refused::CollectionTooLong { len, max });
+                    return Err(EngineError::CollectionTooLong { len, max });
                 }
                 let at = found.expect("it has a record");
                 self.mark_used(at);
-                return self.edit_beside(key, at, edit, now_ms);
+                return self.edit_out_of_line(key, at, edit, now_ms);
             }
             Some(value) => value.as_bytes(),
             None => Default::default(),
@@ -131,8 +133,8 @@ impl<E: Effects> Engine<E> {
         collection.apply(edit.bytes);
         if collection.is_empty() {
             if let Some(at) = found {
-                self.remove(key.hash(), at, Cause::Deleted, edit.given);
-                self.keep_within(now_ms);
+                self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
+                self.enforce_limit(now_ms);
             }
             return Ok(());
         }
@@ -149,8 +151,8 @@ impl<E: Effects> Engine<E> {
         };
         let item = NewItem { key, found, value, meta };
         let stored = match edit.adds {
-            true => self.store(item, edit.given, now_ms).map(|_| ()),
-            false => self.store_shorter(item, edit.given, now_ms),
+            true => self.store(item, edit.source_version, now_ms).map(|_| ()),
+            false => self.store_shorter(item, edit.source_version, now_ms),
         };
         self.scratch = flat;
         stored
@@ -161,49 +163,49 @@ impl<E: Effects> Engine<E> {
     fn store_shorter(
         &mut self,
         mut item: NewItem<'_>,
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         self.find(item.key).into_iter().for_each(|at| self.mark_used(at));
-        self.reserve_for_note(item.shape(false).len(), now_ms)?;
+        self.reserve_with_overdraft(item.shape(false).len(), now_ms)?;
         // Reserving memory may have moved or evicted the record.
         item.found = self.find(item.key);
-        self.write::<false>(&item, b"", given, now_ms);
-        self.keep_within(now_ms);
+        self.write::<false>(&item, b"", source_version, now_ms);
+        self.enforce_limit(now_ms);
         Ok(())
     }
 
-    fn edit_beside(
+    fn edit_out_of_line(
         &mut self,
         key: &Key<'_>,
         at: Address,
         edit: &Edit<'_>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let growth = Collection::growth_max(edit.bytes.len());
         if edit.adds {
-            self.reserve_beside(at, growth, now_ms)?;
+            self.reserve_out_of_line(at, growth, now_ms)?;
         }
         // Reserving memory may have moved or evicted the record.
         let found = self.find(key);
         let number = found.and_then(|at| self.segments.record(at).large_number());
         let Some((at, number)) = found.zip(number) else {
-            return Err(Refused::OutOfMemory {
+            return Err(EngineError::OutOfMemory {
                 needed: growth,
                 limit: self.limits.memory_bytes_max,
             });
         };
         let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
         let is_empty = self.large.edit(number, edit.bytes, now_ms).is_none_or(Collection::is_empty);
-        self.watch_fields_from(key.hash(), before_ms, self.next_field_ms(at));
+        self.reschedule_field_expiry(key.hash(), before_ms, self.next_field_ms(at));
         if is_empty {
-            self.remove(key.hash(), at, Cause::Deleted, edit.given);
-            self.keep_within(now_ms);
+            self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
+            self.enforce_limit(now_ms);
             return Ok(());
         }
         let (before, shape) =
             (self.segments.record(at).version(), self.segments.record(at).shape());
-        let version = self.versions.advance(key.slot, edit.given);
+        let version = self.versions.advance(key.slot, edit.source_version);
         self.segments.record_mut(at).set_version(version);
         let memory = self.large.get(number).memory();
         if memory != memory_before {
@@ -211,24 +213,25 @@ impl<E: Effects> Engine<E> {
         }
         let (tag, edits) = (edit.kind.tag(), edit.bytes);
         let change = Change::Edited { key: key.bytes, before, tag, edits };
-        self.tell_edited(key, at, version, change);
-        self.keep_within(now_ms);
+        self.emit_edit(key, at, version, change);
+        self.enforce_limit(now_ms);
         Ok(())
     }
 
     /// Emits the edit, or the whole collection if a consumer does not support edits yet.
-    fn tell_edited(&mut self, key: &Key<'_>, at: Address, version: Version, change: Change<'_>) {
+    fn emit_edit(&mut self, key: &Key<'_>, at: Address, version: Version, change: Change<'_>) {
         let (slot, db) = (key.slot, key.db);
-        if self.effects.repeats_edits() {
+        if self.effects.supports_edits() {
             return self.effects.emit(&Effect { slot, db, version, change });
         }
         let record = self.segments.record(at);
-        let Meta { deadline_ms, client_flags, tag } = record.meta();
-        if let Some(Beside::Collection(collection)) =
+        let Meta { expires_at_ms, client_flags, tag } = record.meta();
+        if let Some(OutOfLine::Collection(collection)) =
             record.large_number().map(|number| self.large.get(number))
         {
             let value = ValueRef::Collection(collection);
-            let change = Change::Written { key: key.bytes, value, deadline_ms, client_flags, tag };
+            let change =
+                Change::Written { key: key.bytes, value, expires_at_ms, client_flags, tag };
             self.effects.emit(&Effect { slot, db, version, change });
         }
     }

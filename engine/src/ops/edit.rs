@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use crate::change::{Effects, NewItem, Source};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::Key;
 use crate::memory::{
-    Address, LARGE_NUMBER_LEN, LargeValue, Meta, Shape, lengthened, mapping_slack_max,
+    Address, LARGE_NUMBER_LEN, LargeValue, Meta, Shape, grown_mapping_len, mapping_slack_max,
 };
 use crate::ops::ValueRef;
-use crate::refused::Refused;
 
 /// Length of the longest 64-bit integer, with its sign.
 const INTEGER_LEN_MAX: usize = 20;
 
 /// New bytes for part of a value, and the type tag of the result.
 #[derive(Clone, Copy, Debug)]
-struct Part<'a> {
+struct Patch<'a> {
     offset: usize,
     bytes: &'a [u8],
     tag: u8,
@@ -28,7 +28,12 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Errors
     /// `NotAnInteger`, `Overflow`, and those of `set`.
-    pub fn increment(&mut self, key: &Key<'_>, delta: i64, now_ms: u64) -> Result<i64, Refused> {
+    pub fn increment(
+        &mut self,
+        key: &Key<'_>,
+        delta: i64,
+        now_ms: u64,
+    ) -> Result<i64, EngineError> {
         self.check(key.bytes.len(), INTEGER_LEN_MAX)?;
         let found = self.find_live(key, now_ms);
         let old = match found {
@@ -37,12 +42,12 @@ impl<E: Effects> Engine<E> {
                 let value = self.item(at).value;
                 // A value this long cannot be an integer, so do not decompress it.
                 if value.len() > INTEGER_LEN_MAX {
-                    return Err(Refused::NotAnInteger);
+                    return Err(EngineError::NotAnInteger);
                 }
                 parse_integer(&value.as_bytes())?
             }
         };
-        let sum = old.checked_add(delta).ok_or(Refused::Overflow)?;
+        let sum = old.checked_add(delta).ok_or(EngineError::Overflow)?;
         let mut digits = [0; INTEGER_LEN_MAX];
         let digits = format_integer(sum, &mut digits);
         self.replace_value(key, found, Source::Inline(digits), 0, now_ms)?;
@@ -59,10 +64,10 @@ impl<E: Effects> Engine<E> {
         tail: &[u8],
         tag: u8,
         now_ms: u64,
-    ) -> Result<usize, Refused> {
+    ) -> Result<usize, EngineError> {
         let found = self.find_live(key, now_ms);
         let offset = found.map_or(0, |at| self.item(at).value.len());
-        self.overwrite(key, found, Part { offset, bytes: tail, tag }, now_ms)
+        self.overwrite(key, found, Patch { offset, bytes: tail, tag }, now_ms)
     }
 
     /// Overwrites the value with `patch`, starting at `offset`. If the value ends before `offset`,
@@ -74,36 +79,36 @@ impl<E: Effects> Engine<E> {
         &mut self,
         key: &Key<'_>,
         offset: usize,
-        part: &[u8],
+        patch: &[u8],
         tag: u8,
         now_ms: u64,
-    ) -> Result<usize, Refused> {
+    ) -> Result<usize, EngineError> {
         let found = self.find_live(key, now_ms);
-        self.overwrite(key, found, Part { offset, bytes: part, tag }, now_ms)
+        self.overwrite(key, found, Patch { offset, bytes: patch, tag }, now_ms)
     }
 
     fn overwrite(
         &mut self,
         key: &Key<'_>,
         found: Option<Address>,
-        Part { offset, bytes: part, tag }: Part<'_>,
+        Patch { offset, bytes: patch, tag }: Patch<'_>,
         now_ms: u64,
-    ) -> Result<usize, Refused> {
-        let end = offset.saturating_add(part.len());
+    ) -> Result<usize, EngineError> {
+        let end = offset.saturating_add(patch.len());
         let len = end.max(found.map_or(0, |at| self.item(at).value.len()));
         self.check(key.bytes.len(), len)?;
         if let Some(at) = found
             && let ValueRef::Large(value) = self.item(at).value
         {
             let value = Arc::clone(value);
-            let part = Part { offset, bytes: part, tag };
-            return self.overwrite_large(key, at, value, len, part, now_ms);
+            let patch = Patch { offset, bytes: patch, tag };
+            return self.overwrite_large(key, at, value, len, patch, now_ms);
         }
         if len > self.inline_len_max() {
             let old = found.map(|at| self.item(at).value.as_bytes()).unwrap_or_default();
             let mut value = LargeValue::copied(&old, len)?;
-            value.lengthen(len)?;
-            value.bytes_mut()[offset..end].copy_from_slice(part);
+            value.grow(len)?;
+            value.bytes_mut()[offset..end].copy_from_slice(patch);
             self.replace_value(key, found, Source::Large(Arc::new(value)), tag, now_ms)?;
             return Ok(len);
         }
@@ -113,7 +118,7 @@ impl<E: Effects> Engine<E> {
             self.item(at).value.append_to(&mut scratch);
         }
         scratch.resize(len, 0);
-        scratch[offset..end].copy_from_slice(part);
+        scratch[offset..end].copy_from_slice(patch);
         let done = self.replace_value(key, found, Source::Inline(&scratch), tag, now_ms);
         self.scratch = scratch;
         done.map(|()| len)
@@ -126,15 +131,15 @@ impl<E: Effects> Engine<E> {
         at: Address,
         value: Arc<LargeValue>,
         len: usize,
-        Part { offset, bytes: part, tag }: Part<'_>,
+        Patch { offset, bytes: patch, tag }: Patch<'_>,
         now_ms: u64,
-    ) -> Result<usize, Refused> {
+    ) -> Result<usize, EngineError> {
         let meta = Meta { tag, ..self.segments.record(at).meta() };
         // The engine has one handle and `value` is another. A third one means that the value is
         // pinned.
         let shared = Arc::strong_count(&value) > 2;
-        let grows = shared || len > value.room();
-        let wanted = if grows { lengthened(len + mapping_slack_max()) } else { 0 };
+        let grows = shared || len > value.capacity();
+        let wanted = if grows { grown_mapping_len(len + mapping_slack_max()) } else { 0 };
         let shape = Shape::new(key.store, (key.bytes.len(), LARGE_NUMBER_LEN), &meta);
         self.reserve(shape.len(), wanted as u64, now_ms)?;
         let found = self.find(key);
@@ -142,18 +147,18 @@ impl<E: Effects> Engine<E> {
         if let Some(number) = number
             && Arc::strong_count(&value) == 2
         {
-            drop(self.large.lend(number));
+            drop(self.large.take(number));
         }
         let owned = Arc::try_unwrap(value);
         let mut value = owned.or_else(|shared| LargeValue::copied(&shared, len))?;
         // If the value cannot grow, store it again unchanged.
-        let grown = value.lengthen(len);
+        let grown = value.grow(len);
         if grown.is_ok() {
-            value.bytes_mut()[offset..offset + part.len()].copy_from_slice(part);
+            value.bytes_mut()[offset..offset + patch.len()].copy_from_slice(patch);
         }
         let value = Source::Large(Arc::new(value));
         let version = self.write_raw(&NewItem { key, found, value, meta }, now_ms);
-        self.queue_packing(key.hash(), len, version);
+        self.queue_compression(key.hash(), len, version);
         grown.map(|()| len)
     }
 
@@ -165,7 +170,7 @@ impl<E: Effects> Engine<E> {
         value: Source<'_>,
         tag: u8,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let meta = found.map_or(Meta::default(), |at| self.segments.record(at).meta());
         let meta = Meta { tag, ..meta };
         self.store(NewItem { key, found, value, meta }, None, now_ms).map(|_| ())
@@ -173,14 +178,14 @@ impl<E: Effects> Engine<E> {
 }
 
 /// Parses a 64-bit integer in its only accepted form: no `+`, no spaces, no leading zeroes.
-fn parse_integer(bytes: &[u8]) -> Result<i64, Refused> {
+fn parse_integer(bytes: &[u8]) -> Result<i64, EngineError> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let plain = matches!(digits, [b'1'..=b'9', ..]) || bytes == b"0";
     if !plain || bytes.len() > INTEGER_LEN_MAX {
-        return Err(Refused::NotAnInteger);
+        return Err(EngineError::NotAnInteger);
     }
-    let text = core::str::from_utf8(bytes).map_err(|_| Refused::NotAnInteger)?;
-    text.parse().map_err(|_| Refused::NotAnInteger)
+    let text = core::str::from_utf8(bytes).map_err(|_| EngineError::NotAnInteger)?;
+    text.parse().map_err(|_| EngineError::NotAnInteger)
 }
 
 fn format_integer(number: i64, digits: &mut [u8; INTEGER_LEN_MAX]) -> &[u8] {
@@ -214,7 +219,7 @@ mod tests {
         }
         let wrong = ["", "-", "+1", "01", "-0", " 1", "1 ", "1.0", "9223372036854775808", "0x1"];
         for text in wrong {
-            assert_eq!(parse_integer(text.as_bytes()), Err(Refused::NotAnInteger), "{text}");
+            assert_eq!(parse_integer(text.as_bytes()), Err(EngineError::NotAnInteger), "{text}");
         }
     }
 }

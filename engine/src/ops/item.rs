@@ -8,7 +8,7 @@ use std::sync::Arc;
 use velodrome_collections::Collection;
 
 use crate::change::Version;
-use crate::compression::Packed;
+use crate::compression::Compressed;
 use crate::memory::LargeValue;
 
 /// A live item.
@@ -19,7 +19,7 @@ pub struct Item<'a> {
     /// Version of the item's last change.
     pub version: Version,
     /// Absolute expiry time on the engine's clock, if any.
-    pub deadline_ms: Option<NonZeroU64>,
+    pub expires_at_ms: Option<NonZeroU64>,
     /// memcached's client flags.
     pub client_flags: u32,
     /// Type tag of the value.
@@ -36,7 +36,7 @@ pub enum ValueRef<'a> {
     /// A collection that is too long for its record. Its bytes are the flat form.
     Collection(&'a Arc<Collection>),
     /// Compressed, in the record or in a mapping.
-    Packed(Packed<'a>),
+    Compressed(Compressed<'a>),
 }
 
 impl PartialEq for ValueRef<'_> {
@@ -54,7 +54,7 @@ impl<'a> ValueRef<'a> {
         match self {
             Self::Inline(bytes) => Cow::Borrowed(bytes),
             Self::Large(large) => Cow::Borrowed(large),
-            Self::Collection(_) | Self::Packed(_) => {
+            Self::Collection(_) | Self::Compressed(_) => {
                 let mut bytes = Vec::new();
                 self.append_to(&mut bytes);
                 Cow::Owned(bytes)
@@ -69,7 +69,7 @@ impl<'a> ValueRef<'a> {
             Self::Inline(bytes) => out.extend_from_slice(bytes),
             Self::Large(large) => out.extend_from_slice(large),
             Self::Collection(collection) => collection.append_to(out),
-            Self::Packed(packed) => packed.append_to(out),
+            Self::Compressed(compressed) => compressed.append_to(out),
         }
     }
 
@@ -87,7 +87,7 @@ impl<'a> ValueRef<'a> {
             Self::Inline(bytes) => bytes.len(),
             Self::Large(large) => large.len(),
             Self::Collection(collection) => collection.flat_len(),
-            Self::Packed(packed) => packed.raw_len(),
+            Self::Compressed(compressed) => compressed.raw_len(),
         }
     }
 

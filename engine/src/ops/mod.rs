@@ -16,16 +16,16 @@ pub(crate) use collection::Edit;
 pub use item::{Item, ValueRef};
 pub use scan::Cursor;
 pub(crate) use scan::collect;
-pub use set::{Condition, Deadline, Stored, Write};
+pub use set::{Condition, ExpiryUpdate, Stored, Write};
 
 use crate::change::{Cause, Effects, Version};
-use crate::compression::Packed;
+use crate::compression::Compressed;
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::index::Entry;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, PREFETCH_RECORD_BYTES_MAX};
-use crate::memory::{Address, Beside, LINE_LEN, Meta, prefetch_near};
-use crate::refused::Refused;
+use crate::memory::{Address, LINE_LEN, Meta, OutOfLine, prefetch_l2};
 
 /// If records are longer than this on average, more than their first two cache lines are
 /// prefetched.
@@ -53,7 +53,7 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn prefetch_records(&self, entries: &[Entry]) {
         for entry in entries {
             for offset in [0, LINE_LEN] {
-                self.segments.byte(entry.address(), offset).into_iter().for_each(prefetch_near);
+                self.segments.byte(entry.address(), offset).into_iter().for_each(prefetch_l2);
             }
         }
     }
@@ -65,7 +65,7 @@ impl<E: Effects> Engine<E> {
             let Some(at) = self.index.find(key.hash(), |_| true) else { continue };
             let len = self.segments.record(at).shape().len().min(PREFETCH_RECORD_BYTES_MAX);
             for offset in (2 * LINE_LEN..len).step_by(LINE_LEN) {
-                self.segments.byte(at, offset).into_iter().for_each(prefetch_near);
+                self.segments.byte(at, offset).into_iter().for_each(prefetch_l2);
             }
         }
     }
@@ -73,7 +73,7 @@ impl<E: Effects> Engine<E> {
     /// Returns the item of `key`. Counts as a hit or a miss, and as an access for eviction.
     #[inline(always)]
     pub fn get(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Item<'_>> {
-        if self.hot_keys.is_sample() || self.forecaster.follows(key.fragment) {
+        if self.hot_keys.is_sample() || self.reuse_tracker.is_sampled(key.fragment) {
             self.sample_read(key.hash(), key.bytes, now_ms);
         }
         // Capture only the key's fields: borrowing the whole key would spill it to the stack.
@@ -89,7 +89,7 @@ impl<E: Effects> Engine<E> {
                 self.mark_used(at);
                 return Some(self.item(at));
             }
-            if !self.is_copy(key.slot) {
+            if !self.is_replica(key.slot) {
                 self.remove_expired(at, now_ms);
             }
         }
@@ -142,13 +142,13 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(crate) fn find_live(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Address> {
         self.hot_keys.access(key, now_ms);
-        self.note_use(key, now_ms);
-        self.find_live_here(key, now_ms)
+        self.track_access(key, now_ms);
+        self.find_live_inlined(key, now_ms)
     }
 
     /// The address of the key's live item. An expired item is removed.
     #[inline(always)]
-    fn find_live_here(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Address> {
+    fn find_live_inlined(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Address> {
         let at = self.find(key)?;
         if self.segments.record(at).is_expired(now_ms) {
             self.remove_found(key.hash(), at, Cause::Expired, now_ms);
@@ -168,7 +168,7 @@ impl<E: Effects> Engine<E> {
     #[inline(always)]
     pub(crate) fn mark_used(&mut self, at: Address) {
         let access = || self.segments.record(at).shape().access();
-        if let Some(access) = self.policy.used(access, self.index.items()) {
+        if let Some(access) = self.policy.on_access(access, self.index.items()) {
             self.segments.record_mut(at).set_access(access);
         }
     }
@@ -182,35 +182,36 @@ impl<E: Effects> Engine<E> {
         // would stall on the preceding stores.
         let value = if shape.is_plain() {
             ValueRef::Inline(record.value())
-        } else if shape.is_packed() {
-            let (bytes, by) = (self.packed_value(at), &self.packing.unpacking);
-            ValueRef::Packed(Packed { bytes, by })
+        } else if shape.is_compressed() {
+            let (bytes, decompression) =
+                (self.compressed_value(at), &self.compression.decompression);
+            ValueRef::Compressed(Compressed { bytes, decompression })
         } else {
-            self.value_beside(at)
+            self.out_of_line_value(at)
         };
-        let Meta { deadline_ms, client_flags, tag } = record.meta();
-        Item { value, version: record.version(), deadline_ms, client_flags, tag }
+        let Meta { expires_at_ms, client_flags, tag } = record.meta();
+        Item { value, version: record.version(), expires_at_ms, client_flags, tag }
     }
 
     #[cold]
     #[inline(never)]
-    fn value_beside(&self, at: Address) -> ValueRef<'_> {
+    fn out_of_line_value(&self, at: Address) -> ValueRef<'_> {
         let number = self.segments.record(at).large_number();
         match self.large.get(number.expect("the record is a large one")) {
-            Beside::Value(value) => ValueRef::Large(value),
-            Beside::Collection(collection) => ValueRef::Collection(collection),
+            OutOfLine::Value(value) => ValueRef::Large(value),
+            OutOfLine::Collection(collection) => ValueRef::Collection(collection),
         }
     }
 
     /// The stored bytes of a compressed value.
     #[cold]
     #[inline(never)]
-    fn packed_value(&self, at: Address) -> &[u8] {
+    fn compressed_value(&self, at: Address) -> &[u8] {
         let record = self.segments.record(at);
         match record.large_number().map(|number| self.large.get(number)) {
-            Some(Beside::Value(value)) => value,
+            Some(OutOfLine::Value(value)) => value,
             // Collections are never compressed.
-            Some(Beside::Collection(_)) | None => record.value(),
+            Some(OutOfLine::Collection(_)) | None => record.value(),
         }
     }
 
@@ -224,13 +225,13 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn remove_found(&mut self, hash: KeyHash, at: Address, cause: Cause, now_ms: u64) {
         self.remove(hash, at, cause, None);
-        self.keep_within(now_ms);
+        self.enforce_limit(now_ms);
     }
 
     /// Counts as an access to the item. Returns whether the key exists.
     pub fn touch(&mut self, key: &Key<'_>, now_ms: u64) -> bool {
         self.hot_keys.access(key, now_ms);
-        self.note_use(key, now_ms);
+        self.track_access(key, now_ms);
         let found = self.find(key).filter(|at| !self.segments.record(*at).is_expired(now_ms));
         found.into_iter().for_each(|at| self.mark_used(at));
         found.is_some()
@@ -242,39 +243,39 @@ impl<E: Effects> Engine<E> {
     /// # Errors
     /// `OutOfMemory` if the record must grow to store an expiry time and the address space is
     /// exhausted.
-    pub fn redate(
+    pub fn set_expiry(
         &mut self,
         key: &Key<'_>,
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
         now_ms: u64,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, EngineError> {
         let Some(at) = self.find_live(key, now_ms) else { return Ok(false) };
-        if deadline_ms.is_some_and(|deadline_ms| deadline_ms.get() <= now_ms) {
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms) {
             self.remove_found(key.hash(), at, Cause::Deleted, now_ms);
-        } else if deadline_ms.is_some() || self.segments.record(at).deadline_ms().is_some() {
-            self.redate_found(key, at, deadline_ms, None, now_ms)?;
+        } else if expires_at_ms.is_some() || self.segments.record(at).expires_at_ms().is_some() {
+            self.set_expiry_found(key, at, expires_at_ms, None, now_ms)?;
         }
         Ok(true)
     }
 
     /// Changes the expiry time of an existing item, after reserving memory for it.
-    pub(crate) fn redate_found(
+    pub(crate) fn set_expiry_found(
         &mut self,
         key: &Key<'_>,
         at: Address,
-        deadline_ms: Option<NonZeroU64>,
-        given: Option<Version>,
+        expires_at_ms: Option<NonZeroU64>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), EngineError> {
         let shape = self.segments.record(at).shape();
-        let longer = shape.with_deadline(deadline_ms);
+        let longer = shape.with_expiry(expires_at_ms);
         let mut found = Some(at);
         if longer != shape || !self.has_margin() {
-            self.reserve_for_note(longer.len(), now_ms)?;
+            self.reserve_with_overdraft(longer.len(), now_ms)?;
             found = self.find(key);
         }
         if let Some(at) = found {
-            self.redate_at(key.hash(), at, deadline_ms, given, now_ms);
+            self.set_expiry_at(key.hash(), at, expires_at_ms, source_version, now_ms);
         }
         Ok(())
     }
@@ -283,12 +284,12 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Errors
     /// `OutOfMemory` if the record must grow to store a tag and the address space is exhausted.
-    pub fn retag(&mut self, key: &Key<'_>, tag: u8, now_ms: u64) -> Result<(), Refused> {
+    pub fn retag(&mut self, key: &Key<'_>, tag: u8, now_ms: u64) -> Result<(), EngineError> {
         let Some(at) = self.find(key) else { return Ok(()) };
         let shape = self.segments.record(at).shape();
         let longer = shape.with_tag(tag);
         if longer != shape {
-            self.reserve_for_note(longer.len(), now_ms)?;
+            self.reserve_with_overdraft(longer.len(), now_ms)?;
         }
         // Reserving memory may have moved or evicted the record.
         if let Some(at) = self.find(key) {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::change::{Cause, Effects, NewItem, Source};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::Key;
-use crate::memory::Beside;
-use crate::refused::Refused;
+use crate::memory::OutOfLine;
 
 impl<E: Effects> Engine<E> {
     /// Moves the item of `from` to the key `to`, which may be in another database and whose old
@@ -17,7 +17,12 @@ impl<E: Effects> Engine<E> {
     ///
     /// # Panics
     /// If the keys are the same.
-    pub fn rename(&mut self, from: &Key<'_>, to: &Key<'_>, now_ms: u64) -> Result<bool, Refused> {
+    pub fn rename(
+        &mut self,
+        from: &Key<'_>,
+        to: &Key<'_>,
+        now_ms: u64,
+    ) -> Result<bool, EngineError> {
         assert!((from.db, from.bytes) != (to.db, to.bytes), "source and destination must differ");
         self.check(to.bytes.len(), 0)?;
         self.find_live(to, now_ms);
@@ -25,14 +30,16 @@ impl<E: Effects> Engine<E> {
         // Mark the item as used, so that its own reservation does not evict it.
         self.mark_used(at);
         let record = self.segments.record(at);
-        let (is_packed, meta) = (record.shape().is_packed(), record.meta());
-        let is_loaded = record.watched().is_some_and(|watched| watched.is_loaded());
-        let raw = if is_packed { self.item(at).value.as_bytes().into_owned() } else { Vec::new() };
+        let (is_compressed, meta) = (record.shape().is_compressed(), record.meta());
+        let is_loaded =
+            record.scheduled_expiry().is_some_and(|scheduled_expiry| scheduled_expiry.is_loaded());
+        let raw =
+            if is_compressed { self.item(at).value.as_bytes().into_owned() } else { Vec::new() };
         let bytes;
         let value = match record.large_number() {
             Some(number) => match self.large.get(number) {
-                Beside::Value(value) => Source::Large(Arc::clone(value)),
-                Beside::Collection(collection) => Source::Collection(Arc::clone(collection)),
+                OutOfLine::Value(value) => Source::Large(Arc::clone(value)),
+                OutOfLine::Collection(collection) => Source::Collection(Arc::clone(collection)),
             },
             None => {
                 bytes = record.value().to_vec();
@@ -42,14 +49,14 @@ impl<E: Effects> Engine<E> {
         let mut item = NewItem { key: to, found: None, value, meta };
         // A large value needs no more memory under another key. The old record is about to die, so
         // the new one may use the reserve. This lets RENAME succeed while memory is full.
-        self.reserve_for_deadline(item.shape(is_packed).len(), now_ms)?;
+        self.reserve_for_expiry(item.shape(is_compressed).len(), now_ms)?;
         // Reserving memory may have moved or evicted the records.
         let Some(at) = self.find(from) else { return Ok(false) };
         item.found = self.find(to);
         if let Some(number) = self.segments.record(at).large_number() {
-            drop(self.large.lend(number));
+            drop(self.large.take(number));
         }
-        let version = match is_packed {
+        let version = match is_compressed {
             true => self.write::<true>(&item, &raw, None, now_ms),
             false => self.write_raw(&item, now_ms),
         };
@@ -57,9 +64,9 @@ impl<E: Effects> Engine<E> {
             self.segments.record_mut(at).set_loaded();
         }
         self.remove(from.hash(), at, Cause::Deleted, None);
-        self.keep_within(now_ms);
-        if !is_packed {
-            self.queue_packing(to.hash(), item.value.bytes().len(), version);
+        self.enforce_limit(now_ms);
+        if !is_compressed {
+            self.queue_compression(to.hash(), item.value.bytes().len(), version);
         }
         Ok(true)
     }

@@ -14,7 +14,7 @@ use crate::memory::Address;
 use crate::ops::Item;
 
 /// The mean sampling key of an engine with one item; about a thirtieth of the integer range.
-const LOT_SCALE: f64 = (1_u64 << 58) as f64;
+const SAMPLING_KEY_SCALE: f64 = (1_u64 << 58) as f64;
 
 /// Where to continue a scan. 0 is the start. A cursor means the same on every shard.
 ///
@@ -63,7 +63,7 @@ impl<E: Effects> Engine<E> {
             let tree = directory.tree(slot)?;
             let next = collect(tree, from, left, &mut entries);
             left = left.saturating_sub(entries.len());
-            entries.drain(..).for_each(|entry| self.show(entry, now_ms, visit));
+            entries.drain(..).for_each(|entry| self.visit_live(entry, now_ms, visit));
             if let Some(fragment) = next {
                 return Some(Cursor::new(slot.into(), fragment));
             }
@@ -75,7 +75,7 @@ impl<E: Effects> Engine<E> {
         None
     }
 
-    fn show(&self, entry: Entry, now_ms: u64, visit: &mut dyn FnMut(&[u8], &Item<'_>, u64)) {
+    fn visit_live(&self, entry: Entry, now_ms: u64, visit: &mut dyn FnMut(&[u8], &Item<'_>, u64)) {
         let at = entry.address();
         let record = self.segments.record(at);
         if !record.is_expired(now_ms) {
@@ -112,11 +112,11 @@ impl<E: Effects> Engine<E> {
 
     /// Draws a key for weighted random sampling across engines: the lowest key wins, with a
     /// probability proportional to the engine's number of items.
-    pub fn lot(&mut self, db: u8) -> u64 {
+    pub fn sampling_key(&mut self, db: u8) -> u64 {
         // The minimum of `len` independent, exponentially distributed variables.
         let drawn: f64 = self.rng.random();
         let earliest = -(1.0 - drawn).ln() / self.len(db).max(1) as f64;
-        (earliest * LOT_SCALE) as u64
+        (earliest * SAMPLING_KEY_SCALE) as u64
     }
 
     /// The first live item among a few hundred, starting at slot `from`.
@@ -146,7 +146,7 @@ impl<E: Effects> Engine<E> {
         let mut entries = Vec::new();
         collect(tree, 0, count_max, &mut entries);
         for entry in entries.into_iter().take(count_max) {
-            self.show(entry, now_ms, &mut |key, _, _| visit(key));
+            self.visit_live(entry, now_ms, &mut |key, _, _| visit(key));
         }
     }
 }

@@ -11,15 +11,15 @@ use velodrome_collections::{Collection, FLAT_LEN_MAX, Kind};
 
 use crate::change::{Cause, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
+use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{
     COLLECTION_LEN_BYTES_MAX, INDEX_GROWTH_BYTES_MAX, KEY_LEN_BYTES_MAX, OTHERS_SEGMENTS_MIN,
     SEGMENT_LEN_BYTES_MIN, SEGMENT_SHARE,
 };
 use crate::memory::{
-    Address, Collected, INLINE_LEN_MAX, LargeValue, Meta, is_value_of, mapping_slack_max,
+    Address, INLINE_LEN_MAX, LargeRequest, LargeValue, Meta, is_value_of, mapping_slack_max,
 };
-use crate::refused::Refused;
 
 /// Keys and values up to this length are accepted with every segment length.
 const SHORT_LEN_MAX: usize = SEGMENT_LEN_BYTES_MIN / SEGMENT_SHARE;
@@ -32,7 +32,7 @@ pub struct Write<'a> {
     /// The new value.
     pub value: &'a [u8],
     /// The new TTL.
-    pub deadline: Deadline,
+    pub expiry: ExpiryUpdate,
     /// The condition for the write.
     pub condition: Condition,
     /// memcached's client flags.
@@ -44,14 +44,14 @@ pub struct Write<'a> {
 impl<'a> Write<'a> {
     /// An unconditional write of `value` without a TTL.
     pub fn plain(value: &'a [u8]) -> Self {
-        let (deadline, condition) = (Deadline::Never, Condition::Always);
-        Self { value, deadline, condition, client_flags: 0, tag: 0 }
+        let (expiry, condition) = (ExpiryUpdate::Never, Condition::Always);
+        Self { value, expiry, condition, client_flags: 0, tag: 0 }
     }
 }
 
 /// What a write does to the key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deadline {
+pub enum ExpiryUpdate {
     /// The key keeps its TTL.
     Keep,
     /// The key has no TTL.
@@ -97,14 +97,22 @@ impl<E: Effects> Engine<E> {
     /// `KeyTooLong`, `ItemTooLong`, `OutOfMemory`. The key then keeps its old item, unless that was
     /// evicted.
     #[inline]
-    pub fn set(&mut self, key: &Key<'_>, write: Write<'_>, now_ms: u64) -> Result<Stored, Refused> {
+    pub fn set(
+        &mut self,
+        key: &Key<'_>,
+        write: Write<'_>,
+        now_ms: u64,
+    ) -> Result<Stored, EngineError> {
         // A tail call to a separate function: sampling here would make every write save registers.
         if self.hot_keys.is_sample() {
             return self.set_sampled(key, write, now_ms);
         }
         let (key_len, len) = (key.bytes.len(), write.value.len());
         let is_long = key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX;
-        if is_long || len > self.packing.longer_than || self.forecaster.follows(key.fragment) {
+        if is_long
+            || len > self.compression.longer_than
+            || self.reuse_tracker.is_sampled(key.fragment)
+        {
             return self.set_long(key, write, now_ms);
         }
         self.set_checked::<false>(key, write, now_ms)
@@ -118,7 +126,7 @@ impl<E: Effects> Engine<E> {
         key: &Key<'_>,
         write: Write<'_>,
         now_ms: u64,
-    ) -> Result<Stored, Refused> {
+    ) -> Result<Stored, EngineError> {
         self.hot_keys.sample(key.hash(), key.bytes, now_ms);
         self.set_long(key, write, now_ms)
     }
@@ -134,7 +142,7 @@ impl<E: Effects> Engine<E> {
         key: &Key<'_>,
         write: Write<'_>,
         now_ms: u64,
-    ) -> Result<Stored, Refused> {
+    ) -> Result<Stored, EngineError> {
         self.check_item(key.bytes.len(), write.value.len(), write.tag)?;
         self.set_checked::<true>(key, write, now_ms)
     }
@@ -145,25 +153,25 @@ impl<E: Effects> Engine<E> {
         key: &Key<'_>,
         write: Write<'_>,
         now_ms: u64,
-    ) -> Result<Stored, Refused> {
-        let found = self.find_live_here(key, now_ms);
-        if !self.holds(found, &write.condition) {
+    ) -> Result<Stored, EngineError> {
+        let found = self.find_live_inlined(key, now_ms);
+        if !self.condition_holds(found, &write.condition) {
             let current = found.map(|at| self.segments.record(at).version());
             return Ok(Stored::Unmet { current });
         }
-        let deadline_ms = match write.deadline {
-            Deadline::Never => None,
-            Deadline::At(deadline_ms) => Some(deadline_ms),
-            Deadline::Keep => found.and_then(|at| self.segments.record(at).deadline_ms()),
+        let expires_at_ms = match write.expiry {
+            ExpiryUpdate::Never => None,
+            ExpiryUpdate::At(expires_at_ms) => Some(expires_at_ms),
+            ExpiryUpdate::Keep => found.and_then(|at| self.segments.record(at).expires_at_ms()),
         };
         let replaced = found.is_some();
-        if deadline_ms.is_some_and(|deadline_ms| deadline_ms.get() <= now_ms) {
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms) {
             if let Some(at) = found {
                 self.remove_found(key.hash(), at, Cause::Deleted, now_ms);
             }
             return Ok(Stored::Written { version: self.slot_version(key.slot), replaced });
         }
-        let meta = Meta { deadline_ms, client_flags: write.client_flags, tag: write.tag };
+        let meta = Meta { expires_at_ms, client_flags: write.client_flags, tag: write.tag };
         let version = if LONG {
             let value = self.source_of(write.tag, write.value)?;
             self.store(NewItem { key, found, value, meta }, None, now_ms)?
@@ -175,7 +183,7 @@ impl<E: Effects> Engine<E> {
     }
 
     #[inline(always)]
-    fn holds(&self, found: Option<Address>, condition: &Condition) -> bool {
+    fn condition_holds(&self, found: Option<Address>, condition: &Condition) -> bool {
         matches!(condition, Condition::Always) || self.is_met(found, condition)
     }
 
@@ -193,29 +201,29 @@ impl<E: Effects> Engine<E> {
 
     /// Reserves memory for an item and writes it. For a compressed value, `raw` is the original.
     #[inline(always)]
-    pub(crate) fn put<const PACKED: bool>(
+    pub(crate) fn put<const COMPRESSED: bool>(
         &mut self,
         mut item: NewItem<'_>,
         raw: &[u8],
-        given: Option<Version>,
+        source_version: Option<Version>,
         now_ms: u64,
-    ) -> Result<Version, Refused> {
-        if !self.fits_in_place(&item, PACKED) {
+    ) -> Result<Version, EngineError> {
+        if !self.fits_in_place(&item, COMPRESSED) {
             let existed = item.found.is_some();
             if !existed {
-                self.make_item_room(now_ms)?;
+                self.reserve_item(now_ms)?;
             }
-            let (record_len, mapped_len) = (item.shape(PACKED).len(), item.value.mapped_len());
-            match PACKED {
+            let (record_len, mapped_len) = (item.shape(COMPRESSED).len(), item.value.mapped_len());
+            match COMPRESSED {
                 true => self.reserve(record_len, mapped_len as u64, now_ms)?,
-                false => self.reserve_here(record_len, mapped_len as u64, now_ms)?,
+                false => self.reserve_inlined(record_len, mapped_len as u64, now_ms)?,
             }
             // Reserving memory may have moved or evicted the record.
             if existed {
                 item.found = self.find_again(item.key);
             }
         }
-        Ok(self.write::<PACKED>(&item, raw, given, now_ms))
+        Ok(self.write::<COMPRESSED>(&item, raw, source_version, now_ms))
     }
 
     #[inline(never)]
@@ -226,11 +234,11 @@ impl<E: Effects> Engine<E> {
     /// Whether the new record overwrites the old one in place. Without an expiry time, neither the
     /// index nor the wheel can grow then.
     #[inline(always)]
-    fn fits_in_place(&self, item: &NewItem<'_>, packed: bool) -> bool {
+    fn fits_in_place(&self, item: &NewItem<'_>, compressed: bool) -> bool {
         let Some(at) = item.found else { return false };
         matches!(item.value, Source::Inline(_))
-            && item.shape(packed).is_as_long_as(self.segments.record(at).shape())
-            && (item.meta.deadline_ms.is_none() || self.has_margin())
+            && item.shape(compressed).has_same_len(self.segments.record(at).shape())
+            && (item.meta.expires_at_ms.is_none() || self.has_margin())
     }
 
     /// Rejects keys and values that are too long to be stored at all.
@@ -238,48 +246,53 @@ impl<E: Effects> Engine<E> {
     /// # Errors
     /// `KeyTooLong`, `ItemTooLong`.
     #[inline]
-    pub fn check(&self, key_len: usize, value_len: usize) -> Result<(), Refused> {
+    pub fn check(&self, key_len: usize, value_len: usize) -> Result<(), EngineError> {
         let key_len_max = KEY_LEN_BYTES_MAX.min(self.segments.segment_len() / SEGMENT_SHARE);
         if key_len > key_len_max {
-            return Err(Refused::KeyTooLong { len: key_len, max: key_len_max });
+            return Err(EngineError::KeyTooLong { len: key_len, max: key_len_max });
         }
         if value_len > self.inline_len_max() {
             let max = self.value_len_max();
             if value_len > max {
-                return Err(Refused::ItemTooLong { len: value_len, max });
+                return Err(EngineError::ItemTooLong { len: value_len, max });
             }
         }
         Ok(())
     }
 
     /// Like `check`, for an item with this type tag: collections have their own limit.
-    pub(crate) fn check_item(&self, key_len: usize, len: usize, tag: u8) -> Result<(), Refused> {
+    pub(crate) fn check_item(
+        &self,
+        key_len: usize,
+        len: usize,
+        tag: u8,
+    ) -> Result<(), EngineError> {
         if !Kind::is_any(tag) {
             return self.check(key_len, len);
         }
         if len > COLLECTION_LEN_BYTES_MAX {
-            return Err(Refused::CollectionTooLong { len, max: COLLECTION_LEN_BYTES_MAX });
+            return Err(EngineError::CollectionTooLong { len, max: COLLECTION_LEN_BYTES_MAX });
         }
-        if len > FLAT_LEN_MAX && len > self.room_beside() {
+        if len > FLAT_LEN_MAX && len > self.out_of_line_len_max() {
             let limit = self.limits.memory_bytes_max;
-            return Err(Refused::OutOfMemory { needed: len as u64, limit });
+            return Err(EngineError::OutOfMemory { needed: len as u64, limit });
         }
         self.check(key_len, 0)
     }
 
     /// The longest value that can ever fit.
     pub(crate) fn value_len_max(&self) -> usize {
-        self.limits.value_len_max().min(self.room_beside())
+        self.limits.value_len_max().min(self.out_of_line_len_max())
     }
 
     /// The maximum out-of-line size of one item.
-    fn room_beside(&self) -> usize {
+    fn out_of_line_len_max(&self) -> usize {
         let all = self.limits.memory_bytes_max + self.effects.spare_bytes();
-        self.room_for_one(all).saturating_sub(mapping_slack_max() as u64) as usize
+        self.value_budget(all).saturating_sub(mapping_slack_max() as u64) as usize
     }
 
     /// How much of a memory limit a single value can use.
-    pub(crate) fn room_for_one(&self, memory_bytes: u64) -> u64 {
+    pub(crate) fn value_budget(&self, memory_bytes: u64) -> u64 {
         let others = OTHERS_SEGMENTS_MIN * self.segments.segment_len() as u64;
         memory_bytes.saturating_sub(others + 2 * INDEX_GROWTH_BYTES_MAX)
     }
@@ -292,7 +305,11 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The bytes in the form in which they will be stored.
-    pub(crate) fn source_of<'a>(&self, tag: u8, bytes: &'a [u8]) -> Result<Source<'a>, Refused> {
+    pub(crate) fn source_of<'a>(
+        &self,
+        tag: u8,
+        bytes: &'a [u8],
+    ) -> Result<Source<'a>, EngineError> {
         match Kind::of(tag) {
             Some(kind) if bytes.len() > FLAT_LEN_MAX => {
                 let collection = Collection::read(kind, self.collection_seed(), bytes);
@@ -304,7 +321,7 @@ impl<E: Effects> Engine<E> {
 
     /// Like `source_of`, for a string value.
     #[inline]
-    pub(crate) fn source_of_bytes<'a>(&self, bytes: &'a [u8]) -> Result<Source<'a>, Refused> {
+    pub(crate) fn source_of_bytes<'a>(&self, bytes: &'a [u8]) -> Result<Source<'a>, EngineError> {
         if bytes.len() <= self.inline_len_max() {
             return Ok(Source::Inline(bytes));
         }
@@ -315,13 +332,13 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Lets writes store the value of `large_request` zero-copy, until [`Engine::end_offer`].
-    pub fn offer(&mut self, collected: &Collected) {
-        self.offered = Some(Arc::clone(&collected.value));
+    pub fn offer(&mut self, large_request: &LargeRequest) {
+        self.offered = Some(Arc::clone(&large_request.value));
     }
 
     /// The current offer, to pass it to the engine that owns the key.
-    pub fn offered(&self) -> Option<Collected> {
-        self.offered.clone().map(|value| Collected { value })
+    pub fn offered(&self) -> Option<LargeRequest> {
+        self.offered.clone().map(|value| LargeRequest { value })
     }
 
     /// Ends an offer made with [`Engine::offer`].
@@ -331,7 +348,7 @@ impl<E: Effects> Engine<E> {
 
     /// Incrementally frees a request that is no longer needed. If its value was stored, the value
     /// stays.
-    pub fn let_go(&mut self, collected: Collected) {
-        self.large.let_go(collected.value);
+    pub fn release_large(&mut self, large_request: LargeRequest) {
+        self.large.release_large(large_request.value);
     }
 }

@@ -14,7 +14,7 @@ const SETS: usize = BIG_KEYS_MAX / WAYS;
 
 /// An item and its size; 0 if the entry is free.
 #[derive(Clone, Copy, Debug, Default)]
-struct Listed {
+struct Entry {
     hash: KeyHash,
     bytes: u32,
 }
@@ -25,7 +25,7 @@ pub(crate) struct BigKeys {
     /// entries.
     floor: usize,
     floors: [u32; SETS],
-    sets: [[Listed; WAYS]; SETS],
+    sets: [[Entry; WAYS]; SETS],
     /// The entry that was checked last, and when.
     checked: usize,
     pub(super) checked_ms: u64,
@@ -47,12 +47,12 @@ impl BigKeys {
         let set = &mut self.sets[number];
         let known = set.iter().position(|it| it.bytes > 0 && it.hash == hash);
         let least = (0..WAYS).min_by_key(|way| set[*way].bytes).unwrap_or(0);
-        set[known.unwrap_or(least)] = Listed { hash, bytes: to_u32(bytes) };
-        self.settle(number);
+        set[known.unwrap_or(least)] = Entry { hash, bytes: to_u32(bytes) };
+        self.update_floors(number);
     }
 
     /// Updates the smallest sizes after a set has changed.
-    fn settle(&mut self, number: usize) {
+    fn update_floors(&mut self, number: usize) {
         let least = |bytes: &mut dyn Iterator<Item = u32>| bytes.min().unwrap_or(0);
         self.floors[number] = least(&mut self.sets[number].iter().map(|it| it.bytes));
         self.floor = least(&mut self.floors.iter().copied()) as usize;
@@ -63,14 +63,14 @@ impl BigKeys {
         for number in 0..SETS {
             let gone = self.sets[number].iter_mut().filter(|it| it.hash.store == store);
             gone.for_each(|it| it.bytes = 0);
-            self.settle(number);
+            self.update_floors(number);
         }
     }
 
     /// The next item to check. The caller reports its size to `correct`.
     pub(super) fn next_to_check(&mut self) -> Option<KeyHash> {
         self.checked = (self.checked + 1) % (SETS * WAYS);
-        let Listed { hash, bytes } = self.sets[self.checked / WAYS][self.checked % WAYS];
+        let Entry { hash, bytes } = self.sets[self.checked / WAYS][self.checked % WAYS];
         (bytes > 0).then_some(hash)
     }
 
@@ -78,7 +78,7 @@ impl BigKeys {
     pub(super) fn correct(&mut self, bytes: usize) {
         let listed = &mut self.sets[self.checked / WAYS][self.checked % WAYS].bytes;
         if core::mem::replace(listed, to_u32(bytes)) != to_u32(bytes) {
-            self.settle(self.checked / WAYS);
+            self.update_floors(self.checked / WAYS);
         }
     }
 

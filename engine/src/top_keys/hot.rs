@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 
 use crate::key::{Key, KeyHash};
 use crate::limits::{
-    HOT_DISTANCE_MAX, HOT_NAME_BYTES_MAX, HOT_PART_MS, HOT_SHARE_MIN, HOT_STAGE_MAX,
+    HOT_DISTANCE_MAX, HOT_INTERVAL_MS, HOT_NAME_BYTES_MAX, HOT_SHARE_MIN, HOT_STAGE_MAX,
 };
 
 /// Intervals of the window: two complete half minutes and the current, incomplete one.
-const PARTS: usize = 3;
+const INTERVALS: usize = 3;
 /// Sets per sketch, a power of two.
 const SETS: usize = 32;
 /// Counters per set.
@@ -81,7 +81,7 @@ struct Counter {
 
 /// The sketch for one interval of the window.
 #[derive(Debug, Default)]
-struct Part {
+struct Interval {
     counters: Vec<Counter>,
     samples: u32,
     accesses: u64,
@@ -102,15 +102,15 @@ pub(crate) struct Sketches {
     /// End of the current interval; 0 before the first access.
     ends_ms: u64,
     /// The current interval comes first.
-    parts: [Part; PARTS],
+    intervals: [Interval; INTERVALS],
 }
 
 impl Sketches {
     /// An empty sketch, which allocates nothing yet.
     pub(crate) fn new(seed: u64) -> Self {
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let parts = Default::default();
-        Self { countdown: 1, distance: 1, weight: 1, random, ends_ms: 0, parts }
+        let intervals = Default::default();
+        Self { countdown: 1, distance: 1, weight: 1, random, ends_ms: 0, intervals }
     }
 
     /// Counts an access to a key.
@@ -138,12 +138,12 @@ impl Sketches {
     #[cold]
     #[inline(never)]
     pub(crate) fn sample(&mut self, hash: KeyHash, key: &[u8], now_ms: u64) {
-        self.turn_to(now_ms);
-        let part = &mut self.parts[0];
-        part.accesses += u64::from(self.distance);
-        part.samples += 1;
-        part.count(hash, key, self.weight);
-        let stage = (part.samples / HOT_STAGE_MAX).min(HOT_DISTANCE_MAX.ilog2());
+        self.advance_to(now_ms);
+        let interval = &mut self.intervals[0];
+        interval.accesses += u64::from(self.distance);
+        interval.samples += 1;
+        interval.count(hash, key, self.weight);
+        let stage = (interval.samples / HOT_STAGE_MAX).min(HOT_DISTANCE_MAX.ilog2());
         self.weight = 1 << stage;
         // A distance from 1 to twice the average. Uses the upper bits, since the low ones of this
         // generator are poor.
@@ -153,31 +153,31 @@ impl Sketches {
     }
 
     /// Moves the end of the window to `now_ms`.
-    fn turn_to(&mut self, now_ms: u64) {
+    fn advance_to(&mut self, now_ms: u64) {
         if now_ms < self.ends_ms {
             return;
         }
-        let passed = 1 + (now_ms - self.ends_ms) / HOT_PART_MS;
-        for _ in 0..passed.min(PARTS as u64) {
-            self.parts.rotate_right(1);
-            self.parts[0].clear();
+        let passed = 1 + (now_ms - self.ends_ms) / HOT_INTERVAL_MS;
+        for _ in 0..passed.min(INTERVALS as u64) {
+            self.intervals.rotate_right(1);
+            self.intervals[0].clear();
         }
-        let ends_ms = self.ends_ms + passed * HOT_PART_MS;
-        self.ends_ms = if self.ends_ms == 0 { now_ms + HOT_PART_MS } else { ends_ms };
+        let ends_ms = self.ends_ms + passed * HOT_INTERVAL_MS;
+        self.ends_ms = if self.ends_ms == 0 { now_ms + HOT_INTERVAL_MS } else { ends_ms };
     }
 
     /// The number of all accesses, and the keys with at least one in `HOT_SHARE_MIN` of them, in no
     /// particular order.
     pub(super) fn candidates(&mut self, now_ms: u64) -> (u64, Vec<Candidate>) {
-        self.turn_to(now_ms);
-        let left_ms = self.ends_ms.saturating_sub(now_ms).min(HOT_PART_MS);
+        self.advance_to(now_ms);
+        let left_ms = self.ends_ms.saturating_sub(now_ms).min(HOT_INTERVAL_MS);
         let mut accesses = 0;
         let mut found: BTreeMap<KeyHash, (Option<Vec<u8>>, u64)> = BTreeMap::new();
-        for (age, part) in self.parts.iter().enumerate() {
-            let portion_ms = if age + 1 == PARTS { left_ms } else { HOT_PART_MS };
-            let portion = |count: u64| count * portion_ms / HOT_PART_MS;
-            accesses += portion(part.accesses);
-            for counter in part.counters.iter().filter(|it| it.count > it.error) {
+        for (age, interval) in self.intervals.iter().enumerate() {
+            let portion_ms = if age + 1 == INTERVALS { left_ms } else { HOT_INTERVAL_MS };
+            let portion = |count: u64| count * portion_ms / HOT_INTERVAL_MS;
+            accesses += portion(interval.accesses);
+            for counter in interval.counters.iter().filter(|it| it.count > it.error) {
                 let (name, sum) = found.entry(counter.hash).or_default();
                 *sum += portion(counter.count - counter.error);
                 if name.is_none() && !counter.name.is_empty() {
@@ -192,7 +192,7 @@ impl Sketches {
     }
 }
 
-impl Part {
+impl Interval {
     /// Resets the interval, but keeps the memory allocated for names.
     fn clear(&mut self) {
         self.counters.iter_mut().for_each(|it| (it.count, it.error) = (0, 0));
@@ -344,9 +344,11 @@ mod tests {
         let long = "k".repeat(HOT_NAME_BYTES_MAX + 1);
         (0..100).for_each(|_| traffic.access(&long, START_MS));
         (0..100_000).for_each(|at| traffic.access(&format!("{at:0200}"), START_MS));
-        let kept = |part: &Part| part.counters.iter().map(|it| it.name.capacity()).sum::<usize>();
-        let bytes: usize = traffic.hot.parts.iter().map(kept).sum();
-        assert!(bytes <= PARTS * SETS * WAYS * 2 * HOT_NAME_BYTES_MAX, "{bytes}");
-        assert_eq!(traffic.hot.parts[0].counters.len(), SETS * WAYS);
+        let kept = |interval: &Interval| {
+            interval.counters.iter().map(|it| it.name.capacity()).sum::<usize>()
+        };
+        let bytes: usize = traffic.hot.intervals.iter().map(kept).sum();
+        assert!(bytes <= INTERVALS * SETS * WAYS * 2 * HOT_NAME_BYTES_MAX, "{bytes}");
+        assert_eq!(traffic.hot.intervals[0].counters.len(), SETS * WAYS);
     }
 }

@@ -38,7 +38,8 @@ impl<E: Effects> Engine<E> {
         let mut keys: Vec<HotKey> = Vec::new();
         for Candidate { hash, name, accesses } in candidates {
             // The names of long keys are read from their records.
-            let of_record = || Some(self.segments.record(self.live_at(hash, now_ms)?).key().into());
+            let of_record =
+                || Some(self.segments.record(self.find_live_by_hash(hash, now_ms)?).key().into());
             let Some(key) = name.or_else(of_record) else { continue };
             keys.push(HotKey { db: self.hasher.database(hash.store), key, accesses });
         }
@@ -49,9 +50,10 @@ impl<E: Effects> Engine<E> {
 
     /// Up to `count` keys whose items take the most memory, biggest first, excluding replica slots.
     pub fn big_keys(&self, count: usize, now_ms: u64) -> Vec<BigKey> {
-        let own = self.big_keys.hashes().filter(|hash| !self.index.is_copy(hash.slot));
-        let listed = own.filter_map(|hash| {
-            let at = self.live_at(hash, now_ms)?;
+        let primary_hashes =
+            self.big_keys.hashes().filter(|hash| !self.index.is_replica(hash.slot));
+        let listed = primary_hashes.filter_map(|hash| {
+            let at = self.find_live_by_hash(hash, now_ms)?;
             let (db, key) = (self.hasher.database(hash.store), self.segments.record(at).key());
             Some(BigKey { db, key: key.into(), bytes: self.bytes_at(at) })
         });
@@ -68,18 +70,18 @@ impl<E: Effects> Engine<E> {
     }
 
     pub(crate) fn bytes_at(&self, at: Address) -> u64 {
-        (self.own_bytes_at(at) + INDEX_SHARE_BYTES) as u64
+        (self.record_bytes_at(at) + INDEX_SHARE_BYTES) as u64
     }
 
     /// Size of a record and its mapping, by which big keys are ranked.
-    fn own_bytes_at(&self, at: Address) -> usize {
+    fn record_bytes_at(&self, at: Address) -> usize {
         let record = self.segments.record(at);
-        let beside = record.large_number().map_or(0, |number| self.large.get(number).memory());
-        record.shape().len() + beside as usize
+        let out_of_line = record.large_number().map_or(0, |number| self.large.get(number).memory());
+        record.shape().len() + out_of_line as usize
     }
 
     /// The address of a live item with this hash.
-    pub(crate) fn live_at(&self, hash: KeyHash, now_ms: u64) -> Option<Address> {
+    pub(crate) fn find_live_by_hash(&self, hash: KeyHash, now_ms: u64) -> Option<Address> {
         self.index.find(hash, |at| !self.segments.record(at).is_expired(now_ms))
     }
 
@@ -96,8 +98,8 @@ impl<E: Effects> Engine<E> {
     fn check_big_key(&mut self, now_ms: u64) {
         self.big_keys.checked_ms = now_ms;
         if let Some(hash) = self.big_keys.next_to_check() {
-            let found = self.live_at(hash, now_ms);
-            self.big_keys.correct(found.map_or(0, |at| self.own_bytes_at(at)));
+            let found = self.find_live_by_hash(hash, now_ms);
+            self.big_keys.correct(found.map_or(0, |at| self.record_bytes_at(at)));
         }
     }
 }

@@ -60,7 +60,7 @@ fn load(keys: impl Iterator<Item = Vec<u8>> + Clone) -> Work {
     for name in keys {
         assert!(engine.delete(&key(&hasher, 0, &name), START_MS));
     }
-    settle(&mut engine);
+    run_maintenance(&mut engine);
     check_bounds(&engine);
     check_empty(&engine, empty);
     let longest = engine.stats().longest_step;
@@ -73,7 +73,7 @@ fn load(keys: impl Iterator<Item = Vec<u8>> + Clone) -> Work {
     }
 }
 
-fn settle(engine: &mut Engine<()>) {
+fn run_maintenance(engine: &mut Engine<()>) {
     while engine.maintain(START_MS, 100).more {}
 }
 
@@ -147,11 +147,16 @@ fn secrets_determine_key_positions() {
     let low = |hasher: &KeyHasher, name: &[u8]| hasher.key(0, 7, name).fragment & 0x3ff;
     let chosen: Vec<Vec<u8>> = colliding_keys("").filter(|name| low(&known, name) == 0).collect();
     assert!(chosen.len() > 500);
-    let mut places: Vec<u32> = chosen.iter().map(|name| low(&next, name)).collect();
-    places.sort_unstable();
-    places.dedup();
+    let mut positions: Vec<u32> = chosen.iter().map(|name| low(&next, name)).collect();
+    positions.sort_unstable();
+    positions.dedup();
     // With as many random positions as bins, 37 % of the 1024 bins stay empty.
-    assert!(places.len() * 2 > chosen.len(), "{} positions for {}", places.len(), chosen.len());
+    assert!(
+        positions.len() * 2 > chosen.len(),
+        "{} positions for {}",
+        positions.len(),
+        chosen.len()
+    );
 }
 
 /// Lengths around the boundaries at which the engine treats values differently.
@@ -186,13 +191,13 @@ fn any_value_length_can_overwrite_any_other() {
         engine.maintain(START_MS, 16);
     }
     assert!(engine.delete(&name, START_MS));
-    settle(&mut engine);
+    run_maintenance(&mut engine);
     check_empty(&engine, empty);
 }
 
 /// Writes values of these lengths in turn to `keys` keys. Returns the bytes copied per byte
 /// written, and the share of writes that had to wait for memory.
-fn pressed(memory: u64, keys: u32, lens: &[usize]) -> (f64, f64) {
+fn write_at_limit(memory: u64, keys: u32, lens: &[usize]) -> (f64, f64) {
     let hasher = support::hasher();
     let mut engine = engine(memory, None, ());
     let empty = engine.accounted_bytes();
@@ -212,7 +217,7 @@ fn pressed(memory: u64, keys: u32, lens: &[usize]) -> (f64, f64) {
     for number in 0..keys {
         engine.delete(&key(&hasher, 0, &number.to_le_bytes()), START_MS);
     }
-    settle(&mut engine);
+    run_maintenance(&mut engine);
     check_empty(&engine, empty);
     (copied, stalled)
 }
@@ -224,7 +229,7 @@ fn huge_and_tiny_values_may_alternate_at_the_limit() {
     let mut mixed = lens.clone();
     mixed.shuffle(&mut SmallRng::seed_from_u64(seed(31)));
     let ((copied, stalled), (copied_mixed, stalled_mixed)) =
-        (pressed(8 << 20, 5_011, &lens), pressed(8 << 20, 5_011, &mixed));
+        (write_at_limit(8 << 20, 5_011, &lens), write_at_limit(8 << 20, 5_011, &mixed));
     println!("alternating {copied} {stalled}, mixed {copied_mixed} {stalled_mixed}");
     assert!(copied < 1.2 * copied_mixed + 0.1, "{copied} against {copied_mixed}");
     assert!(stalled < 1.2 * stalled_mixed + 0.01, "{stalled} against {stalled_mixed}");
@@ -237,7 +242,7 @@ fn cycling_through_a_few_sizes_causes_little_copying() {
     let mixed: Vec<usize> =
         lens.iter().map(|_| [10, 2000, 300, 9000][rng.random_range(0..4)]).collect();
     let ((copied, _), (copied_mixed, _)) =
-        (pressed(32 << 20, 60_013, &lens), pressed(32 << 20, 60_013, &mixed));
+        (write_at_limit(32 << 20, 60_013, &lens), write_at_limit(32 << 20, 60_013, &mixed));
     println!("in turn {copied}, at random {copied_mixed}");
     // Writing counts as work too.
     assert!(1.0 + copied < 1.2 * (1.0 + copied_mixed), "{copied} against {copied_mixed}");
@@ -292,11 +297,11 @@ fn deletes_cost_no_more_than_overwrites_and_leak_nothing() {
                 check_bounds(&engine);
             }
         }
-        let held = engine.accounted_bytes();
+        let used_bytes = engine.accounted_bytes();
         if round == 5 {
-            peak_first = held;
+            peak_first = used_bytes;
         }
-        peak = held.max(peak);
+        peak = used_bytes.max(peak);
     }
     let stats = engine.stats();
     assert_eq!((stats.items, stats.evicted), (20_000, 0), "{stats:?}");
@@ -308,6 +313,6 @@ fn deletes_cost_no_more_than_overwrites_and_leak_nothing() {
         let name = [39_u32.to_le_bytes(), number.to_le_bytes()].concat();
         assert!(engine.delete(&key(&hasher, 0, &name), START_MS));
     }
-    settle(&mut engine);
+    run_maintenance(&mut engine);
     check_empty(&engine, empty);
 }

@@ -5,19 +5,23 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_collections::{Builder, Collection, Edits, Kind, Row, Rows};
-use velodrome_engine::log;
+use velodrome_engine::aof;
 use velodrome_engine::{
-    Deadline, Effects, Engine, Item, LongWrite, Refused, ValueRef, Version, Write,
+    Effects, Engine, EngineError, ExpiryUpdate, Item, LongWrite, ValueRef, Version, Write,
 };
 
 use crate::support::{
-    self, Log, Model, START_MS, check_bounds, content, engine, expected, key, seed, take,
+    self, EffectRecorder, Model, START_MS, check_bounds, content, engine, expected, key, seed, take,
 };
 
 const MEMORY: u64 = 8 << 20;
 
 /// Adds or removes some random rows.
-fn edit(engine: &mut Engine<impl Effects>, rng: &mut SmallRng, now_ms: u64) -> Result<(), Refused> {
+fn edit(
+    engine: &mut Engine<impl Effects>,
+    rng: &mut SmallRng,
+    now_ms: u64,
+) -> Result<(), EngineError> {
     let number = rng.random_range(0..40_u8);
     let kind = Kind::ALL[usize::from(number) % 4];
     let mut edits = Edits::new(kind);
@@ -37,19 +41,19 @@ fn edit(engine: &mut Engine<impl Effects>, rng: &mut SmallRng, now_ms: u64) -> R
     }
     let name = [b'c', number];
     let key = key(engine.hasher(), 0, &name);
-    engine.edit(&key, &edits, Deadline::Never, now_ms)
+    engine.edit(&key, &edits, ExpiryUpdate::Never, now_ms)
 }
 
 /// The rows of each collection. Their order in a set or a hash does not matter.
-fn rows(content: BTreeMap<Vec<u8>, support::Held>) -> Vec<(Vec<u8>, u64, Vec<String>)> {
-    let of = |(name, held): (Vec<u8>, support::Held)| {
-        let kind = Kind::of(held.tag).expect("a collection");
+fn rows(content: BTreeMap<Vec<u8>, support::ModelItem>) -> Vec<(Vec<u8>, u64, Vec<String>)> {
+    let of = |(name, stored): (Vec<u8>, support::ModelItem)| {
+        let kind = Kind::of(stored.tag).expect("a collection");
         let mut rows: Vec<String> =
-            Rows::of(kind, &held.value).map(|row| format!("{row:?}")).collect();
+            Rows::of(kind, &stored.value).map(|row| format!("{row:?}")).collect();
         if matches!(kind, Kind::Hash | Kind::Set) {
             rows.sort();
         }
-        (name, held.version.0, rows)
+        (name, stored.version.0, rows)
     };
     content.into_iter().map(of).collect()
 }
@@ -57,8 +61,8 @@ fn rows(content: BTreeMap<Vec<u8>, support::Held>) -> Vec<(Vec<u8>, u64, Vec<Str
 #[test]
 fn replaying_effects_reproduces_collections() {
     let mut rng = SmallRng::seed_from_u64(seed(3));
-    let mut primary = engine(MEMORY, None, Log::default());
-    let mut copy = engine(4 * MEMORY, None, ());
+    let mut primary = engine(MEMORY, None, EffectRecorder::default());
+    let mut replica = engine(4 * MEMORY, None, ());
     let (mut model, mut now_ms, mut late) = (Model::default(), START_MS, Vec::new());
     for round in 0..3_000 {
         now_ms += 1;
@@ -66,21 +70,22 @@ fn replaying_effects_reproduces_collections() {
         primary.maintain(now_ms, 1);
         check_bounds(&primary);
         for effect in take(&mut primary) {
-            model.follow(&effect.borrow(), now_ms);
-            copy.apply(&effect.borrow(), now_ms).expect("fits");
+            model.apply_effect(&effect.borrow(), now_ms);
+            replica.apply(&effect.borrow(), now_ms).expect("fits");
             // Replaying an effect twice is idempotent.
             if rng.random_bool(0.1) {
                 late.push(effect);
             }
         }
         if round % 100 == 0 {
-            late.drain(..).for_each(|effect| copy.apply(&effect.borrow(), now_ms).expect("fits"));
+            late.drain(..)
+                .for_each(|effect| replica.apply(&effect.borrow(), now_ms).expect("fits"));
             let found = rows(content(&mut primary, 0, now_ms));
             assert_eq!(found, rows(expected(&model, 0, now_ms)));
-            assert_eq!(found, rows(content(&mut copy, 0, now_ms)));
+            assert_eq!(found, rows(content(&mut replica, 0, now_ms)));
         }
     }
-    assert!(model.held.values().any(|held| held.value.len() > 4_000));
+    assert!(model.stored.values().any(|stored| stored.value.len() > 4_000));
 }
 
 #[test]
@@ -89,7 +94,7 @@ fn an_intset_from_an_earlier_release_is_sorted() {
     let key = key(engine.hasher(), 0, b"ids");
     let value = ValueRef::Inline(b"\x03\x0230\x02-1\x015");
     let (version, tag) = (Version(1), Kind::Set.tag());
-    let item = Item { value, version, deadline_ms: None, client_flags: 0, tag };
+    let item = Item { value, version, expires_at_ms: None, client_flags: 0, tag };
     engine.apply(&item.written(&key), START_MS).expect("fits");
     let stored = engine.peek(&key, START_MS).expect("exists").value.as_bytes();
     assert!(Rows::of(Kind::Set, &stored).map(|row| row.name).eq([&b"-1"[..], b"5", b"30"]));
@@ -98,7 +103,7 @@ fn an_intset_from_an_earlier_release_is_sorted() {
 #[test]
 fn collections_are_evicted_whole() {
     let mut rng = SmallRng::seed_from_u64(seed(4));
-    let mut engine = engine(MEMORY, None, Log::default());
+    let mut engine = engine(MEMORY, None, EffectRecorder::default());
     let mut evicted = 0;
     for number in 0..3_000_u32 {
         let mut edits = Edits::new(Kind::Set);
@@ -107,7 +112,7 @@ fn collections_are_evicted_whole() {
         }
         let name = number.to_le_bytes();
         let key = key(engine.hasher(), 0, &name);
-        engine.edit(&key, &edits, Deadline::Never, START_MS).expect("others are evicted");
+        engine.edit(&key, &edits, ExpiryUpdate::Never, START_MS).expect("others are evicted");
         assert!(engine.peek(&key, START_MS).is_some());
         engine.maintain(START_MS, 1);
         check_bounds(&engine);
@@ -130,9 +135,9 @@ fn a_collection_is_unchanged_by_a_rejected_edit() {
     loop {
         let mut edits = Edits::new(Kind::List);
         edits.insert(count, &element);
-        match engine.edit(&key, &edits, Deadline::Never, START_MS) {
+        match engine.edit(&key, &edits, ExpiryUpdate::Never, START_MS) {
             Ok(()) => count += 1,
-            Err(refused) => break assert!(matches!(refused, Refused::OutOfMemory { .. })),
+            Err(error) => break assert!(matches!(error, EngineError::OutOfMemory { .. })),
         }
         check_bounds(&engine);
     }
@@ -141,7 +146,7 @@ fn a_collection_is_unchanged_by_a_rejected_edit() {
     assert!(count > 6_000, "{count}");
     let mut edits = Edits::new(Kind::List);
     edits.cut(0, count);
-    engine.edit(&key, &edits, Deadline::Never, START_MS).expect("removes");
+    engine.edit(&key, &edits, ExpiryUpdate::Never, START_MS).expect("removes");
     assert!(engine.peek(&key, START_MS).is_none());
     engine.set(&key, Write::plain(&element), START_MS).expect("fits");
 }
@@ -150,25 +155,26 @@ fn a_collection_is_unchanged_by_a_rejected_edit() {
 fn a_collection_may_be_longer_than_a_value() {
     let mut config = support::config(MEMORY, None);
     config.limits.value_len_max = 100_000;
-    let [mut engine, mut copy] = [(); 2].map(|()| Engine::new(config.clone(), ()).expect("starts"));
+    let [mut engine, mut replica] =
+        [(); 2].map(|()| Engine::new(config.clone(), ()).expect("starts"));
     let key = key(engine.hasher(), 0, b"set");
     for first in (0..80_000_u32).step_by(1_000) {
         let mut edits = Edits::new(Kind::Set);
         (first..first + 1_000).for_each(|name| edits.put(&Row::named(&name.to_le_bytes())));
-        engine.edit(&key, &edits, Deadline::Never, START_MS).expect("fits");
+        engine.edit(&key, &edits, ExpiryUpdate::Never, START_MS).expect("fits");
     }
     let item = engine.peek(&key, START_MS).expect("exists");
     let write = item.written(&key);
     let later = LongWrite::of(&write, item.value.len()).expect("is large");
     assert!(LongWrite::of(&write, item.value.len() + 1).is_none());
     let [mut now, mut records] = [Vec::new(), Vec::new()];
-    log::push_effect(&write, &mut now);
-    log::push_effect(&later.effect(), &mut records);
+    aof::push_effect(&write, &mut now);
+    aof::push_effect(&later.effect(), &mut records);
     assert!(now == records && now.len() > 2 * config.limits.value_len_max);
-    for effect in log::effects(&records, |_| {}) {
-        copy.apply(&effect.expect("is valid"), START_MS).expect("fits");
+    for effect in aof::effects(&records, |_| {}) {
+        replica.apply(&effect.expect("is valid"), START_MS).expect("fits");
     }
-    assert_eq!(rows(content(&mut engine, 0, START_MS)), rows(content(&mut copy, 0, START_MS)));
+    assert_eq!(rows(content(&mut engine, 0, START_MS)), rows(content(&mut replica, 0, START_MS)));
 }
 
 #[test]
@@ -178,7 +184,7 @@ fn a_large_collection_is_cloned_and_transferred_as_a_snapshot() {
     let add = |engine: &mut Engine<()>, names: std::ops::Range<u32>| {
         let mut edits = Edits::new(Kind::Set);
         names.for_each(|name| edits.put(&Row::named(&name.to_le_bytes())));
-        engine.edit(&set, &edits, Deadline::Never, START_MS).expect("fits");
+        engine.edit(&set, &edits, ExpiryUpdate::Never, START_MS).expect("fits");
     };
     let count = |engine: &Engine<()>, key| match engine.peek(key, START_MS).map(|item| item.value) {
         Some(ValueRef::Collection(collection)) => collection.len(),
@@ -196,14 +202,14 @@ fn a_large_collection_is_cloned_and_transferred_as_a_snapshot() {
     check_bounds(&engine);
 
     let (mut head, mut rows, mut slices) = (Vec::new(), Vec::new(), write.slices());
-    write.encode_head(&mut head);
+    write.encode_header(&mut head);
     let mut pages = Builder::new(write.kind(), engine.collection_seed());
     while let Some(in_index) = slices.read(10_000, &mut rows) {
         assert!(rows.len() < 13_000);
         pages.push(in_index, &rows);
         rows.clear();
     }
-    let arrived = LongWrite::arrived(&head, pages).expect("is well-formed");
+    let arrived = LongWrite::decode(&head, pages).expect("is well-formed");
     assert_eq!((arrived.kind(), arrived.value_len()), (write.kind(), write.value_len()));
     other.apply(&arrived.effect(), START_MS).expect("fits");
     let Some(ValueRef::Collection(sent)) = other.peek(&set, START_MS).map(|it| it.value) else {
@@ -211,7 +217,7 @@ fn a_large_collection_is_cloned_and_transferred_as_a_snapshot() {
     };
     assert_eq!(sent.len(), 50_000);
     assert!((0..50_000_u32).all(|name| sent.view().get(&name.to_le_bytes()).is_some()));
-    assert!(LongWrite::arrived(&head, Builder::new(Kind::Set, 1)).is_none());
+    assert!(LongWrite::decode(&head, Builder::new(Kind::Set, 1)).is_none());
 
     // Shared pages are freed with their last owner.
     drop((write, arrived, slices));

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::limits::COMPACT_WAIT_MS_MAX;
-use velodrome_engine::{Config, Deadline, Engine, Limits, Policy, Write};
+use velodrome_engine::{Config, Engine, ExpiryUpdate, Limits, Policy, Write};
 
 use crate::support::{self, START_MS, check_bounds, config, seed};
 
@@ -40,23 +40,23 @@ fn key(number: u64) -> [u8; KEY_LEN] {
 struct Store {
     engine: Engine<()>,
     rng: SmallRng,
-    dated: bool,
+    with_ttl: bool,
 }
 
 impl Store {
-    fn new(dated: bool) -> Self {
+    fn new(with_ttl: bool) -> Self {
         let config = Config { slot_of, segment_len: 64 << 10, ..config(1 << 30, None) };
         let engine = Engine::new(config, ()).expect("starts");
-        Self { engine, rng: SmallRng::seed_from_u64(seed(41)), dated }
+        Self { engine, rng: SmallRng::seed_from_u64(seed(41)), with_ttl }
     }
 
     fn set(&mut self, number: u64, value_len: usize) {
         let bytes = key(number);
         let key = self.engine.hasher().key(0, slot_of(&bytes), &bytes);
         let mut write = Write::plain(&VALUE[..value_len]);
-        if self.dated {
-            let deadline_ms = START_MS + self.rng.random_range(1000..DAY_MS);
-            write.deadline = Deadline::At(NonZeroU64::new(deadline_ms).expect("set"));
+        if self.with_ttl {
+            let expires_at_ms = START_MS + self.rng.random_range(1000..DAY_MS);
+            write.expiry = ExpiryUpdate::At(NonZeroU64::new(expires_at_ms).expect("set"));
         }
         self.engine.set(&key, write, START_MS).expect("stores");
         self.engine.maintain(START_MS, 1);
@@ -78,17 +78,17 @@ impl Store {
 }
 
 /// Fills a store and replaces all items ten times. Returns the overhead before and after.
-fn turn_over(count: u64, value_len: usize, dated: bool) -> (f64, f64) {
-    let mut store = Store::new(dated);
+fn turn_over(count: u64, value_len: usize, with_ttl: bool) -> (f64, f64) {
+    let mut store = Store::new(with_ttl);
     (0..count).for_each(|number| store.set(number, value_len));
     let payload = count * value_len as u64;
     let fresh = store.overhead(payload);
-    let mut held: Vec<u64> = (0..count).collect();
+    let mut stored: Vec<u64> = (0..count).collect();
     for number in count..count * 11 {
-        let place = store.rng.random_range(0..held.len());
-        store.delete(held[place]);
+        let position = store.rng.random_range(0..stored.len());
+        store.delete(stored[position]);
         store.set(number, value_len);
-        held[place] = number;
+        stored[position] = number;
     }
     let copied = store.engine.stats().copied_bytes;
     assert_eq!(copied, 0, "records of equal length are reused");
@@ -98,11 +98,11 @@ fn turn_over(count: u64, value_len: usize, dated: bool) -> (f64, f64) {
 #[test]
 fn item_overhead_is_bounded_initially_and_after_ten_turnovers() {
     let cases = [(185_000, 32), (250_000, 32), (350_000, 100), (250_000, 216)];
-    for dated in [false, true] {
+    for with_ttl in [false, true] {
         for (count, value_len) in cases {
-            let (fresh, turned) = turn_over(count, value_len, dated);
-            println!("{count} of {value_len} B, TTL {dated}: {fresh:.1} B, then {turned:.1} B");
-            let at = usize::from(dated);
+            let (fresh, turned) = turn_over(count, value_len, with_ttl);
+            println!("{count} of {value_len} B, TTL {with_ttl}: {fresh:.1} B, then {turned:.1} B");
+            let at = usize::from(with_ttl);
             assert!(fresh <= FRESH_MAX[at] && turned <= TURNED_OVER_MAX[at]);
         }
     }
@@ -158,7 +158,7 @@ fn compaction_is_not_delayed_under_memory_pressure_or_on_request() {
     assert!(dead < headroom + (64 << 10), "{dead} bytes are dead and {headroom} free");
 
     let (mut store, _) = thinned_out();
-    store.engine.end_respite();
+    store.engine.compact_now();
     assert!(is_compact(&mut store, START_MS));
 }
 
@@ -170,7 +170,7 @@ fn a_full_engine_wastes_little_memory() {
     for (policy, memory) in cases {
         let config = Config { policy, ..config(memory, None) };
         let mut engine = Engine::new(config, ()).expect("starts");
-        let (mut used, mut looks) = (0, 0);
+        let (mut used, mut samples) = (0, 0);
         for i in 0..memory / 200 {
             let name = (rng.random_range(0.0..1.0_f64).powi(2) * memory as f64 / 200.0) as u64;
             let name = name.to_le_bytes();
@@ -182,11 +182,11 @@ fn a_full_engine_wastes_little_memory() {
             if i > memory / 400 && i % 16 == 0 {
                 let stats = engine.stats();
                 used += stats.live_bytes + stats.index_bytes;
-                looks += 1;
+                samples += 1;
             }
         }
         assert!(engine.stats().evicted > 0);
-        let idle = 1.0 - (used / looks) as f64 / memory as f64;
+        let idle = 1.0 - (used / samples) as f64 / memory as f64;
         println!("{} of {memory} bytes: {:.1} % idle", policy.name(), idle * 100.0);
         assert!(idle < 0.03, "{idle}");
     }
@@ -196,20 +196,20 @@ fn a_full_engine_wastes_little_memory() {
 fn changing_sizes_leave_little_dead_memory() {
     let mut store = Store::new(false);
     let count = 100_000_u64;
-    let mut held: Vec<(u64, usize)> = (0..count).map(|number| (number, 100)).collect();
-    held.iter().for_each(|(number, len)| store.set(*number, *len));
+    let mut stored: Vec<(u64, usize)> = (0..count).map(|number| (number, 100)).collect();
+    stored.iter().for_each(|(number, len)| store.set(*number, *len));
     let (mut written, mut worst) = (0, 0.0_f64);
     for number in count..count * 10 {
         // The range of value lengths grows and shrinks again.
         let widest = 100 + 100 * (number / count).min(10 - number / count) as usize;
         let len = store.rng.random_range(0..widest);
-        let place = store.rng.random_range(0..held.len());
-        store.delete(held[place].0);
+        let position = store.rng.random_range(0..stored.len());
+        store.delete(stored[position].0);
         store.set(number, len);
-        held[place] = (number, len);
+        stored[position] = (number, len);
         written += (len + KEY_LEN + 16) as u64;
         if number % 10_000 == 0 {
-            let payload: u64 = held.iter().map(|(_, len)| *len as u64).sum();
+            let payload: u64 = stored.iter().map(|(_, len)| *len as u64).sum();
             // The documentation promises 32 bytes of overhead per item.
             let live = payload + count * (KEY_LEN as u64 + 32);
             worst = worst.max(store.engine.accounted_bytes() as f64 / live as f64);
@@ -228,7 +228,7 @@ fn overwrites_of_other_lengths_leave_little_dead_memory_under_every_policy() {
         let config = Config { policy, ..config(MEMORY, None) };
         let mut engine = Engine::new(config, ()).expect("starts");
         let mut rng = SmallRng::seed_from_u64(seed(43));
-        let (mut dead, mut looks) = (0, 0);
+        let (mut dead, mut samples) = (0, 0);
         for i in 0..1_000_000_u32 {
             let name = (200_000_f64.powf(rng.random()) as u64).to_le_bytes();
             let key = support::key(&hasher, 0, &name);
@@ -241,12 +241,12 @@ fn overwrites_of_other_lengths_leave_little_dead_memory_under_every_policy() {
             }
             if i > 500_000 && i % 64 == 0 {
                 dead += engine.stats().dead_bytes;
-                looks += 1;
+                samples += 1;
             }
         }
         check_bounds(&engine);
         let stats = engine.stats();
-        let dead = (dead / looks) as f64 / MEMORY as f64;
+        let dead = (dead / samples) as f64 / MEMORY as f64;
         let copied = stats.copied_bytes as f64 / stats.written_bytes as f64;
         let name = policy.name();
         println!("{name}: {:.1} % dead, {copied:.2} bytes copied per byte written", dead * 100.0);

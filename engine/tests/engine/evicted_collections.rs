@@ -4,14 +4,15 @@ use std::num::NonZeroU64;
 
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
-    Allocator, Config, Deadline, Engine, HeapPage, Limits, Policy, Refused, ValueRef, Write,
+    Allocator, Config, Engine, EngineError, ExpiryUpdate, HeapPage, Limits, Policy, ValueRef, Write,
 };
 
 use crate::support::{START_MS, check_bounds, config, content, key};
 
 const MEMORY: u64 = 8 << 20;
 const ROW_LEN: usize = 1000;
-const LATER: Deadline = Deadline::At(NonZeroU64::new(START_MS + 1_000_000).expect("not zero"));
+const LATER: ExpiryUpdate =
+    ExpiryUpdate::At(NonZeroU64::new(START_MS + 1_000_000).expect("not zero"));
 
 fn evicting_policies() -> impl Iterator<Item = Policy> {
     Policy::ALL.into_iter().filter(|policy| *policy != Policy::NoEviction)
@@ -27,7 +28,7 @@ fn add(
     name: &[u8],
     kind: Kind,
     rows: std::ops::Range<u64>,
-) -> Result<(), Refused> {
+) -> Result<(), EngineError> {
     let mut edits = Edits::new(kind);
     for number in rows {
         let name = [&number.to_be_bytes()[..], &[b'x'; ROW_LEN - 8]].concat();
@@ -48,13 +49,13 @@ fn len(engine: &Engine<()>, name: &[u8]) -> u64 {
 
 fn set_strings(engine: &mut Engine<()>, numbers: std::ops::Range<u32>) {
     for number in numbers {
-        let write = Write { deadline: LATER, ..Write::plain(&[b's'; 2000]) };
+        let write = Write { expiry: LATER, ..Write::plain(&[b's'; 2000]) };
         let name = number.to_le_bytes();
         engine.set(&key(engine.hasher(), 0, &name), write, START_MS).expect("others are evicted");
     }
 }
 
-fn settle(engine: &mut Engine<()>) {
+fn run_maintenance(engine: &mut Engine<()>) {
     assert!((0..100_000).any(|_| !engine.maintain(START_MS, 16).more));
 }
 
@@ -70,7 +71,7 @@ fn a_lower_limit_evicts_only_what_does_not_fit() {
         set_strings(&mut engine, 0..strings);
         let memory_bytes_max = 3 << 20;
         engine.set_limits(Limits { memory_bytes_max, ..*engine.limits() }).expect("valid limits");
-        settle(&mut engine);
+        run_maintenance(&mut engine);
         check_bounds(&engine);
         let used = engine.accounted_bytes();
         assert!(used > memory_bytes_max / 10 * 9, "{policy:?}, {kind:?}, {strings}: {used} bytes");
@@ -99,8 +100,8 @@ fn a_collection_above_the_limit_is_rejected_as_out_of_memory() {
     let mut engine = engine(Policy::NoEviction);
     let (key, element) = (key(engine.hasher(), 0, b"list"), vec![b'x'; MEMORY as usize]);
     let flat = velodrome_collections::flat(Kind::List, [Row::named(&element)].into_iter());
-    let refused = engine.set_collection(&key, Kind::List, &flat, LATER, START_MS);
-    assert!(matches!(refused, Err(Refused::OutOfMemory { .. })), "{refused:?}");
+    let error = engine.set_collection(&key, Kind::List, &flat, LATER, START_MS);
+    assert!(matches!(error, Err(EngineError::OutOfMemory { .. })), "{error:?}");
 }
 
 #[test]
@@ -149,7 +150,7 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
     (0..380).for_each(|number| {
         assert!(engine.delete(&key(engine.hasher(), 0, &name(number)), START_MS))
     });
-    let places = |engine: &Engine<()>| -> (Vec<usize>, u64) {
+    let positions = |engine: &Engine<()>| -> (Vec<usize>, u64) {
         let (mut addresses, mut memory) = (Vec::new(), 0);
         for name in (380..400).map(name) {
             let item = engine.peek(&key(engine.hasher(), 0, &name), START_MS).expect("exists");
@@ -159,10 +160,10 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
         }
         (addresses, memory)
     };
-    let (rows, (addresses, memory)) = (content(&mut engine, 0, START_MS), places(&engine));
-    settle(&mut engine);
+    let (rows, (addresses, memory)) = (content(&mut engine, 0, START_MS), positions(&engine));
+    run_maintenance(&mut engine);
     assert_eq!(content(&mut engine, 0, START_MS), rows);
-    let after = places(&engine);
+    let after = positions(&engine);
     assert!(after.0.iter().zip(&addresses).all(|(new, old)| new != old), "every page has moved");
     assert_eq!((after.1, engine.stats().large_bytes), (memory, memory));
     check_bounds(&engine);
@@ -177,6 +178,6 @@ fn a_renamed_and_deleted_busy_collection_is_fully_unaccounted() {
     assert_eq!(engine.rename(&old, &new, START_MS), Ok(true));
     assert_eq!(len(&engine, b"new"), 2000);
     assert!(engine.delete(&new, START_MS));
-    settle(&mut engine);
+    run_maintenance(&mut engine);
     assert_eq!((engine.stats().large_bytes, engine.limit_for_busy(START_MS)), (0, None));
 }

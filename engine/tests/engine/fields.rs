@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_collections::{Edits, Kind, Row, Rows};
-use velodrome_engine::{Deadline, Effects, Engine, SLOT_COUNT};
+use velodrome_engine::{Effects, Engine, ExpiryUpdate, SLOT_COUNT};
 
-use crate::support::{Log, START_MS, check_bounds, engine, key, seed, take};
+use crate::support::{EffectRecorder, START_MS, check_bounds, engine, key, seed, take};
 
 const MEMORY: u64 = 64 << 20;
 const HASHES: u8 = 20;
@@ -17,12 +17,12 @@ type Fields = BTreeMap<(Vec<u8>, Vec<u8>), u64>;
 
 fn edit(engine: &mut Engine<impl Effects>, name: &[u8], edits: &Edits, now_ms: u64) {
     let key = key(engine.hasher(), 0, name);
-    engine.edit(&key, edits, Deadline::Never, now_ms).expect("fits");
+    engine.edit(&key, edits, ExpiryUpdate::Never, now_ms).expect("fits");
 }
 
 fn put(engine: &mut Engine<impl Effects>, name: &[u8], field: &[u8], at_ms: u64, now_ms: u64) {
     let mut edits = Edits::new(Kind::Hash);
-    edits.put(&Row::dated(field, b"value", at_ms));
+    edits.put(&Row::with_expiry(field, b"value", at_ms));
     edit(engine, name, &edits, now_ms);
 }
 
@@ -31,7 +31,7 @@ fn fields(engine: &Engine<impl Effects>, now_ms: u64) -> Fields {
     for name in (0..HASHES).map(|number| vec![b'h', number]) {
         let hash = engine.peek(&key(engine.hasher(), 0, &name), now_ms);
         let flat = hash.map_or_else(Vec::new, |hash| hash.value.as_bytes().to_vec());
-        let of = |row: Row<'_>| ((name.clone(), row.name.to_vec()), row.deadline_ms());
+        let of = |row: Row<'_>| ((name.clone(), row.name.to_vec()), row.expires_at_ms());
         fields.extend(Rows::of(Kind::Hash, &flat).map(of));
     }
     fields
@@ -40,8 +40,9 @@ fn fields(engine: &Engine<impl Effects>, now_ms: u64) -> Fields {
 #[test]
 fn expired_fields_are_removed_promptly_and_replicated() {
     let mut rng = SmallRng::seed_from_u64(seed(5));
-    let (mut primary, mut copy) = (engine(MEMORY, None, Log::default()), engine(MEMORY, None, ()));
-    copy.set_copy(0..SLOT_COUNT as u16, true, START_MS);
+    let (mut primary, mut replica) =
+        (engine(MEMORY, None, EffectRecorder::default()), engine(MEMORY, None, ()));
+    replica.set_replica(0..SLOT_COUNT as u16, true, START_MS);
     let (mut model, mut now_ms) = (Fields::new(), START_MS);
     for round in 0..2_000 {
         let number = rng.random_range(0..HASHES);
@@ -53,9 +54,9 @@ fn expired_fields_are_removed_promptly_and_replicated() {
                 edits.remove(&field);
                 model.remove(&(name.clone(), field));
             } else {
-                let lasts = rng.random_bool(0.3);
-                let at_ms = if lasts { 0 } else { now_ms + rng.random_range(1..20_000) };
-                edits.put(&Row::dated(&field, b"value", at_ms));
+                let persists = rng.random_bool(0.3);
+                let at_ms = if persists { 0 } else { now_ms + rng.random_range(1..20_000) };
+                edits.put(&Row::with_expiry(&field, b"value", at_ms));
                 model.insert((name.clone(), field), at_ms);
             }
         }
@@ -65,23 +66,23 @@ fn expired_fields_are_removed_promptly_and_replicated() {
         model.retain(|_, at_ms| *at_ms == 0 || *at_ms > now_ms);
         check_bounds(&primary);
         for effect in take(&mut primary) {
-            copy.apply(&effect.borrow(), now_ms).expect("fits");
+            replica.apply(&effect.borrow(), now_ms).expect("fits");
         }
-        copy.maintain(now_ms, 1);
+        replica.maintain(now_ms, 1);
         if round % 50 == 0 {
             assert_eq!(fields(&primary, now_ms), model);
-            assert_eq!(fields(&copy, now_ms), model);
+            assert_eq!(fields(&replica, now_ms), model);
         }
     }
     // The replica removes nothing itself until it is promoted.
     now_ms += 30_000;
-    while copy.maintain(now_ms, 1).more {}
-    assert_eq!(fields(&copy, now_ms), model);
-    copy.set_copy(0..SLOT_COUNT as u16, false, now_ms);
+    while replica.maintain(now_ms, 1).more {}
+    assert_eq!(fields(&replica, now_ms), model);
+    replica.set_replica(0..SLOT_COUNT as u16, false, now_ms);
     now_ms += 30_000;
-    while copy.maintain(now_ms, 1).more {}
+    while replica.maintain(now_ms, 1).more {}
     model.retain(|_, at_ms| *at_ms == 0);
-    assert_eq!(fields(&copy, now_ms), model);
+    assert_eq!(fields(&replica, now_ms), model);
 }
 
 #[test]
@@ -89,7 +90,8 @@ fn many_fields_are_removed_in_short_steps() {
     const COUNT: u32 = 100_000;
     let mut engine = engine(MEMORY, None, ());
     let mut edits = Edits::new(Kind::Hash);
-    (0..COUNT).for_each(|n| edits.put(&Row::dated(&n.to_le_bytes(), b"value", START_MS + 500)));
+    (0..COUNT)
+        .for_each(|n| edits.put(&Row::with_expiry(&n.to_le_bytes(), b"value", START_MS + 500)));
     edit(&mut engine, b"h", &edits, START_MS);
     let due_ms = engine.maintain(START_MS, 1).next_due_ms;
     assert_eq!(due_ms, Some(START_MS + 500));
@@ -106,8 +108,8 @@ fn hints_count_against_the_memory_limit() {
     let mut engine = engine(4 << 20, None, ());
     for number in 0..100_000_u32 {
         let now_ms = START_MS + u64::from(number) / 10;
-        let lasts_ms = u64::from(number.wrapping_mul(2_654_435_761) >> 20);
-        put(&mut engine, &number.to_le_bytes(), b"field", now_ms + 1 + lasts_ms, now_ms);
+        let ttl_ms = u64::from(number.wrapping_mul(2_654_435_761) >> 20);
+        put(&mut engine, &number.to_le_bytes(), b"field", now_ms + 1 + ttl_ms, now_ms);
         check_bounds(&engine);
         engine.maintain(now_ms, 1);
         check_bounds(&engine);
@@ -119,10 +121,10 @@ fn hints_count_against_the_memory_limit() {
 fn fields_follow_the_wall_clock() {
     let mut engine = engine(MEMORY, None, ());
     put(&mut engine, b"h", b"field", START_MS + 10_000, START_MS);
-    engine.clock_was_set(-5_000);
+    engine.on_clock_step(-5_000);
     assert_eq!(engine.maintain(START_MS + 10_000, 9).next_due_ms, Some(START_MS + 15_000));
     assert_eq!(engine.len(0), 1);
-    engine.clock_was_set(6_000);
+    engine.on_clock_step(6_000);
     while engine.maintain(START_MS + 10_000, 9).more {}
     assert_eq!(engine.len(0), 0);
 }

@@ -4,7 +4,7 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Condition, Config, Deadline, Engine, Key, SLOT_COUNT, Write};
+use velodrome_engine::{Condition, Config, Engine, ExpiryUpdate, Key, SLOT_COUNT, Write};
 
 use crate::support::{START_MS, config};
 
@@ -138,17 +138,17 @@ fn a_million_keys_expire_in_bounded_steps() {
     let count = 1_000_000_u64;
     for number in 0..count {
         let bytes = number.to_le_bytes();
-        let deadline_ms = NonZeroU64::new(START_MS + 1000 + number % 100_000).expect("set");
+        let expires_at_ms = NonZeroU64::new(START_MS + 1000 + number % 100_000).expect("set");
         let write = Write {
             value: &bytes,
-            deadline: Deadline::At(deadline_ms),
+            expiry: ExpiryUpdate::At(expires_at_ms),
             condition: Condition::Absent,
             client_flags: 0,
             tag: 0,
         };
         engine.set(&numbered(&engine, &bytes, false), write, START_MS).expect("stores");
     }
-    assert_eq!(engine.len_with_deadline(0), count);
+    assert_eq!(engine.len_with_ttl(0), count);
     // After half of the time, half of the items have expired without being accessed, and the
     // 489,750 items with later expiry times are all still there.
     while engine.maintain(START_MS + 51_000 + 1024, 1).more {}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use velodrome_engine::{
-    Collected, Condition, Engine, LargeValue, Limits, Stored, ValueRef, Version, Write,
+    Condition, Engine, LargeRequest, LargeValue, Limits, Stored, ValueRef, Version, Write,
 };
 
 use crate::support::{self, START_MS, check_bounds, engine, key};
@@ -49,31 +49,31 @@ fn renaming_a_large_value_does_not_copy_it() {
     // One such value fits, but not two.
     let mut engine = engine(LEN as u64 + (3 << 20), None, ());
     set(&mut engine, b"one", 1, LEN);
-    let place = pin(&mut engine, b"one").as_ptr();
+    let position = pin(&mut engine, b"one").as_ptr();
     for (from, to) in [(&b"one"[..], &b"other"[..]), (b"other", b"one"), (b"one", b"last")] {
         let [from, to] = [from, to].map(|name| key(engine.hasher(), 0, name));
         assert_eq!(engine.rename(&from, &to, START_MS), Ok(true));
         check_bounds(&engine);
     }
-    assert_eq!(pin(&mut engine, b"last").as_ptr(), place);
+    assert_eq!(pin(&mut engine, b"last").as_ptr(), position);
     while engine.maintain(START_MS, 10).more {}
     let stats = engine.stats();
     assert_eq!((stats.items, stats.large_bytes, engine.pinned_bytes()), (1, LEN as u64, 0));
 }
 
 /// A request `head value tail`, received around its value.
-fn collected(head: &[u8], value: &[u8], tail: &[u8]) -> Collected {
-    let mut collected = Collected::new(head.len()..head.len() + value.len()).expect("maps");
+fn large_request(head: &[u8], value: &[u8], tail: &[u8]) -> LargeRequest {
+    let mut large_request = LargeRequest::new(head.len()..head.len() + value.len()).expect("maps");
     let request = [head, value, tail].concat();
-    for part in request.chunks(70_000) {
-        let taken = collected.extend(part);
-        if taken < part.len() {
-            collected.widen(request.len()).expect("maps");
-            collected.extend(&part[taken..]);
+    for chunk in request.chunks(70_000) {
+        let taken = large_request.extend(chunk);
+        if taken < chunk.len() {
+            large_request.reserve(request.len()).expect("maps");
+            large_request.extend(&chunk[taken..]);
         }
     }
-    assert_eq!(collected.as_bytes(), request);
-    collected
+    assert_eq!(large_request.as_bytes(), request);
+    large_request
 }
 
 #[test]
@@ -82,9 +82,9 @@ fn a_received_large_value_is_stored_zero_copy() {
     let name = key(&support::hasher(), 0, b"big");
     let value: Vec<u8> = (0..LEN).map(|i| (i % 251) as u8).collect();
     for (tail_len, stays) in [(2, true), (40, true), (LEN / 2, false)] {
-        let collected = collected(b"SET big ", &value, &vec![b'x'; tail_len]);
-        let bytes = &collected.as_bytes()[8..8 + LEN];
-        engine.offer(&collected);
+        let large_request = large_request(b"SET big ", &value, &vec![b'x'; tail_len]);
+        let bytes = &large_request.as_bytes()[8..8 + LEN];
+        engine.offer(&large_request);
         let unmet = Write { condition: Condition::Version(Version(0)), ..Write::plain(bytes) };
         let unmet = engine.set(&name, unmet, START_MS).expect("an unmet condition is not an error");
         assert!(matches!(unmet, Stored::Unmet { .. }));
@@ -94,7 +94,7 @@ fn a_received_large_value_is_stored_zero_copy() {
         let pinned = pin(&mut engine, b"big");
         assert_eq!((&pinned[..] == bytes, pinned.as_ptr() == bytes.as_ptr()), (true, stays));
         drop(pinned);
-        engine.let_go(collected);
+        engine.release_large(large_request);
         // When the value grows in place, the bytes received after it must not become visible.
         assert_eq!(engine.set_range(&name, LEN + 100, b"end", 0, START_MS), Ok(LEN + 103));
         let grown = pin(&mut engine, b"big");
@@ -193,12 +193,15 @@ fn memory_for_a_large_value_is_freed_in_advance_in_bounded_steps() {
     }
     let before = engine.stats();
     let mut calls = 0;
-    while !engine.make_room(LEN, START_MS, 4) {
+    while !engine.prepare_large_write(LEN, START_MS, 4) {
         calls += 1;
     }
     assert!(calls > 10, "{calls} calls of four steps");
     assert!(engine.stats().evicted > before.evicted);
     set(&mut engine, b"big", 1, LEN);
     assert_eq!(engine.stats().stalls, before.stalls, "the write did not stall");
-    assert!(engine.make_room(100, START_MS, 0) && engine.make_room(usize::MAX, START_MS, 0));
+    assert!(
+        engine.prepare_large_write(100, START_MS, 0)
+            && engine.prepare_large_write(usize::MAX, START_MS, 0)
+    );
 }

@@ -5,7 +5,9 @@ use rand::{Rng, SeedableRng};
 use support::exact::{Exact, Order, Ranked};
 use velodrome_engine::{Effects, Engine, Write};
 
-use crate::support::{self, Log, OwnedChange, OwnedEffect, START_MS, engine, key, seed, take};
+use crate::support::{
+    self, EffectRecorder, OwnedChange, OwnedEffect, START_MS, engine, key, seed, take,
+};
 
 /// A Zipf distribution over the numbers below `count`: the `n`th most likely one is about `1/n` as
 /// likely as the first.
@@ -52,7 +54,7 @@ fn evicted(effects: Vec<OwnedEffect>) -> Vec<Vec<u8>> {
 fn the_order_is_exact_in_a_small_cache() {
     let mut rng = SmallRng::seed_from_u64(seed(21));
     for items_max in [1, 2, 10, 64, 100, 128] {
-        let mut engine = engine(16 << 20, Some(items_max), Log::default());
+        let mut engine = engine(16 << 20, Some(items_max), EffectRecorder::default());
         let mut exact = Ranked::new(Order::Lru, items_max);
         for _ in 0..20_000 {
             let number = rng.random_range(0..items_max * 2);
@@ -70,7 +72,7 @@ fn the_order_is_exact_in_a_small_cache() {
 fn the_order_is_exact_in_a_small_cache_under_a_memory_limit() {
     let mut rng = SmallRng::seed_from_u64(seed(24));
     for value_len in [8_000, 20_000, 30_000] {
-        let mut engine = engine(2 << 20, None, Log::default());
+        let mut engine = engine(2 << 20, None, EffectRecorder::default());
         let (mut order, mut gone) = (Ranked::new(Order::Lru, u64::MAX), 0);
         // Few enough keys that all of them are compared, but too many for the memory.
         for _ in 0..20_000 {
@@ -92,7 +94,7 @@ fn the_order_is_exact_in_a_small_cache_under_a_memory_limit() {
 
 #[test]
 fn an_item_idle_for_millions_of_accesses_stays_the_oldest() {
-    let mut engine = engine(16 << 20, Some(100), Log::default());
+    let mut engine = engine(16 << 20, Some(100), EffectRecorder::default());
     (0..100).for_each(|number| access(&mut engine, number, b"value"));
     take(&mut engine);
     // Read all keys but one until the clock has wrapped around twice and shows nearly the same time
@@ -173,7 +175,7 @@ fn misses_by_bytes_are_close_to_exact() {
 /// never fill a segment.
 #[test]
 fn survivors_are_evicted_in_order_from_a_half_full_segment() {
-    let mut engine = engine(16 << 20, None, Log::default());
+    let mut engine = engine(16 << 20, None, EffectRecorder::default());
     let hasher = engine.hasher().clone();
     let name = |number: u64| format!("key:{number:020}");
     let value = vec![b'v'; 1000];
@@ -191,10 +193,10 @@ fn survivors_are_evicted_in_order_from_a_half_full_segment() {
         engine.set(&key, Write::plain(&value), START_MS).expect("others are evicted");
         take(&mut engine);
     }
-    let mut there = |number: u64| {
+    let mut exists = |number: u64| {
         let name = name(number);
         engine.get(&key(&hasher, 0, name.as_bytes()), START_MS).is_some()
     };
-    let left = (0..40_000).filter(|number| there(*number)).count();
+    let left = (0..40_000).filter(|number| exists(*number)).count();
     assert_eq!(left, 0, "left of those written before the last 20 MB");
 }

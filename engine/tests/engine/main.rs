@@ -3,22 +3,22 @@
 
 mod adversarial;
 mod collections;
-mod copies;
+mod compression;
 mod density;
 mod evicted_collections;
 mod fields;
-mod forecast;
 mod growth;
+mod hit_ratio;
 mod large;
 mod lru;
 mod model;
 mod nodes;
-mod packed;
 mod policies;
+mod protected_items;
 mod ranges;
 mod ranking;
+mod replicas;
 mod reuse;
 mod scan;
-mod sparing;
 mod support;
 mod versions;

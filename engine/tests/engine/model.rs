@@ -9,12 +9,13 @@ use std::num::NonZeroU64;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::{
-    Codec, Compression, Condition, Config, Deadline, Engine, PackJob, Packer, Policy, Refused,
-    Stored, Version, Write,
+    Codec, Compression, CompressionJob, Compressor, Condition, Config, Engine, EngineError,
+    ExpiryUpdate, Policy, Stored, Version, Write,
 };
 
 use crate::support::{
-    self, Held, Log, Model, START_MS, check_bounds, config, content, expected, key, seed, take,
+    self, EffectRecorder, Model, ModelItem, START_MS, check_bounds, config, content, expected, key,
+    seed, take,
 };
 
 /// The tag of all values: neither 0, which costs no byte, nor that of a collection.
@@ -22,21 +23,21 @@ const TAG: u8 = 8;
 
 struct Run {
     rng: SmallRng,
-    engine: Engine<Log>,
-    copy: Engine<()>,
+    engine: Engine<EffectRecorder>,
+    replica: Engine<()>,
     model: Model,
     now_ms: u64,
     keys: u32,
     value_max: usize,
     dbs: u8,
-    refused: u64,
+    rejected: u64,
     changes_policy: bool,
     /// Whether values are compressed, with changing codecs and thresholds, and some of them by a
     /// worker.
-    packs: bool,
-    packer: Packer,
-    jobs: Vec<PackJob>,
-    placed: u64,
+    compresses: bool,
+    compressor: Compressor,
+    jobs: Vec<CompressionJob>,
+    worker_results: u64,
 }
 
 impl Run {
@@ -53,25 +54,25 @@ impl Run {
         value_max: usize,
     ) -> Self {
         let config_of = Config { policy, ..config(memory, items_max) };
-        let engine = Engine::new(config_of, Log::default()).expect("starts");
-        let copy = Engine::new(config(256 << 20, None), ()).expect("starts");
+        let engine = Engine::new(config_of, EffectRecorder::default()).expect("starts");
+        let replica = Engine::new(config(256 << 20, None), ()).expect("starts");
         let rng = SmallRng::seed_from_u64(seed);
         let model = Model::default();
         Self {
             rng,
             engine,
-            copy,
+            replica,
             model,
             now_ms: START_MS,
             keys,
             value_max,
             dbs: 3,
-            refused: 0,
+            rejected: 0,
             changes_policy: false,
-            packs: false,
-            packer: Packer::default(),
+            compresses: false,
+            compressor: Compressor::default(),
             jobs: Vec::new(),
-            placed: 0,
+            worker_results: 0,
         }
     }
 
@@ -95,14 +96,14 @@ impl Run {
         let max = [8, 40, 300, 3000, self.value_max][self.rng.random_range(0..5)];
         let len = self.rng.random_range(0..=max.min(self.value_max));
         let mut value = vec![self.rng.random(); len];
-        if self.packs && self.rng.random_bool(0.3) {
+        if self.compresses && self.rng.random_bool(0.3) {
             let noise = self.rng.random_range(0..=len);
             self.rng.fill(&mut value[..noise]);
         }
         value
     }
 
-    fn deadline(&mut self) -> Option<NonZeroU64> {
+    fn expiry(&mut self) -> Option<NonZeroU64> {
         let range = [2, 1500, 20_000, 400_000, 1_000_000_000][self.rng.random_range(0..5)];
         NonZeroU64::new(self.now_ms + self.rng.random_range(0..range))
     }
@@ -112,7 +113,7 @@ impl Run {
             0..30 => self.get(),
             30..62 => self.set(),
             62..68 => self.delete(),
-            68..74 => self.redate(),
+            68..74 => self.set_expiry(),
             74..80 => self.increment(),
             80..88 => self.overwrite(),
             88 => {
@@ -121,7 +122,7 @@ impl Run {
             }
             89..91 => self.rename(),
             91..96 => self.pass_time(),
-            96..98 => self.work(),
+            96..98 => self.run_worker(),
             98 => self.random_key(),
             _ => self.rarely(),
         }
@@ -129,45 +130,45 @@ impl Run {
     }
 
     /// Updates the model from the effects of the last operation.
-    fn follow(&mut self) {
+    fn apply_effect(&mut self) {
         for effect in take(&mut self.engine) {
-            self.model.follow(&effect.borrow(), self.now_ms);
-            self.copy.apply(&effect.borrow(), self.now_ms).expect("applies");
+            self.model.apply_effect(&effect.borrow(), self.now_ms);
+            self.replica.apply(&effect.borrow(), self.now_ms).expect("applies");
         }
     }
 
     /// Checks, after a write, that the model contains the expected value.
     fn expect(&mut self, db: u8, key: &[u8], want: Option<(Vec<u8>, Option<NonZeroU64>)>) {
-        self.follow();
-        let held = self.model.live(db, key, self.now_ms);
-        let have = held.map(|held| (held.value.clone(), held.deadline_ms));
+        self.apply_effect();
+        let stored = self.model.live(db, key, self.now_ms);
+        let have = stored.map(|stored| (stored.value.clone(), stored.expires_at_ms));
         assert_eq!(have, want, "{:?}", String::from_utf8_lossy(key));
     }
 
-    fn held(&self, db: u8, key: &[u8]) -> Option<Held> {
+    fn stored(&self, db: u8, key: &[u8]) -> Option<ModelItem> {
         self.model.live(db, key, self.now_ms).cloned()
     }
 
     fn get(&mut self) {
         let (db, bytes) = self.key();
-        let want = self.held(db, &bytes);
+        let want = self.stored(db, &bytes);
         let key = key(self.engine.hasher(), db, &bytes);
-        let item = self.engine.get(&key, self.now_ms).map(|item| Held {
+        let item = self.engine.get(&key, self.now_ms).map(|item| ModelItem {
             value: item.value.as_bytes().to_vec(),
             version: item.version,
-            deadline_ms: item.deadline_ms,
+            expires_at_ms: item.expires_at_ms,
             client_flags: item.client_flags,
             tag: item.tag,
         });
         assert_eq!(item, want);
-        self.follow();
+        self.apply_effect();
     }
 
     fn set(&mut self) {
         let (db, bytes) = self.key();
-        let before = self.held(db, &bytes);
+        let before = self.stored(db, &bytes);
         let value = self.value();
-        let known = before.as_ref().map_or(Version(7), |held| held.version);
+        let known = before.as_ref().map_or(Version(7), |stored| stored.version);
         let known = if self.rng.random_bool(0.3) { Version(known.0 - 1) } else { known };
         let (condition, met) = match self.rng.random_range(0..12) {
             0 => (Condition::Absent, before.is_none()),
@@ -175,70 +176,77 @@ impl Run {
             2 => (Condition::Version(known), before.as_ref().is_some_and(|it| it.version == known)),
             _ => (Condition::Always, true),
         };
-        let (deadline, resulting) = match self.rng.random_range(0..6) {
-            0 => (Deadline::Keep, before.as_ref().and_then(|held| held.deadline_ms)),
+        let (expiry, resulting) = match self.rng.random_range(0..6) {
+            0 => (ExpiryUpdate::Keep, before.as_ref().and_then(|stored| stored.expires_at_ms)),
             1 | 2 => {
-                let deadline_ms = self.deadline();
-                (Deadline::At(deadline_ms.expect("set")), deadline_ms)
+                let expires_at_ms = self.expiry();
+                (ExpiryUpdate::At(expires_at_ms.expect("set")), expires_at_ms)
             }
-            _ => (Deadline::Never, None),
+            _ => (ExpiryUpdate::Never, None),
         };
         let client_flags = if self.rng.random_bool(0.1) { 77 } else { 0 };
-        let write = Write { value: &value, deadline, condition, client_flags, tag: TAG };
+        let write = Write { value: &value, expiry, condition, client_flags, tag: TAG };
         let key = key(self.engine.hasher(), db, &bytes);
-        let stored = match self.engine.set(&key, write, self.now_ms) {
-            Ok(stored) => stored,
-            Err(refused) => return self.refused(refused),
+        let outcome = match self.engine.set(&key, write, self.now_ms) {
+            Ok(outcome) => outcome,
+            Err(rejected) => return self.rejected(rejected),
         };
         if !met {
-            assert_eq!(stored, Stored::Unmet { current: before.as_ref().map(|it| it.version) });
-            let unchanged = before.map(|held| (held.value, held.deadline_ms));
+            assert_eq!(outcome, Stored::Unmet { current: before.as_ref().map(|it| it.version) });
+            let unchanged = before.map(|stored| (stored.value, stored.expires_at_ms));
             return self.expect(db, &bytes, unchanged);
         }
-        let live = resulting.is_none_or(|deadline_ms| deadline_ms.get() > self.now_ms);
+        let live = resulting.is_none_or(|expires_at_ms| expires_at_ms.get() > self.now_ms);
         self.expect(db, &bytes, live.then_some((value, resulting)));
-        let Stored::Written { version, replaced } = stored else { panic!("the condition was met") };
+        let Stored::Written { version, replaced } = outcome else {
+            panic!("the condition was met")
+        };
         assert_eq!(replaced, before.is_some());
-        if let Some(held) = self.held(db, &bytes) {
-            assert_eq!((held.version, held.client_flags, held.tag), (version, client_flags, TAG));
+        if let Some(stored) = self.stored(db, &bytes) {
+            assert_eq!(
+                (stored.version, stored.client_flags, stored.tag),
+                (version, client_flags, TAG)
+            );
         }
     }
 
     /// A write may be rejected only for lack of memory. Items may still have been evicted for it.
-    fn refused(&mut self, refused: Refused) {
-        let short = matches!(refused, Refused::OutOfMemory { .. } | Refused::TooManyItems { .. });
-        assert!(short, "{refused}");
-        let spares = ["noeviction", "volatile"].map(|it| self.engine.policy().name().contains(it));
-        let may = self.value_max > 100_000 || spares != [false, false];
-        assert!(may, "{refused} {:?}", self.engine.stats());
-        self.refused += 1;
-        self.follow();
+    fn rejected(&mut self, rejected: EngineError) {
+        let short =
+            matches!(rejected, EngineError::OutOfMemory { .. } | EngineError::TooManyItems { .. });
+        assert!(short, "{rejected}");
+        let protects =
+            ["noeviction", "volatile"].map(|it| self.engine.policy().name().contains(it));
+        let may = self.value_max > 100_000 || protects != [false, false];
+        assert!(may, "{rejected} {:?}", self.engine.stats());
+        self.rejected += 1;
+        self.apply_effect();
     }
 
     fn delete(&mut self) {
         let (db, bytes) = self.key();
-        let existed = self.held(db, &bytes).is_some();
+        let existed = self.stored(db, &bytes).is_some();
         let key = key(self.engine.hasher(), db, &bytes);
         assert_eq!(self.engine.delete(&key, self.now_ms), existed);
         self.expect(db, &bytes, None);
     }
 
-    fn redate(&mut self) {
+    fn set_expiry(&mut self) {
         let (db, bytes) = self.key();
-        let before = self.held(db, &bytes);
-        let deadline_ms = if self.rng.random_bool(0.3) { None } else { self.deadline() };
+        let before = self.stored(db, &bytes);
+        let expires_at_ms = if self.rng.random_bool(0.3) { None } else { self.expiry() };
         let key = key(self.engine.hasher(), db, &bytes);
-        let existed = match self.engine.redate(&key, deadline_ms, self.now_ms) {
+        let existed = match self.engine.set_expiry(&key, expires_at_ms, self.now_ms) {
             Ok(existed) => existed,
-            Err(refused) => return self.refused(refused),
+            Err(rejected) => return self.rejected(rejected),
         };
         assert_eq!(existed, before.is_some());
-        self.follow();
-        let live = deadline_ms.is_none_or(|deadline_ms| deadline_ms.get() > self.now_ms);
-        let after = self.held(db, &bytes);
+        self.apply_effect();
+        let live = expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms.get() > self.now_ms);
+        let after = self.stored(db, &bytes);
         match (before, after) {
             (Some(before), Some(after)) => {
-                assert_eq!((after.value, after.deadline_ms), (before.value, deadline_ms));
+                assert_eq!((after.value, after.expires_at_ms), (before.value, expires_at_ms));
             }
             // Reserving memory for the TTL may have evicted the item itself.
             (Some(_), None) => assert!(!live || self.model.evicted > 0),
@@ -249,75 +257,75 @@ impl Run {
     /// Changes a tag and changes it back, since tag changes are not replicated.
     fn retag(&mut self) {
         let (db, bytes) = self.key();
-        let Some(before) = self.held(db, &bytes) else { return };
+        let Some(before) = self.stored(db, &bytes) else { return };
         let key = key(self.engine.hasher(), db, &bytes);
         for tag in [before.tag ^ 1, before.tag] {
-            if let Err(refused) = self.engine.retag(&key, tag, self.now_ms) {
-                return self.refused(refused);
+            if let Err(rejected) = self.engine.retag(&key, tag, self.now_ms) {
+                return self.rejected(rejected);
             }
-            self.follow();
+            self.apply_effect();
             // Reserving memory for the tag may have evicted the item itself.
             let Some(item) = self.engine.peek(&key, self.now_ms) else { return };
             assert_eq!((item.tag, item.version), (tag, before.version));
-            assert!(item.value.equals(&before.value) && item.deadline_ms == before.deadline_ms);
+            assert!(item.value.equals(&before.value) && item.expires_at_ms == before.expires_at_ms);
         }
     }
 
     fn increment(&mut self) {
         let (db, bytes) = self.key();
-        let before = self.held(db, &bytes);
+        let before = self.stored(db, &bytes);
         let delta = self.rng.random_range(-1000..1000);
         let key = key(self.engine.hasher(), db, &bytes);
-        let answer = self.engine.increment(&key, delta, self.now_ms);
-        let text = before.as_ref().map_or(&b"0"[..], |held| &held.value);
+        let result = self.engine.increment(&key, delta, self.now_ms);
+        let text = before.as_ref().map_or(&b"0"[..], |stored| &stored.value);
         let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
         let number = number.filter(|number| number.to_string().as_bytes() == text);
-        match (number, answer) {
+        match (number, result) {
             (Some(number), Ok(sum)) => {
                 assert_eq!(sum, number + delta);
-                let deadline_ms = before.and_then(|held| held.deadline_ms);
-                self.expect(db, &bytes, Some((sum.to_string().into_bytes(), deadline_ms)));
+                let expires_at_ms = before.and_then(|stored| stored.expires_at_ms);
+                self.expect(db, &bytes, Some((sum.to_string().into_bytes(), expires_at_ms)));
             }
-            (None, Err(Refused::NotAnInteger)) => {
-                self.expect(db, &bytes, before.map(|held| (held.value, held.deadline_ms)));
+            (None, Err(EngineError::NotAnInteger)) => {
+                self.expect(db, &bytes, before.map(|stored| (stored.value, stored.expires_at_ms)));
             }
-            (_, Err(refused)) => self.refused(refused),
+            (_, Err(rejected)) => self.rejected(rejected),
             other => panic!("{other:?}"),
         }
     }
 
     fn overwrite(&mut self) {
         let (db, bytes) = self.key();
-        let before = self.held(db, &bytes);
-        let mut value = before.as_ref().map_or(Vec::new(), |held| held.value.clone());
-        let part = self.value();
+        let before = self.stored(db, &bytes);
+        let mut value = before.as_ref().map_or(Vec::new(), |stored| stored.value.clone());
+        let chunk = self.value();
         let key = key(self.engine.hasher(), db, &bytes);
-        let answer = if self.rng.random_bool(0.5) {
-            value.extend_from_slice(&part);
-            self.engine.append(&key, &part, TAG + 1, self.now_ms)
+        let result = if self.rng.random_bool(0.5) {
+            value.extend_from_slice(&chunk);
+            self.engine.append(&key, &chunk, TAG + 1, self.now_ms)
         } else {
             let offset = self.rng.random_range(0..=value.len() + 10);
-            value.resize(value.len().max(offset + part.len()), 0);
-            value[offset..offset + part.len()].copy_from_slice(&part);
-            self.engine.set_range(&key, offset, &part, TAG + 1, self.now_ms)
+            value.resize(value.len().max(offset + chunk.len()), 0);
+            value[offset..offset + chunk.len()].copy_from_slice(&chunk);
+            self.engine.set_range(&key, offset, &chunk, TAG + 1, self.now_ms)
         };
-        match answer {
+        match result {
             Ok(len) => {
                 assert_eq!(len, value.len());
-                let deadline_ms = before.and_then(|held| held.deadline_ms);
-                self.expect(db, &bytes, Some((value, deadline_ms)));
+                let expires_at_ms = before.and_then(|stored| stored.expires_at_ms);
+                self.expect(db, &bytes, Some((value, expires_at_ms)));
             }
-            Err(Refused::ItemTooLong { .. }) => assert!(value.len() > 500_000),
-            Err(refused) => self.refused(refused),
+            Err(EngineError::ItemTooLong { .. }) => assert!(value.len() > 500_000),
+            Err(rejected) => self.rejected(rejected),
         }
     }
 
     fn touch(&mut self) {
         let (db, bytes) = self.key();
-        let exists = self.held(db, &bytes).is_some();
+        let exists = self.stored(db, &bytes).is_some();
         let key = key(self.engine.hasher(), db, &bytes);
         assert_eq!(self.engine.touch(&key, self.now_ms), exists);
-        self.follow();
+        self.apply_effect();
     }
 
     fn rename(&mut self) {
@@ -325,20 +333,20 @@ impl Run {
         if (db, &bytes) == (to_db, &to_bytes) {
             return;
         }
-        let (before, replaced) = (self.held(db, &bytes), self.held(to_db, &to_bytes));
+        let (before, replaced) = (self.stored(db, &bytes), self.stored(to_db, &to_bytes));
         let from = key(self.engine.hasher(), db, &bytes);
         let to = key(self.engine.hasher(), to_db, &to_bytes);
         let evicted = self.model.evicted;
         let renamed = match self.engine.rename(&from, &to, self.now_ms) {
             Ok(renamed) => renamed,
-            Err(refused) => return self.refused(refused),
+            Err(rejected) => return self.rejected(rejected),
         };
-        self.follow();
-        let (left, came) = (self.held(db, &bytes), self.held(to_db, &to_bytes));
+        self.apply_effect();
+        let (left, came) = (self.stored(db, &bytes), self.stored(to_db, &to_bytes));
         assert!(left.is_none(), "the item has one key");
         match (before, came) {
             (Some(before), Some(came)) if renamed => {
-                assert_eq!(came, Held { version: came.version, ..before });
+                assert_eq!(came, ModelItem { version: came.version, ..before });
             }
             // Reserving memory for the new key may have evicted the item itself.
             (before, came) => {
@@ -353,20 +361,20 @@ impl Run {
         self.now_ms += self.rng.random_range(0..range);
         let steps = self.rng.random_range(0..20);
         self.engine.maintain(self.now_ms, steps);
-        self.follow();
+        self.apply_effect();
     }
 
     /// The worker takes some values and returns some results.
-    fn work(&mut self) {
-        while self.packs && self.rng.random_bool(0.7) {
-            let Some(job) = self.engine.next_pack_job(self.now_ms) else { break };
+    fn run_worker(&mut self) {
+        while self.compresses && self.rng.random_bool(0.7) {
+            let Some(job) = self.engine.next_compression_job(self.now_ms) else { break };
             self.jobs.push(job);
         }
         while !self.jobs.is_empty() && self.rng.random_bool(0.6) {
             let at = self.rng.random_range(0..self.jobs.len());
-            let done = self.jobs.swap_remove(at).run(&mut self.packer, || 0);
-            self.placed += u64::from(self.engine.finish_pack(done, self.now_ms));
-            self.follow();
+            let done = self.jobs.swap_remove(at).run(&mut self.compressor, || 0);
+            self.worker_results += u64::from(self.engine.finish_compression(done, self.now_ms));
+            self.apply_effect();
             check_bounds(&self.engine);
         }
     }
@@ -381,10 +389,11 @@ impl Run {
 
     fn random_key(&mut self) {
         let db = self.rng.random_range(0..self.dbs);
-        let any = self.model.held.iter().any(|((of, _), it)| *of == db && it.is_live(self.now_ms));
+        let any =
+            self.model.stored.iter().any(|((of, _), it)| *of == db && it.is_live(self.now_ms));
         let found = self.engine.random_key(db, self.now_ms).map(|key| key.to_vec());
         assert_eq!(found.is_some(), any);
-        assert!(found.is_none_or(|key| self.held(db, &key).is_some()));
+        assert!(found.is_none_or(|key| self.stored(db, &key).is_some()));
     }
 
     fn rarely(&mut self) {
@@ -395,7 +404,7 @@ impl Run {
                 let policy = Policy::ALL[self.rng.random_range(0..Policy::ALL.len())];
                 self.engine.set_policy(policy);
             }
-            5..20 if self.packs => self.set_compression(),
+            5..20 if self.compresses => self.set_compression(),
             2 => self.engine.drop_slot(support::slot_of(b"{tag}")),
             3 => while self.engine.maintain(self.now_ms, 100).more {},
             20..23 => {
@@ -404,7 +413,7 @@ impl Run {
             }
             _ => return,
         }
-        self.follow();
+        self.apply_effect();
     }
 
     /// Checks that the engine and its replica contain exactly what the model does.
@@ -412,15 +421,16 @@ impl Run {
         for db in 0..self.dbs {
             let want = expected(&self.model, db, self.now_ms);
             assert!(content(&mut self.engine, db, self.now_ms) == want, "engine, database {db}");
-            assert!(content(&mut self.copy, db, self.now_ms) == want, "replica, database {db}");
-            let held = self.model.held.iter().filter(|((of, _), _)| *of == db);
-            let dated = held.clone().filter(|(_, held)| held.deadline_ms.is_some()).count();
-            assert_eq!(self.engine.len(db), held.count() as u64);
-            assert_eq!(self.engine.len_with_deadline(db), dated as u64);
+            assert!(content(&mut self.replica, db, self.now_ms) == want, "replica, database {db}");
+            let stored = self.model.stored.iter().filter(|((of, _), _)| *of == db);
+            let with_ttl =
+                stored.clone().filter(|(_, stored)| stored.expires_at_ms.is_some()).count();
+            assert_eq!(self.engine.len(db), stored.count() as u64);
+            assert_eq!(self.engine.len_with_ttl(db), with_ttl as u64);
         }
         let slots = self.model.versions.iter();
         assert!(slots.clone().all(|(slot, version)| self.engine.slot_version(*slot) == *version));
-        assert!(slots.clone().all(|(slot, version)| self.copy.slot_version(*slot) == *version));
+        assert!(slots.clone().all(|(slot, version)| self.replica.slot_version(*slot) == *version));
     }
 
     fn run(mut self, steps: u32) -> Self {
@@ -432,7 +442,7 @@ impl Run {
         }
         self.compare();
         let stats = self.engine.stats();
-        assert!(stats.wheel_entries <= 3 * stats.items_with_deadline / 2 + 4096 + 20_000);
+        assert!(stats.wheel_entries <= 3 * stats.items_with_ttl / 2 + 4096 + 20_000);
         println!("{stats:?}");
         self.drain();
         self
@@ -446,8 +456,9 @@ impl Run {
         while self.engine.maintain(self.now_ms + 2_000_000_000, 100).more {}
         let stats = self.engine.stats();
         assert_eq!((stats.items, stats.live_bytes, stats.large_bytes), (0, 0, 0));
-        let packed = [stats.packed_items, stats.packed_raw_bytes, stats.packed_stored_bytes];
-        assert_eq!(packed, [0; 3], "compression totals return to zero");
+        let compressed =
+            [stats.compressed_items, stats.compressed_raw_bytes, stats.compressed_stored_bytes];
+        assert_eq!(compressed, [0; 3], "compression totals return to zero");
         assert_eq!((stats.index_bytes, stats.wheel_entries), (0, 0), "nothing leaks");
         assert!(stats.segments <= 2, "{stats:?}");
     }
@@ -488,8 +499,11 @@ fn every_policy_under_an_item_limit() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(16), 64 << 20, Some(300), 2000, 500).run(60_000);
-        let spares_all = policy == Policy::NoEviction;
-        assert_eq!((run.model.evicted > 1000, run.model.evicted == 0), (!spares_all, spares_all));
+        let protects_all = policy == Policy::NoEviction;
+        assert_eq!(
+            (run.model.evicted > 1000, run.model.evicted == 0),
+            (!protects_all, protects_all)
+        );
     }
 }
 
@@ -498,9 +512,12 @@ fn every_policy_under_a_memory_limit() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         let run = Run::under(policy, seed(17), 2 << 20, None, 20_000, 1500).run(100_000);
-        let spares_all = policy == Policy::NoEviction;
-        assert_eq!((run.model.evicted > 100, run.model.evicted == 0), (!spares_all, spares_all));
-        assert!(run.refused > 0 || !spares_all, "writes are rejected when memory is full");
+        let protects_all = policy == Policy::NoEviction;
+        assert_eq!(
+            (run.model.evicted > 100, run.model.evicted == 0),
+            (!protects_all, protects_all)
+        );
+        assert!(run.rejected > 0 || !protects_all, "writes are rejected when memory is full");
     }
 }
 
@@ -522,35 +539,42 @@ fn policies_change_at_any_time() {
     }
 }
 
-fn packing(mut run: Run, steps: u32) {
-    run.packs = true;
+fn run_compressed(mut run: Run, steps: u32) {
+    run.compresses = true;
     run.set_compression();
     let run = run.run(steps);
     let stats = run.engine.stats();
     let least = u64::from(steps) / 200;
-    assert!(stats.packs > least && stats.unpacks > least && stats.poor_packs > 10, "{stats:?}");
-    assert!(run.placed > least / 20, "the worker's results are stored: {}", run.placed);
+    assert!(
+        stats.compressions > least && stats.decompressions > least && stats.incompressible > 10,
+        "{stats:?}"
+    );
+    assert!(
+        run.worker_results > least / 20,
+        "the worker's results are stored: {}",
+        run.worker_results
+    );
 }
 
 #[test]
 fn compression_under_a_memory_limit() {
-    packing(Run::new(seed(21), 2 << 20, None, 20_000, 3000), 200_000);
+    run_compressed(Run::new(seed(21), 2 << 20, None, 20_000, 3000), 200_000);
 }
 
 #[test]
 fn compression_under_an_item_limit() {
-    packing(Run::new(seed(22), 64 << 20, Some(500), 2000, 20_000), 150_000);
+    run_compressed(Run::new(seed(22), 64 << 20, Some(500), 2000, 20_000), 150_000);
 }
 
 #[test]
 fn compression_with_large_values() {
-    packing(Run::new(seed(23), 4 << 20, None, 1000, 150_000), 60_000);
+    run_compressed(Run::new(seed(23), 4 << 20, None, 1000, 150_000), 60_000);
 }
 
 #[test]
 fn compression_under_every_policy() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
-        packing(Run::under(policy, seed(24), 4 << 20, None, 1000, 100_000), 20_000);
+        run_compressed(Run::under(policy, seed(24), 4 << 20, None, 1000, 100_000), 20_000);
     }
 }

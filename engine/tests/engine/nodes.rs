@@ -8,9 +8,11 @@ use std::num::NonZeroU64;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Cause, Change, Config, Deadline, Effect, Engine, Policy, Write};
+use velodrome_engine::{Cause, Change, Config, Effect, Engine, ExpiryUpdate, Policy, Write};
 
-use crate::support::{Log, START_MS, check_bounds, config, content, key, seed, slot_of, take};
+use crate::support::{
+    EffectRecorder, START_MS, check_bounds, config, content, key, seed, slot_of, take,
+};
 
 const GROUP: u16 = 1024;
 const GROUPS: usize = 16;
@@ -18,7 +20,7 @@ const DBS: u8 = 2;
 
 struct Nodes {
     rng: SmallRng,
-    engines: [Engine<Log>; 2],
+    engines: [Engine<EffectRecorder>; 2],
     /// The engine that is each group's primary.
     primaries: [usize; GROUPS],
     keys: u32,
@@ -31,7 +33,7 @@ impl Nodes {
     fn new(seed: u64, policy: Policy, keys: u32) -> Self {
         let engine = |memory| {
             let config = Config { policy, ..config(memory, None) };
-            Engine::new(config, Log::default()).expect("starts")
+            Engine::new(config, EffectRecorder::default()).expect("starts")
         };
         let mut nodes = Self {
             rng: SmallRng::seed_from_u64(seed),
@@ -42,17 +44,17 @@ impl Nodes {
             evicted: 0,
             expired: 0,
         };
-        (0..GROUPS).for_each(|group| nodes.appoint(group, group % 2));
+        (0..GROUPS).for_each(|group| nodes.set_primary(group, group % 2));
         nodes
     }
 
-    fn appoint(&mut self, group: usize, primary: usize) {
+    fn set_primary(&mut self, group: usize, primary: usize) {
         let first = group as u16 * GROUP;
         let slots = first..first + GROUP;
         self.primaries[group] = primary;
-        self.engines[1 - primary].set_copy(slots.clone(), true, self.now_ms);
-        self.engines[primary].set_copy(slots.clone(), false, self.now_ms);
-        self.engines[primary].renew_versions(slots, self.now_ms);
+        self.engines[1 - primary].set_replica(slots.clone(), true, self.now_ms);
+        self.engines[primary].set_replica(slots.clone(), false, self.now_ms);
+        self.engines[primary].bump_versions(slots, self.now_ms);
     }
 
     fn primary(&self, slot: u16) -> usize {
@@ -79,8 +81,8 @@ impl Nodes {
                         self.evicted += u64::from(cause == Cause::Evicted);
                         self.expired += u64::from(cause == Cause::Expired);
                     }
-                    let copy = &mut self.engines[1 - at];
-                    copy.apply(&effect, self.now_ms).expect("primary items are evicted");
+                    let replica = &mut self.engines[1 - at];
+                    replica.apply(&effect, self.now_ms).expect("primary items are evicted");
                 }
             }
         }
@@ -95,34 +97,36 @@ impl Nodes {
     fn operate_on(&mut self, at: usize, name: &[u8]) {
         let (rng, now_ms, engine) = (&mut self.rng, self.now_ms, &mut self.engines[at]);
         let key = key(engine.hasher(), rng.random_range(0..DBS), name);
-        let deadline_ms = NonZeroU64::new(now_ms + rng.random_range(1..60_000));
+        let expires_at_ms = NonZeroU64::new(now_ms + rng.random_range(1..60_000));
         match rng.random_range(0..20) {
             0..2 => _ = engine.delete(&key, now_ms),
-            2..4 => _ = engine.redate(&key, deadline_ms, now_ms),
+            2..4 => _ = engine.set_expiry(&key, expires_at_ms, now_ms),
             4 => _ = engine.append(&key, b"tail", 0, now_ms),
             5..9 => _ = engine.get(&key, now_ms),
             _ => {
                 let value =
                     vec![rng.random(); [10, 300, 2000, 60_000][rng.random_range(0..13) / 4]];
-                let dated = rng.random_bool(0.4);
-                let deadline = deadline_ms.filter(|_| dated).map_or(Deadline::Never, Deadline::At);
-                engine.set(&key, Write { deadline, ..Write::plain(&value) }, now_ms).expect("fits");
+                let with_ttl = rng.random_bool(0.4);
+                let expiry = expires_at_ms
+                    .filter(|_| with_ttl)
+                    .map_or(ExpiryUpdate::Never, ExpiryUpdate::At);
+                engine.set(&key, Write { expiry, ..Write::plain(&value) }, now_ms).expect("fits");
             }
         }
     }
 
     /// Makes the replica of a group diverge, and resynchronises it while operations continue.
-    fn renew(&mut self, group: usize) {
+    fn resync(&mut self, group: usize) {
         let (primary, first) = (self.primaries[group], group as u16 * GROUP);
         // The replica briefly acts as a primary.
-        self.engines[1 - primary].set_copy(first..first + GROUP, false, self.now_ms);
+        self.engines[1 - primary].set_replica(first..first + GROUP, false, self.now_ms);
         for _ in 0..50 {
             let name = self.rng.random_range(0..self.keys).to_string().into_bytes();
             if (first..first + GROUP).contains(&slot_of(&name)) {
                 self.operate_on(1 - primary, &name);
             }
         }
-        self.engines[1 - primary].set_copy(first..first + GROUP, true, self.now_ms);
+        self.engines[1 - primary].set_replica(first..first + GROUP, true, self.now_ms);
         let (bytes_max, mut next) = (self.rng.random_range(1..200_000), Some(0));
         while let Some(from) = next {
             let (mut bytes, mut ends) = (Vec::new(), vec![0]);
@@ -135,8 +139,9 @@ impl Nodes {
                 });
             let items =
                 ends.windows(2).map(|at| Effect::decode(&bytes[at[0]..at[1]]).expect("valid"));
-            let copy = &mut self.engines[1 - primary];
-            copy.replace_range(slots, from, next, items, now_ms)
+            let replica = &mut self.engines[1 - primary];
+            replica
+                .replace_range(slots, from, next, items, now_ms)
                 .expect("primary items are evicted");
             self.replicate();
             self.operate();
@@ -156,12 +161,12 @@ impl Nodes {
                 // Each engine keeps some primary slots, so that it has items to evict.
                 let others = self.primaries.iter().filter(|it| **it != primary).count();
                 if others > GROUPS / 3 {
-                    self.appoint(group, primary);
+                    self.set_primary(group, primary);
                 }
             }
             4..7 => {
                 let group = self.rng.random_range(0..GROUPS);
-                self.renew(group);
+                self.resync(group);
             }
             7..60 => {
                 self.now_ms += self.rng.random_range(0..3000);
@@ -195,18 +200,18 @@ fn primary_and_replica_converge() {
         for keys in [300, 20_000] {
             let mut nodes = Nodes::new(first + at as u64, policy, keys);
             (0..30_000).for_each(|_| nodes.step());
-            let own = nodes.contents();
+            let primary = nodes.contents();
             let all = 0..GROUP * GROUPS as u16;
             let now_ms = nodes.now_ms;
-            nodes.engines.iter_mut().for_each(|it| it.set_copy(all.clone(), false, now_ms));
+            nodes.engines.iter_mut().for_each(|it| it.set_replica(all.clone(), false, now_ms));
             for db in 0..DBS {
                 let [one, other] = nodes.engines.each_mut().map(|it| content(it, db, now_ms));
                 assert!(one == other, "database {db}");
-                let each = own.iter().map(|dbs| dbs[usize::from(db)]).sum::<usize>();
+                let each = primary.iter().map(|dbs| dbs[usize::from(db)]).sum::<usize>();
                 assert_eq!(each, one.len(), "every key belongs to one of them");
             }
             println!(
-                "{} {keys}: {own:?}, {} evicted, {} expired",
+                "{} {keys}: {primary:?}, {} evicted, {} expired",
                 policy.name(),
                 nodes.evicted,
                 nodes.expired
@@ -215,7 +220,7 @@ fn primary_and_replica_converge() {
             for engine in &mut nodes.engines {
                 let later_ms = now_ms + 100_000;
                 while engine.maintain(later_ms, 10).more {}
-                assert_eq!(engine.stats().items_with_deadline, 0);
+                assert_eq!(engine.stats().items_with_ttl, 0);
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Config, Deadline, Engine, Policy, Write};
+use velodrome_engine::{Config, Engine, ExpiryUpdate, Policy, Write};
 
 use crate::support::exact::exact;
 use crate::support::{self, START_MS, config, key, seed};
@@ -106,12 +106,14 @@ fn the_shortest_ttl_is_evicted_first_and_items_without_one_last() {
         let mut engine = Engine::new(config, ()).expect("starts");
         let hasher = engine.hasher().clone();
         for number in 0..100_u64 {
-            let deadline = match number {
-                0..40 => Deadline::Never,
-                _ => Deadline::At((START_MS + 1_000_000 - number).try_into().expect("not zero")),
+            let expiry = match number {
+                0..40 => ExpiryUpdate::Never,
+                _ => {
+                    ExpiryUpdate::At((START_MS + 1_000_000 - number).try_into().expect("not zero"))
+                }
             };
             let bytes = number.to_le_bytes();
-            let write = Write { deadline, ..Write::plain(b"value") };
+            let write = Write { expiry, ..Write::plain(b"value") };
             engine.set(&key(&hasher, 0, &bytes), write, START_MS).expect("stores");
         }
         for number in 0..70_u64 {
@@ -165,10 +167,10 @@ fn few_items_with_a_ttl_are_found_among_many_without() {
         let config = Config { policy, ..config(64 << 20, Some(50_000)) };
         let mut engine = Engine::new(config, ()).expect("starts");
         let hasher = engine.hasher().clone();
-        let deadline = Deadline::At((START_MS + 1_000_000).try_into().expect("not zero"));
+        let expiry = ExpiryUpdate::At((START_MS + 1_000_000).try_into().expect("not zero"));
         for number in 0..50_000_u64 {
-            let deadline = if number % 1000 == 0 { deadline } else { Deadline::Never };
-            let write = Write { deadline, ..Write::plain(b"value") };
+            let expiry = if number % 1000 == 0 { expiry } else { ExpiryUpdate::Never };
+            let write = Write { expiry, ..Write::plain(b"value") };
             let bytes = number.to_le_bytes();
             engine.set(&key(&hasher, 0, &bytes), write, START_MS).expect("stores");
         }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Deadline, Effect, Effects, Engine, Write};
+use velodrome_engine::{Effect, Effects, Engine, ExpiryUpdate, Write};
 
 use crate::support::{START_MS, content, engine, key, seed, slot_of};
 
@@ -31,15 +31,15 @@ fn fill(engine: &mut Engine<()>, rng: &mut SmallRng, names: &[Vec<u8>], count: u
         }
         let len = [10, 100, 3000, 40_000][rng.random_range(0..40_usize).saturating_sub(36)];
         let at = NonZeroU64::new(START_MS + rng.random_range(1..5000)).expect("not zero");
-        let deadline = if rng.random_bool(0.3) { Deadline::At(at) } else { Deadline::Never };
+        let expiry = if rng.random_bool(0.3) { ExpiryUpdate::At(at) } else { ExpiryUpdate::Never };
         let value = vec![rng.random(); len];
-        let write = Write { deadline, ..Write::plain(&value) };
+        let write = Write { expiry, ..Write::plain(&value) };
         engine.set(&key, write, START_MS).expect("stores");
     }
 }
 
 /// Resynchronises a group range by range. Returns the number of ranges.
-fn copy<E: Effects>(from: &Engine<()>, to: &mut Engine<E>, bytes_max: usize, now_ms: u64) -> u32 {
+fn resync<E: Effects>(from: &Engine<()>, to: &mut Engine<E>, bytes_max: usize, now_ms: u64) -> u32 {
     let (mut ranges, mut next) = (0, Some(0));
     while let Some(at) = next {
         let (mut bytes, mut ends) = (Vec::new(), vec![0]);
@@ -74,16 +74,16 @@ fn a_resynchronised_group_is_identical_whatever_it_contained() {
             all
         };
         let before = others(to);
-        let ranges = copy(from, to, bytes_max, now_ms);
+        let ranges = resync(from, to, bytes_max, now_ms);
         println!("{ranges} ranges");
         assert_eq!(others(to), before, "neighbours stay");
         for db in 0..3 {
-            let held = [&mut *from, &mut *to].map(|engine| {
-                let mut held = content(engine, db, now_ms);
-                held.retain(|key, _| GROUP.contains(&slot_of(key)));
-                held
+            let stored = [&mut *from, &mut *to].map(|engine| {
+                let mut stored = content(engine, db, now_ms);
+                stored.retain(|key, _| GROUP.contains(&slot_of(key)));
+                stored
             });
-            assert!(held[0].len() > 300 && held[0] == held[1], "database {db}");
+            assert!(stored[0].len() > 300 && stored[0] == stored[1], "database {db}");
         }
         while to.maintain(now_ms, 10).more {}
     }

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::limits::{BIG_KEY_CHECK_MS, BIG_KEYS_MAX};
-use velodrome_engine::{Deadline, Engine, Write};
+use velodrome_engine::{Engine, ExpiryUpdate, Write};
 
 use crate::support::{self, START_MS, engine, key, seed};
 
@@ -71,8 +71,8 @@ fn listed_items_exist_after_any_operation() {
                 engine.delete(&key(&support::hasher(), db, &name), now_ms);
             }
             90..95 => {
-                let deadline = Deadline::At(NonZeroU64::new(now_ms + 500).expect("later"));
-                let write = Write { deadline, ..Write::plain(&[1; 5000]) };
+                let expiry = ExpiryUpdate::At(NonZeroU64::new(now_ms + 500).expect("later"));
+                let write = Write { expiry, ..Write::plain(&[1; 5000]) };
                 let key = key(&support::hasher(), db, &name);
                 engine.set(&key, write, now_ms).expect("stores");
             }

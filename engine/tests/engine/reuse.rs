@@ -4,7 +4,7 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Deadline, Engine, Write};
+use velodrome_engine::{Engine, ExpiryUpdate, Write};
 
 use crate::support::{START_MS, check_bounds, engine, key};
 
@@ -15,18 +15,19 @@ const ITEMS: u64 = 400_000;
 const END_MS: u64 = START_MS + 60_000;
 /// Maintenance steps per millisecond. A shard does at least this many between requests: it spends a
 /// third of its time on steps of a few microseconds while there is something to do.
-const STEPS_A_MS: usize = 8;
+const STEPS_PER_MS: usize = 8;
 /// Longest time, in milliseconds, from an item's expiry until its memory can be used again.
 const REUSED_MS_MAX: u64 = 5000;
 
-fn write(engine: &mut Engine<()>, number: u64, end_ms: Option<u64>, now_ms: u64) {
+fn write(engine: &mut Engine<()>, number: u64, expires_at_ms: Option<u64>, now_ms: u64) {
     let bytes = number.to_le_bytes();
     let key = key(engine.hasher(), 0, &bytes);
-    let deadline = end_ms.and_then(NonZeroU64::new).map_or(Deadline::Never, Deadline::At);
-    engine.set(&key, Write { deadline, ..Write::plain(&VALUE) }, now_ms).expect("stores");
+    let expiry =
+        expires_at_ms.and_then(NonZeroU64::new).map_or(ExpiryUpdate::Never, ExpiryUpdate::At);
+    engine.set(&key, Write { expiry, ..Write::plain(&VALUE) }, now_ms).expect("stores");
 }
 
-fn holds(engine: &Engine<()>, number: u64, now_ms: u64) -> bool {
+fn contains(engine: &Engine<()>, number: u64, now_ms: u64) -> bool {
     let bytes = number.to_le_bytes();
     engine.peek(&key(engine.hasher(), 0, &bytes), now_ms).is_some()
 }
@@ -36,17 +37,17 @@ fn holds(engine: &Engine<()>, number: u64, now_ms: u64) -> bool {
 fn check(each: u64) {
     let mut engine = engine(MEMORY, None, ());
     for number in 0..ITEMS {
-        let end_ms = number.is_multiple_of(each).then_some(END_MS);
-        write(&mut engine, number, end_ms, START_MS);
+        let expires_at_ms = number.is_multiple_of(each).then_some(END_MS);
+        write(&mut engine, number, expires_at_ms, START_MS);
         engine.maintain(START_MS, 1);
     }
     let full = engine.accounted_bytes();
     assert!(full > MEMORY / 10 * 8, "{full} bytes are not nearly the limit");
     assert_eq!(engine.stats().evicted, 0);
-    assert!(holds(&engine, 0, END_MS - 1) && !holds(&engine, 0, END_MS));
+    assert!(contains(&engine, 0, END_MS - 1) && !contains(&engine, 0, END_MS));
 
     for now_ms in END_MS..END_MS + REUSED_MS_MAX {
-        engine.maintain(now_ms, STEPS_A_MS);
+        engine.maintain(now_ms, STEPS_PER_MS);
     }
     let now_ms = END_MS + REUSED_MS_MAX;
     let (ended, left) = (ITEMS / each, ITEMS - ITEMS / each);
@@ -57,7 +58,7 @@ fn check(each: u64) {
     }
     check_bounds(&engine);
     assert_eq!((engine.stats().evicted, engine.len(0)), (0, ITEMS));
-    let kept = (0..ITEMS).filter(|number| holds(&engine, *number, now_ms)).count() as u64;
+    let kept = (0..ITEMS).filter(|number| contains(&engine, *number, now_ms)).count() as u64;
     assert_eq!(kept, left, "unexpired items remain");
 }
 

@@ -104,8 +104,8 @@ fn sampling_keys_select_engines_in_proportion_to_their_items() {
         engine
     });
     // Engines with the same seed draw the same keys. On a node, each engine has its own seed.
-    (0..1000).for_each(|_| _ = engines[0].lot(1));
+    (0..1000).for_each(|_| _ = engines[0].sampling_key(1));
     let [few, many] = &mut engines;
-    let drawn = (0..20_000).filter(|_| few.lot(1) < many.lot(1)).count();
+    let drawn = (0..20_000).filter(|_| few.sampling_key(1) < many.sampling_key(1)).count();
     assert!((4_700..5_300).contains(&drawn), "{drawn} of 20000, not a quarter");
 }

@@ -2,7 +2,9 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Condition, Deadline, Effects, Engine, Refused, Stored, Version, Write};
+use velodrome_engine::{
+    Condition, Effects, Engine, EngineError, ExpiryUpdate, Stored, Version, Write,
+};
 
 use crate::support::{self, START_MS, check_bounds, config, content, engine, key, slot_of};
 
@@ -61,8 +63,8 @@ fn a_slot_migrates_with_versions_and_ttls() {
         set(&mut from, 0, format!("other {number}").as_bytes(), b"value");
     }
     set(&mut from, 2, b"{t}big", &big);
-    let dated = key(from.hasher(), 0, b"{t}0");
-    assert_eq!(from.redate(&dated, NonZeroU64::new(START_MS + 5000), START_MS), Ok(true));
+    let with_ttl = key(from.hasher(), 0, b"{t}0");
+    assert_eq!(from.set_expiry(&with_ttl, NonZeroU64::new(START_MS + 5000), START_MS), Ok(true));
     let slot = slot_of(b"{t}");
     let mut to = engine(64 << 20, None, ());
     let mut cursor = Some(0);
@@ -88,7 +90,7 @@ fn a_slot_migrates_with_versions_and_ttls() {
     assert!(content(&mut from, 0, START_MS).keys().all(|key| slot_of(key) != slot));
     while from.maintain(START_MS, 10).more {}
     assert_eq!((from.stats().items, from.stats().large_bytes), (3000, 0));
-    assert_eq!(from.len_with_deadline(0), 0);
+    assert_eq!(from.len_with_ttl(0), 0);
 }
 
 #[test]
@@ -100,10 +102,10 @@ fn lowered_limits_are_reached_step_by_step() {
     let mut limits = *engine.limits();
     (limits.memory_bytes_max, limits.items_max) = (16 << 20, Some(20_000));
     engine.set_limits(limits).expect("valid limits");
-    let held = engine.accounted_bytes();
+    let used_bytes = engine.accounted_bytes();
     for number in 0..1000_u32 {
         set(&mut engine, 0, &number.to_le_bytes(), &[2; 500]);
-        assert!(engine.accounted_bytes() <= held + (3 << 20));
+        assert!(engine.accounted_bytes() <= used_bytes + (3 << 20));
     }
     while engine.maintain(START_MS, 1).more {}
     check_bounds(&engine);
@@ -113,8 +115,8 @@ fn lowered_limits_are_reached_step_by_step() {
         check_bounds(&engine);
     }
     limits.memory_bytes_max = 1 << 40;
-    let refused = engine.set_limits(limits).expect_err("exceeds the address space").to_string();
-    assert!(refused.contains("restart with it"), "{refused}");
+    let error = engine.set_limits(limits).expect_err("exceeds the address space").to_string();
+    assert!(error.contains("restart with it"), "{error}");
 }
 
 #[test]
@@ -122,33 +124,33 @@ fn oversized_keys_and_values_are_rejected_with_their_sizes() {
     let mut engine = engine(4 << 20, None, ());
     let long = vec![b'k'; 100_000];
     let key_of = |bytes| key(&support::hasher(), 0, bytes);
-    let refused = engine.set(&key_of(&long), Write::plain(b""), START_MS);
-    assert!(matches!(refused, Err(Refused::KeyTooLong { len: 100_000, .. })));
+    let error = engine.set(&key_of(&long), Write::plain(b""), START_MS);
+    assert!(matches!(error, Err(EngineError::KeyTooLong { len: 100_000, .. })));
     let huge = vec![0; 5 << 20];
-    let refused = engine.set(&key_of(b"k"), Write::plain(&huge), START_MS).expect_err("huge");
-    assert!(matches!(refused, Refused::ItemTooLong { len, max } if len > max), "{refused}");
-    assert!(refused.to_string().contains(&huge.len().to_string()));
+    let error = engine.set(&key_of(b"k"), Write::plain(&huge), START_MS).expect_err("huge");
+    assert!(matches!(error, EngineError::ItemTooLong { len, max } if len > max), "{error}");
+    assert!(error.to_string().contains(&huge.len().to_string()));
     set(&mut engine, 0, b"n", b"9223372036854775807");
-    assert_eq!(engine.increment(&key_of(b"n"), 1, START_MS), Err(Refused::Overflow));
+    assert_eq!(engine.increment(&key_of(b"n"), 1, START_MS), Err(EngineError::Overflow));
     assert_eq!(engine.increment(&key_of(b"n"), -1, START_MS), Ok(i64::MAX - 1));
     set(&mut engine, 0, b"n", b"1.5");
-    assert_eq!(engine.increment(&key_of(b"n"), 1, START_MS), Err(Refused::NotAnInteger));
+    assert_eq!(engine.increment(&key_of(b"n"), 1, START_MS), Err(EngineError::NotAnInteger));
     assert_eq!(engine.increment(&key_of(b"new"), -7, START_MS), Ok(-7));
 }
 
 #[test]
 fn a_key_is_not_readable_at_or_after_its_expiry_time() {
     let mut engine = engine(4 << 20, None, ());
-    let deadline_ms = START_MS + 1234;
-    let write = |at| Write { deadline: Deadline::At(at), ..Write::plain(b"v") };
-    let at = NonZeroU64::new(deadline_ms).expect("set");
+    let expires_at_ms = START_MS + 1234;
+    let write = |at| Write { expiry: ExpiryUpdate::At(at), ..Write::plain(b"v") };
+    let at = NonZeroU64::new(expires_at_ms).expect("set");
     let key = key(&support::hasher(), 0, b"key");
     engine.set(&key, write(at), START_MS).expect("stores");
     assert!(
-        engine.get(&key, deadline_ms - 1).is_some() && engine.peek(&key, deadline_ms).is_none()
+        engine.get(&key, expires_at_ms - 1).is_some() && engine.peek(&key, expires_at_ms).is_none()
     );
     assert_eq!(engine.len(0), 1);
-    assert!(engine.get(&key, deadline_ms).is_none() && engine.is_empty(0));
+    assert!(engine.get(&key, expires_at_ms).is_none() && engine.is_empty(0));
     // An expiry time in the past deletes the existing item.
     engine.set(&key, Write::plain(b"v"), START_MS).expect("stores");
     let past = write(NonZeroU64::new(START_MS).expect("set"));
@@ -156,8 +158,8 @@ fn a_key_is_not_readable_at_or_after_its_expiry_time() {
     assert!(matches!(stored, Stored::Written { replaced: true, .. }));
     assert!(engine.peek(&key, START_MS).is_none());
     engine.set(&key, write(at), START_MS).expect("stores");
-    assert_eq!(engine.redate(&key, None, START_MS), Ok(true));
-    assert!(engine.get(&key, deadline_ms).is_some());
-    assert_eq!(engine.redate(&key, NonZeroU64::new(5), START_MS), Ok(true));
-    assert_eq!(engine.redate(&key, None, START_MS), Ok(false));
+    assert_eq!(engine.set_expiry(&key, None, START_MS), Ok(true));
+    assert!(engine.get(&key, expires_at_ms).is_some());
+    assert_eq!(engine.set_expiry(&key, NonZeroU64::new(5), START_MS), Ok(true));
+    assert_eq!(engine.set_expiry(&key, None, START_MS), Ok(false));
 }

@@ -9,35 +9,35 @@
 //! than `2 * BATCH_CONNECTIONS_PER_RECEIVE` connections, or below a utilisation of `BUSY_MIN`,
 //! there is no batching.
 
-use crate::limits::{BATCH_COMPLETIONS_MAX, BATCH_CONNECTIONS_EACH, BATCH_WAIT_US_MAX};
+use crate::limits::{BATCH_COMPLETIONS_MAX, BATCH_CONNECTIONS_PER_RECEIVE, BATCH_WAIT_US_MAX};
 
 /// Fewer receives than this are not worth waiting for.
-const WORTH_IT: f32 = 2.0;
+const BATCH_RECEIVES_MIN: f32 = 2.0;
 /// Time over which the rate of receives is averaged, in microseconds.
-const RATE_OVER_US: f32 = 1000.0;
+const RATE_WINDOW_US: f32 = 1000.0;
 /// Added to the limit by a wait that met its target.
-const FILLED_ADDS: f32 = 0.5;
+const LIMIT_STEP_ON_HIT: f32 = 0.5;
 /// Added to the limit by a turn without a batching wait, so that batching is eventually retried.
-const TURN_ADDS: f32 = 1.0 / 128.0;
+const LIMIT_STEP_PER_TURN: f32 = 1.0 / 128.0;
 
 /// Minimum CPU utilisation of the thread for batching.
 const BUSY_MIN: f32 = 0.8;
 /// Window over which utilisation is measured, in nanoseconds.
-const BUSY_OVER_NS: u64 = 1_000_000;
+const BUSY_WINDOW_NS: u64 = 1_000_000;
 
 /// The receive rate and the adaptive batch limit.
 #[derive(Debug)]
 pub(super) struct Batching {
     receives_per_us: f32,
     /// The maximum receives that a wait may target.
-    trust: f32,
+    limit: f32,
     /// Receives that the current wait targets; 0 if it does not batch.
-    asked: u32,
-    turned_at_ns: u64,
+    target: u32,
+    last_turn_ns: u64,
     /// Whether the thread was busy when this was last measured.
     busy: bool,
     /// Time of the last measurement, and the thread's CPU time at that point.
-    looked_at_ns: u64,
+    sampled_at_ns: u64,
     cpu_ns: u64,
 }
 
@@ -45,11 +45,11 @@ impl Default for Batching {
     fn default() -> Self {
         Self {
             receives_per_us: 0.0,
-            trust: WORTH_IT,
-            asked: 0,
-            turned_at_ns: 0,
+            limit: BATCH_RECEIVES_MIN,
+            target: 0,
+            last_turn_ns: 0,
             busy: false,
-            looked_at_ns: 0,
+            sampled_at_ns: 0,
             cpu_ns: 0,
         }
     }
@@ -59,39 +59,40 @@ impl Batching {
     /// How many receives to wait for, with this many connections. `None` if it is not worth
     /// waiting.
     #[inline]
-    pub(super) fn ask(&mut self, connections: usize) -> Option<u32> {
+    pub(super) fn next_target(&mut self, connections: usize) -> Option<u32> {
         let arriving = self.receives_per_us * BATCH_WAIT_US_MAX as f32;
-        let most = (connections / BATCH_CONNECTIONS_EACH).min(BATCH_COMPLETIONS_MAX as usize);
-        let receives = arriving.min(self.trust).min(most as f32);
-        self.asked = if receives < WORTH_IT || !self.busy { 0 } else { receives as u32 };
-        (self.asked > 0).then_some(self.asked)
+        let receives_max =
+            (connections / BATCH_CONNECTIONS_PER_RECEIVE).min(BATCH_COMPLETIONS_MAX as usize);
+        let receives = arriving.min(self.limit).min(receives_max as f32);
+        self.target = if receives < BATCH_RECEIVES_MIN || !self.busy { 0 } else { receives as u32 };
+        (self.target > 0).then_some(self.target)
     }
 
     /// Records the `receives` of a turn that ended at `now_ns`. `cpu_ns` returns the thread's CPU
     /// time.
     #[inline]
-    pub(super) fn turned(&mut self, receives: u32, now_ns: u64, cpu_ns: impl FnOnce() -> u64) {
-        let looked_ns = now_ns.saturating_sub(self.looked_at_ns);
-        if looked_ns >= BUSY_OVER_NS {
+    pub(super) fn record_turn(&mut self, receives: u32, now_ns: u64, cpu_ns: impl FnOnce() -> u64) {
+        let elapsed_ns = now_ns.saturating_sub(self.sampled_at_ns);
+        if elapsed_ns >= BUSY_WINDOW_NS {
             let cpu_ns = cpu_ns();
             let ran_ns = cpu_ns.saturating_sub(self.cpu_ns);
-            self.busy = ran_ns as f32 >= BUSY_MIN * looked_ns as f32;
-            (self.looked_at_ns, self.cpu_ns) = (now_ns, cpu_ns);
+            self.busy = ran_ns as f32 >= BUSY_MIN * elapsed_ns as f32;
+            (self.sampled_at_ns, self.cpu_ns) = (now_ns, cpu_ns);
         }
-        let passed_us = now_ns.saturating_sub(self.turned_at_ns) as f32 / 1000.0;
-        self.turned_at_ns = now_ns;
-        if passed_us > 0.0 {
-            let weight = passed_us / (passed_us + RATE_OVER_US);
-            let rate = receives as f32 / passed_us;
+        let elapsed_us = now_ns.saturating_sub(self.last_turn_ns) as f32 / 1000.0;
+        self.last_turn_ns = now_ns;
+        if elapsed_us > 0.0 {
+            let weight = elapsed_us / (elapsed_us + RATE_WINDOW_US);
+            let rate = receives as f32 / elapsed_us;
             self.receives_per_us += (rate - self.receives_per_us) * weight;
         }
-        match std::mem::take(&mut self.asked) {
-            0 => self.trust += TURN_ADDS,
+        match std::mem::take(&mut self.target) {
+            0 => self.limit += LIMIT_STEP_PER_TURN,
             // Three quarters of the target counts as a hit.
-            asked if receives * 4 >= asked * 3 => self.trust += FILLED_ADDS,
-            _ => self.trust /= 2.0,
+            target if receives * 4 >= target * 3 => self.limit += LIMIT_STEP_ON_HIT,
+            _ => self.limit /= 2.0,
         }
-        self.trust = self.trust.min(BATCH_COMPLETIONS_MAX as f32);
+        self.limit = self.limit.min(BATCH_COMPLETIONS_MAX as f32);
     }
 }
 
@@ -113,13 +114,13 @@ mod tests {
         arriving: u32,
         every_us: u64,
     ) -> u32 {
-        let mut asked = 0;
+        let mut batched_waits = 0;
         for turn in 1..=2000 {
-            asked += u32::from(batching.ask(connections).is_some());
+            batched_waits += u32::from(batching.next_target(connections).is_some());
             let now_ns = turn * every_us * 1000;
-            batching.turned(arriving, now_ns, || (now_ns as f64 * busy) as u64);
+            batching.record_turn(arriving, now_ns, || (now_ns as f64 * busy) as u64);
         }
-        asked
+        batched_waits
     }
 
     #[test]
@@ -133,24 +134,27 @@ mod tests {
         let mut batching = Batching::default();
         assert!(drive(&mut batching, 50, 10, 50) > 1900);
         // Ten arrive during a wait; the running average is slightly lower.
-        assert!(matches!(batching.ask(50), Some(9 | 10)));
-        assert!(matches!(batching.ask(500), Some(9 | 10)), "not more than arrive in time");
+        assert!(matches!(batching.next_target(50), Some(9 | 10)));
+        assert!(matches!(batching.next_target(500), Some(9 | 10)), "not more than arrive in time");
     }
 
     #[test]
     fn few_connections_or_little_traffic_never_wait() {
-        assert_eq!(drive(&mut Batching::default(), 2 * BATCH_CONNECTIONS_EACH - 1, 4, 10), 0);
+        assert_eq!(
+            drive(&mut Batching::default(), 2 * BATCH_CONNECTIONS_PER_RECEIVE - 1, 4, 10),
+            0
+        );
         assert_eq!(drive(&mut Batching::default(), 1000, 1, 100), 0);
     }
 
     #[test]
     fn waits_that_miss_their_target_become_rare() {
         // Only two of many connections are active, so never more than two receives come at a time.
-        let mut batching = Batching { trust: 25.0, busy: true, ..Batching::default() };
+        let mut batching = Batching { limit: 25.0, busy: true, ..Batching::default() };
         let mut missed = 0;
         for turn in 1..=2000 {
-            missed += u32::from(batching.ask(50).is_some_and(|asked| asked > 2));
-            batching.turned(2, turn * 30_000, || turn * 30_000);
+            missed += u32::from(batching.next_target(50).is_some_and(|target| target > 2));
+            batching.record_turn(2, turn * 30_000, || turn * 30_000);
         }
         assert!(missed < 60, "{missed} of 2000 turns missed their target");
     }
@@ -161,9 +165,9 @@ mod tests {
         drive(&mut batching, 50, 10, 50);
         let start_ns = 2000 * 50_000;
         let waits = (1..=100).filter(|turn| {
-            let waits = batching.ask(50).is_some();
+            let waits = batching.next_target(50).is_some();
             let now_ns = start_ns + turn * 50_000;
-            batching.turned(0, now_ns, || now_ns);
+            batching.record_turn(0, now_ns, || now_ns);
             waits
         });
         assert!(waits.count() <= 5);

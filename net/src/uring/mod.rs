@@ -19,15 +19,15 @@ use socket2::SockAddr;
 
 use self::batching::Batching;
 use self::receive_ring::{GROUP, ReceiveRing};
-use self::requests::{Headers, Patience, raw};
+use self::requests::{Headers, SendMode, raw_fd};
 use self::ring::{Completion, Ring, Token};
 use crate::connections::{ConnId, Phase};
 use crate::event::{CloseReason, Event};
 use crate::hub::{Hub, Sleep, Wait};
 use crate::limits::{
-    BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, Limits, RECEIVE_PIECE_BYTES, SEND_BYTES_MAX,
-    SEND_BYTES_PER_TURN_MAX, SEND_LITTLE_BYTES_MAX, SEND_PATIENT_BYTES_MAX, SEND_SURE_BYTES_MAX,
-    SURE_SEND_SLEEP_US_MAX, UNSURE_SEND_SLEEP_US_MAX,
+    BATCH_WAIT_US_MAX, DROP_ROUNDS_MAX, Limits, RECEIVE_PIECE_BYTES, SEND_BLOCKING_BYTES_MAX,
+    SEND_BYTES_MAX, SEND_BYTES_PER_TURN_MAX, SEND_SLEEP_US_MAX, SEND_SMALL_BYTES_MAX,
+    SEND_TINY_BYTES_MAX, TINY_SEND_SLEEP_US_MAX,
 };
 use crate::listeners::is_transient;
 use crate::sockets;
@@ -43,7 +43,7 @@ pub(crate) struct UringDriver {
     /// Connections that stopped receiving because no block was free.
     starved: Vec<ConnId>,
     /// Throttled connections, which get one receive per turn.
-    measured: Vec<ConnId>,
+    throttled: Vec<ConnId>,
     /// Drivers that this one has woken, by the index in `Token::Wake`.
     targets: Vec<Waker>,
     /// `None` if waits are never batched.
@@ -57,7 +57,7 @@ pub(crate) struct UringDriver {
     /// Total length of the bulk sends.
     send_bytes: usize,
     /// Whether a bulk send was deferred to the next turn.
-    put_off: bool,
+    send_deferred: bool,
 }
 
 impl UringDriver {
@@ -68,7 +68,7 @@ impl UringDriver {
         incremental: bool,
     ) -> io::Result<UringDriver> {
         let mut ring = Ring::new()?;
-        ring.nothing();
+        ring.nop();
         ring.enter(Sleep::Forever, 1, 0)?;
         let probe = ring.next_completion();
         if probe.is_none_or(|completion| completion.result < 0) {
@@ -82,13 +82,13 @@ impl UringDriver {
             receive_ring,
             headers: Headers::default(),
             starved: Vec::new(),
-            measured: Vec::new(),
+            throttled: Vec::new(),
             targets: Vec::new(),
             receives: 0,
             sends: 0,
             longest_send_bytes: 0,
             send_bytes: 0,
-            put_off: false,
+            send_deferred: false,
         })
     }
 
@@ -98,16 +98,21 @@ impl UringDriver {
         self.ring.watch_readable(waker.eventfd().as_raw_fd(), Token::Eventfd);
     }
 
-    pub(crate) fn poll_busily(&mut self, us: u32) -> io::Result<()> {
+    pub(crate) fn enable_busy_poll(&mut self, us: u32) -> io::Result<()> {
         let registered =
             self.ring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(us));
         registered
             .map_err(|error| io::Error::new(error.kind(), format!("it needs Linux 6.9: {error}")))
     }
 
-    pub(crate) fn listen(&mut self, hub: &mut Hub, socket: OwnedFd, number: u16) -> io::Result<()> {
+    pub(crate) fn listen(
+        &mut self,
+        hub: &mut Hub,
+        socket: OwnedFd,
+        listener_id: u16,
+    ) -> io::Result<()> {
         sockets::set_nonblocking(&socket, false)?;
-        let slot = hub.listeners.insert(socket, number)?;
+        let slot = hub.listeners.insert(socket, listener_id)?;
         self.arm_accept(hub, slot);
         Ok(())
     }
@@ -158,10 +163,10 @@ impl UringDriver {
         if !wanted || connection.receiving || connection.peer_closed {
             return;
         }
-        let fd = raw(connection).expect("open");
+        let fd = raw_fd(connection).expect("open");
         connection.receiving = true;
         connection.requests += 1;
-        if connection.measured {
+        if connection.throttled {
             self.ring.receive_once(fd, GROUP, RECEIVE_PIECE_BYTES, Token::Receive(conn));
         } else {
             self.ring.receive(fd, GROUP, Token::Receive(conn));
@@ -173,7 +178,7 @@ impl UringDriver {
         if connection.wants_receive && connection.receiving {
             self.ring.cancel(Token::Receive(conn));
         }
-        (connection.wants_receive, connection.measured) = (false, true);
+        (connection.wants_receive, connection.throttled) = (false, true);
     }
 
     pub(crate) fn resume(&mut self, hub: &mut Hub, conn: ConnId) {
@@ -190,7 +195,7 @@ impl UringDriver {
         if connection.requests == 0 {
             hub.finish(conn);
         } else {
-            self.ring.cancel_all_of(raw(connection).expect("open until finished"));
+            self.ring.cancel_all_of(raw_fd(connection).expect("open until finished"));
         }
     }
 
@@ -211,23 +216,26 @@ impl UringDriver {
 
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
         self.restart_starved(hub);
-        for conn in std::mem::take(&mut self.measured) {
+        for conn in std::mem::take(&mut self.throttled) {
             self.arm_receive(hub, conn);
         }
-        self.put_off = false;
+        self.send_deferred = false;
         self.flush(hub);
-        let mut sleep =
-            if self.put_off { Sleep::Not } else { hub.sleep(wait).at_most(self.doubt()) };
-        if sleep != Sleep::Not && !hub.waker.park() {
-            sleep = Sleep::Not;
+        let mut sleep = if self.send_deferred {
+            Sleep::Never
+        } else {
+            hub.sleep(wait).at_most(self.sleep_max_after_sends())
+        };
+        if sleep != Sleep::Never && !hub.waker.park() {
+            sleep = Sleep::Never;
         }
-        let entered = if sleep != Sleep::Not || self.ring.has_work() {
-            let (want, batch_us) = match sleep {
-                Sleep::Not => (0, 0),
-                _ => self.want(hub.connections.len()),
+        let entered = if sleep != Sleep::Never || self.ring.has_work() {
+            let (min_completions, batch_us) = match sleep {
+                Sleep::Never => (0, 0),
+                _ => self.min_completions(hub.connections.len()),
             };
             (self.sends, self.longest_send_bytes, self.send_bytes) = (0, 0, 0);
-            self.ring.enter(sleep, want, batch_us)
+            self.ring.enter(sleep, min_completions, batch_us)
         } else {
             Ok(())
         };
@@ -247,8 +255,8 @@ impl UringDriver {
     fn restart_starved(&mut self, hub: &mut Hub) {
         // Offer only a few blocks until a connection is starved, and again while receives are
         // throttled.
-        if hub.narrow || !self.starved.is_empty() {
-            self.receive_ring.narrow(hub.narrow);
+        if hub.throttle_receives || !self.starved.is_empty() {
+            self.receive_ring.throttle(hub.throttle_receives);
         }
         if self.receive_ring.offer_free() && !self.starved.is_empty() {
             for conn in std::mem::take(&mut self.starved) {
@@ -262,38 +270,38 @@ impl UringDriver {
         for &conn in &sendable {
             let Some(connection) = hub.connections.get_mut(conn) else { continue };
             if connection.phase != Phase::Connecting && !connection.sending {
-                self.send(hub, conn, Patience::None);
+                self.send(hub, conn, SendMode::NonBlocking);
             }
-            hub.settle(conn);
+            hub.update_backlog(conn);
         }
-        hub.sent_all(sendable);
+        hub.recycle_sendable(sendable);
     }
 
     /// Sends a connection's output. Ends a connection that is closing once everything is sent.
-    fn send(&mut self, hub: &mut Hub, conn: ConnId, patience: Patience) {
+    fn send(&mut self, hub: &mut Hub, conn: ConnId, mode: SendMode) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
         if connection.broken {
             connection.output.discard_all();
         }
-        let much = connection.output.unsent_bytes() > SEND_LITTLE_BYTES_MAX;
-        let at_once = patience == Patience::None;
-        if much && at_once && self.send_bytes >= SEND_BYTES_PER_TURN_MAX {
-            self.put_off = true;
+        let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
+        let nonblocking = mode == SendMode::NonBlocking;
+        if is_bulk && nonblocking && self.send_bytes >= SEND_BYTES_PER_TURN_MAX {
+            self.send_deferred = true;
             return hub.mark_dirty(conn);
         }
         let left = SEND_BYTES_PER_TURN_MAX.saturating_sub(self.send_bytes);
-        let bytes_max = match patience {
-            Patience::None if much => left.min(SEND_BYTES_MAX),
-            Patience::None => SEND_LITTLE_BYTES_MAX,
-            Patience::UntilWritable => SEND_PATIENT_BYTES_MAX,
+        let bytes_max = match mode {
+            SendMode::NonBlocking if is_bulk => left.min(SEND_BYTES_MAX),
+            SendMode::NonBlocking => SEND_SMALL_BYTES_MAX,
+            SendMode::UntilWritable => SEND_BLOCKING_BYTES_MAX,
         };
-        let staged_len = self.headers.send(&mut self.ring, conn, connection, patience, bytes_max);
-        if much && at_once {
+        let staged_len = self.headers.send(&mut self.ring, conn, connection, mode, bytes_max);
+        if is_bulk && nonblocking {
             // More may have to be sent afterwards, so the completion of this send ends the wait.
             self.send_bytes += staged_len;
         } else if staged_len > 0 {
             // A closing connection depends on this completion, so it must end the wait.
-            if at_once && connection.phase != Phase::Closing {
+            if nonblocking && connection.phase != Phase::Closing {
                 self.sends += 1;
                 self.longest_send_bytes = self.longest_send_bytes.max(staged_len);
             }
@@ -304,18 +312,18 @@ impl UringDriver {
 
     /// Caps the sleep after sends. A send that completes within the system call does not end the
     /// wait, even if it was partial and the rest must still be sent.
-    fn doubt(&self) -> Duration {
+    fn sleep_max_after_sends(&self) -> Duration {
         match self.longest_send_bytes {
             0 => Duration::MAX,
-            1..=SEND_SURE_BYTES_MAX => Duration::from_micros(SURE_SEND_SLEEP_US_MAX),
-            _ => Duration::from_micros(UNSURE_SEND_SLEEP_US_MAX),
+            1..=SEND_TINY_BYTES_MAX => Duration::from_micros(TINY_SEND_SLEEP_US_MAX),
+            _ => Duration::from_micros(SEND_SLEEP_US_MAX),
         }
     }
 
     /// How many completions to wait for, and how many microseconds to wait after the first (0 means
     /// no limit). Our own sends complete within the system call, so they must not count.
-    fn want(&mut self, connections: usize) -> (u32, u32) {
-        match self.batching.as_mut().and_then(|batching| batching.ask(connections)) {
+    fn min_completions(&mut self, connections: usize) -> (u32, u32) {
+        match self.batching.as_mut().and_then(|batching| batching.next_target(connections)) {
             Some(receives) => (receives + self.sends, BATCH_WAIT_US_MAX),
             None => (1 + self.sends, 0),
         }
@@ -327,7 +335,7 @@ impl UringDriver {
             self.complete(hub, completion);
         }
         if let Some(batching) = &mut self.batching {
-            batching.turned(self.receives, mono_ns(), thread_cpu_ns);
+            batching.record_turn(self.receives, mono_ns(), thread_cpu_ns);
         }
     }
 
@@ -376,23 +384,23 @@ impl UringDriver {
         connection.receiving = false;
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
-            return self.finish_if_free(hub, conn);
+            return self.finish_if_idle(hub, conn);
         }
         match -result {
             libc::ENOBUFS => {
                 // A high-volume peer would exhaust the blocks again before other connections get
                 // any.
-                connection.measured = true;
+                connection.throttled = true;
                 self.starved.push(conn);
             }
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => self.arm_receive(hub, conn),
-            error if error > 0 => self.lost(hub, conn, CloseReason::Failed(error)),
-            0 => self.lost(hub, conn, CloseReason::End),
-            _ if connection.measured && io_uring::cqueue::sock_nonempty(completion.flags) => {
-                self.measured.push(conn);
+            error if error > 0 => self.peer_gone(hub, conn, CloseReason::Failed(error)),
+            0 => self.peer_gone(hub, conn, CloseReason::End),
+            _ if connection.throttled && io_uring::cqueue::sock_nonempty(completion.flags) => {
+                self.throttled.push(conn);
             }
             _ => {
-                connection.measured = false;
+                connection.throttled = false;
                 self.arm_receive(hub, conn);
             }
         }
@@ -403,17 +411,17 @@ impl UringDriver {
         connection.sending = false;
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
-            return self.finish_if_free(hub, conn);
+            return self.finish_if_idle(hub, conn);
         }
         let mut full = false;
         match -result {
-            error if error <= 0 => hub.took(conn, result as usize),
+            error if error <= 0 => hub.record_sent(conn, result as usize),
             libc::EAGAIN => full = true,
             libc::EINTR | libc::ECANCELED | libc::ENOBUFS => {}
             error => {
                 connection.output.discard_all();
-                hub.settle(conn);
-                return self.lost(hub, conn, CloseReason::Failed(error));
+                hub.update_backlog(conn);
+                return self.peer_gone(hub, conn, CloseReason::Failed(error));
             }
         }
         self.send_rest(hub, conn, full);
@@ -423,25 +431,25 @@ impl UringDriver {
     #[inline]
     fn send_rest(&mut self, hub: &mut Hub, conn: ConnId, full: bool) {
         let Some(connection) = hub.connections.get(conn) else { return };
-        let much = connection.output.unsent_bytes() > SEND_LITTLE_BYTES_MAX;
-        if much && !full {
+        let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
+        if is_bulk && !full {
             // Connections that wait for their first send go before this one.
             hub.mark_dirty(conn);
         } else if !connection.output.is_empty() {
             // The last send was partial, so the socket may still be full.
-            self.send(hub, conn, Patience::UntilWritable);
+            self.send(hub, conn, SendMode::UntilWritable);
         } else if connection.phase == Phase::Closing {
             self.end(hub, conn, false);
         }
     }
 
-    fn lost(&mut self, hub: &mut Hub, conn: ConnId, reason: CloseReason) {
+    fn peer_gone(&mut self, hub: &mut Hub, conn: ConnId, reason: CloseReason) {
         if hub.peer_closed(conn, reason) {
             self.end(hub, conn, false);
         }
     }
 
-    fn finish_if_free(&mut self, hub: &mut Hub, conn: ConnId) {
+    fn finish_if_idle(&mut self, hub: &mut Hub, conn: ConnId) {
         if hub.connections.get(conn).is_some_and(|c| c.requests == 0) {
             hub.finish(conn);
         }
@@ -451,7 +459,7 @@ impl UringDriver {
         let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.requests -= 1;
         if connection.phase == Phase::Ending {
-            return self.finish_if_free(hub, conn);
+            return self.finish_if_idle(hub, conn);
         }
         if result < 0 {
             return hub.connect_failed(conn, io::Error::from_raw_os_error(-result));
@@ -467,12 +475,12 @@ impl UringDriver {
 
     fn accepted(&mut self, hub: &mut Hub, slot: usize, completion: Completion) {
         let Some(listener) = hub.listeners.get_mut(slot) else { return };
-        let number = listener.number;
+        let listener_id = listener.id;
         let stopping = listener.stopping;
         listener.armed = completion.more();
         if completion.result >= 0 {
             let socket = ring::accepted_socket(completion.result);
-            hub.events.push_back(Event::Accepted { listener: number, socket });
+            hub.events.push_back(Event::Accepted { listener: listener_id, socket });
         }
         if completion.more() {
             return;
@@ -493,8 +501,8 @@ impl UringDriver {
         hub.waker.set_ring(-1);
         self.ring.cancel_everything();
         for _ in 0..DROP_ROUNDS_MAX {
-            let patience = Duration::from_millis(10);
-            let entered = self.ring.enter(Sleep::For(patience), 1, 0);
+            let timeout = Duration::from_millis(10);
+            let entered = self.ring.enter(Sleep::For(timeout), 1, 0);
             while let Some(completion) = self.ring.next_completion() {
                 if matches!(completion.token, Token::Accept(_)) && completion.result >= 0 {
                     drop(ring::accepted_socket(completion.result));
@@ -529,8 +537,8 @@ mod tests {
         assert!(waker.park());
         one.wake(&waker);
         one.poll(&mut hub, Wait::Now).unwrap();
-        let patience = Duration::from_secs(30);
-        other.ring.enter(Sleep::For(patience), 1, 0).unwrap();
+        let mode = Duration::from_secs(30);
+        other.ring.enter(Sleep::For(mode), 1, 0).unwrap();
         let completion = other.ring.next_completion().expect("the message");
         assert_eq!(completion.token, Token::Message);
         assert!(waker.unpark());
@@ -542,7 +550,7 @@ mod tests {
             return println!("skipped: io_uring refused");
         };
         let count = 3 * crate::limits::COMPLETIONS_MAX as usize;
-        (0..count).for_each(|_| ring.nothing());
+        (0..count).for_each(|_| ring.nop());
         let mut completed = 0;
         while completed < count {
             ring.enter(Sleep::Forever, 1, 0).unwrap();

@@ -18,7 +18,7 @@ use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
 use crate::buffers::{Blocks, Chunk, Mapping};
-use crate::limits::{Limits, RECEIVE_BYTES_NARROW_MAX};
+use crate::limits::{Limits, RECEIVE_BYTES_THROTTLED_MAX};
 
 /// The only buffer group of a ring.
 pub(crate) const GROUP: u16 = 0;
@@ -72,7 +72,7 @@ impl ReceiveRing {
         let entries = Mapping::new(len)?;
         let blocks = Blocks::new(count, block_len as usize)?;
         let filled = vec![0; count as usize].into();
-        let (tail, offered, offered_max) = (0, 0, few_of(block_len as usize));
+        let (tail, offered, offered_max) = (0, 0, throttled_block_count(block_len as usize));
         let mut ring = ReceiveRing {
             blocks,
             entries,
@@ -93,8 +93,9 @@ impl ReceiveRing {
     }
 
     /// Limits the kernel to a few blocks at a time, or lifts that limit.
-    pub(crate) fn narrow(&mut self, narrow: bool) {
-        self.offered_max = if narrow { few_of(self.blocks.block_len()) } else { usize::MAX };
+    pub(crate) fn throttle(&mut self, throttle: bool) {
+        self.offered_max =
+            if throttle { throttled_block_count(self.blocks.block_len()) } else { usize::MAX };
     }
 
     /// Offers free blocks to the kernel. Returns whether there was one.
@@ -133,7 +134,7 @@ impl ReceiveRing {
         let chunk = self.blocks.chunk(block, *filled as usize, len);
         *filled += len as u32;
         if !self.incremental || !io_uring::cqueue::buffer_more(flags) {
-            self.withdraw(block);
+            self.reclaim(block);
         }
         chunk
     }
@@ -143,18 +144,18 @@ impl ReceiveRing {
         if let Some(block) = io_uring::cqueue::buffer_select(flags)
             && !self.incremental
         {
-            self.withdraw(block);
+            self.reclaim(block);
         }
     }
 
     /// Reclaims a block that the kernel has finished with.
-    fn withdraw(&mut self, block: u16) {
+    fn reclaim(&mut self, block: u16) {
         self.offered -= 1;
         self.blocks.release(block);
     }
 }
 
 /// The number of blocks that covers the throttled receive budget.
-fn few_of(block_len: usize) -> usize {
-    RECEIVE_BYTES_NARROW_MAX.div_ceil(block_len)
+fn throttled_block_count(block_len: usize) -> usize {
+    RECEIVE_BYTES_THROTTLED_MAX.div_ceil(block_len)
 }

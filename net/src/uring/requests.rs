@@ -19,15 +19,15 @@ use crate::output::Staged;
 
 /// What a send does if the socket buffer is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum SendMode {
     /// It fails at once with EAGAIN, so it always completes within the system call.
-    None,
+    NonBlocking,
     /// It completes once some bytes have been written.
     UntilWritable,
 }
 
 /// The header of a vectored send. Boxed, because it points into itself.
-struct Message {
+struct MsgHeader {
     header: libc::msghdr,
     slices: [libc::iovec; SEND_PIECES_MAX],
 }
@@ -36,7 +36,7 @@ struct Message {
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "their addresses must stay stable while the lists grow")]
 pub(crate) struct Headers {
-    messages: Vec<Box<Message>>,
+    messages: Vec<Box<MsgHeader>>,
     addresses: Vec<Box<SockAddr>>,
 }
 
@@ -56,20 +56,20 @@ impl Headers {
         &mut self,
         ring: &mut Ring,
         conn: ConnId,
-        of: &mut Connection,
-        patience: Patience,
+        connection: &mut Connection,
+        mode: SendMode,
         bytes_max: usize,
     ) -> usize {
-        let Some(socket) = raw(of) else { return 0 };
+        let Some(socket) = raw_fd(connection) else { return 0 };
         let token = Token::Send(conn);
-        let flags = match patience {
+        let flags = match mode {
             // With a non-blocking send, a lightly loaded turn enters the kernel once instead of
             // twice.
-            Patience::None => libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT,
-            Patience::UntilWritable => libc::MSG_NOSIGNAL,
+            SendMode::NonBlocking => libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT,
+            SendMode::UntilWritable => libc::MSG_NOSIGNAL,
         };
         let staged_len;
-        let entry = match of.output.stage(bytes_max) {
+        let entry = match connection.output.stage(bytes_max) {
             Staged::Nothing => return 0,
             Staged::Bytes(bytes) => {
                 staged_len = bytes.len();
@@ -86,16 +86,16 @@ impl Headers {
         // connection's output is discarded only when it has no requests left. The message header is
         // kept until the ring is drained.
         unsafe { ring.queue_with_memory(entry, token) };
-        of.sending = true;
-        of.requests += 1;
+        connection.sending = true;
+        connection.requests += 1;
         staged_len
     }
 
     fn message<'a>(&mut self, slices: impl Iterator<Item = &'a [u8]>) -> *const libc::msghdr {
-        let none = libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 };
+        let empty = libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 };
         // SAFETY: all zeroes is an empty message header.
         let header: libc::msghdr = unsafe { std::mem::zeroed() };
-        let mut message = Box::new(Message { header, slices: [none; SEND_PIECES_MAX] });
+        let mut message = Box::new(MsgHeader { header, slices: [empty; SEND_PIECES_MAX] });
         for (slot, slice) in message.slices.iter_mut().zip(slices) {
             slot.iov_base = slice.as_ptr().cast_mut().cast();
             slot.iov_len = slice.len();
@@ -118,7 +118,7 @@ impl Headers {
     }
 }
 
-pub(crate) fn raw(connection: &Connection) -> Option<RawFd> {
+pub(crate) fn raw_fd(connection: &Connection) -> Option<RawFd> {
     use std::os::fd::AsRawFd;
     connection.socket.as_ref().map(AsRawFd::as_raw_fd)
 }

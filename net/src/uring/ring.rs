@@ -27,7 +27,7 @@ const ENTER_GETEVENTS: u32 = 1 << 0;
 const ENTER_EXT_ARG: u32 = 1 << 3;
 
 /// Practically forever.
-const LONG: Timespec = Timespec::new().sec(3600);
+const TIMEOUT_FOREVER: Timespec = Timespec::new().sec(3600);
 
 /// Identifies the source of a completion: a request, or a message from another ring. Packed in 64
 /// bits:
@@ -207,7 +207,7 @@ impl Ring {
         self.queue(opcode::AsyncCancel2::new(CancelBuilder::any()).build(), Token::Ignored);
     }
 
-    pub(crate) fn nothing(&mut self) {
+    pub(crate) fn nop(&mut self) {
         self.queue(opcode::Nop::new().build(), Token::Ignored);
     }
 
@@ -272,24 +272,29 @@ impl Ring {
     /// The one system call: submits everything and sleeps until there are `min_completions`
     /// completions. If `batch_us` is above 0, it returns that long after the first completion, even
     /// with fewer.
-    pub(crate) fn enter(&mut self, sleep: Sleep, want: u32, batch_us: u32) -> io::Result<()> {
+    pub(crate) fn enter(
+        &mut self,
+        sleep: Sleep,
+        min_completions: u32,
+        batch_us: u32,
+    ) -> io::Result<()> {
         self.sq.sync();
         self.push_overflow();
         self.sq.sync();
         let timeout;
         let mut args = SubmitArgs::new();
-        let want = match sleep {
-            Sleep::Not => 0,
-            Sleep::Forever if batch_us == 0 => want,
+        let min_completions = match sleep {
+            Sleep::Never => 0,
+            Sleep::Forever if batch_us == 0 => min_completions,
             // Without a timeout, the kernel would end the whole wait when `batch_us` has elapsed.
             Sleep::Forever => {
-                args = args.timespec(&LONG);
-                want
+                args = args.timespec(&TIMEOUT_FOREVER);
+                min_completions
             }
             Sleep::For(duration) => {
                 timeout = timespec(duration);
                 args = args.timespec(&timeout);
-                want
+                min_completions
             }
         };
         if batch_us > 0 {
@@ -298,7 +303,7 @@ impl Ring {
         let (submit, flags) = (self.sq.len() as u32, ENTER_GETEVENTS | ENTER_EXT_ARG);
         // SAFETY: the argument is the structure that EXT_ARG requires, and it lives for the whole
         // call. The callers of `queue_with_memory` keep the memory of submitted requests valid.
-        let entered = unsafe { self.submitter.enter(submit, want, flags, Some(&args)) };
+        let entered = unsafe { self.submitter.enter(submit, min_completions, flags, Some(&args)) };
         self.sq.sync();
         match entered {
             Ok(_) => Ok(()),

@@ -16,7 +16,7 @@ use velodrome_net::{
 };
 
 /// Runs a test on both backends. Skips io_uring, with a message, if it is unavailable.
-pub fn both(test: impl Fn(DriverChoice)) {
+pub fn for_each_backend(test: impl Fn(DriverChoice)) {
     match driver(DriverChoice::IoUring, Limits::default()) {
         Ok(_) => test(DriverChoice::IoUring),
         Err(error) => println!("skipped: io_uring refused: {error}"),
@@ -25,13 +25,13 @@ pub fn both(test: impl Fn(DriverChoice)) {
 }
 
 pub fn driver(choice: DriverChoice, limits: Limits) -> Result<Driver, DriverError> {
-    let shed_answer = b"-ERR max number of clients reached\r\n".to_vec();
-    Driver::new(DriverConfig { choice, limits, shed_answer, ..DriverConfig::default() })
+    let shed_reply = b"-ERR max number of clients reached\r\n".to_vec();
+    Driver::new(DriverConfig { choice, limits, shed_reply, ..DriverConfig::default() })
 }
 
 /// The events observed on one connection.
 #[derive(Default)]
-pub struct Seen {
+pub struct Observed {
     pub received: usize,
     pub peer_closed: Vec<CloseReason>,
     pub closed: usize,
@@ -43,7 +43,7 @@ pub struct Rig {
     pub driver: Driver,
     pub addr: SocketAddr,
     pub conns: Vec<ConnId>,
-    pub seen: HashMap<ConnId, Seen>,
+    pub seen: HashMap<ConnId, Observed>,
     /// Whether to send received bytes back.
     pub echo: bool,
     /// Whether to close a connection when the peer does.
@@ -60,10 +60,10 @@ impl Rig {
 
     pub fn with_limits(choice: DriverChoice, limits: Limits) -> Rig {
         let driver = driver(choice, limits).expect("probed by `for_each_backend`");
-        Rig::around(driver)
+        Rig::with_driver(driver)
     }
 
-    pub fn around(mut driver: Driver) -> Rig {
+    pub fn with_driver(mut driver: Driver) -> Rig {
         let socket = bind_tcp("127.0.0.1:0".parse().unwrap(), 4096, "--port").unwrap();
         let addr = local_addr(&socket);
         driver.listen(socket, 7).unwrap();
@@ -90,7 +90,7 @@ impl Rig {
         socket.set_recv_buffer_size(bytes).unwrap();
         socket.connect(&self.addr.into()).unwrap();
         self.until("the client is adopted", |rig| rig.conns.len() > before);
-        (patient(socket.into()), *self.conns.last().unwrap())
+        (with_timeouts(socket.into()), *self.conns.last().unwrap())
     }
 
     /// Runs turns until `done`, and handles events in the usual way.
@@ -124,7 +124,7 @@ impl Rig {
                     }
                 };
                 self.conns.push(conn);
-                self.seen.insert(conn, Seen::default());
+                self.seen.insert(conn, Observed::default());
             }
             Event::Received { conn, bytes } => {
                 assert!(!bytes.is_empty());
@@ -154,7 +154,7 @@ impl Rig {
         None
     }
 
-    pub fn seen(&mut self, conn: ConnId) -> &mut Seen {
+    pub fn seen(&mut self, conn: ConnId) -> &mut Observed {
         let seen = self.seen.entry(conn).or_default();
         assert_eq!(seen.closed, 0, "nothing happens after Closed");
         seen
@@ -162,10 +162,10 @@ impl Rig {
 }
 
 pub fn client(addr: SocketAddr) -> TcpStream {
-    patient(TcpStream::connect(addr).unwrap())
+    with_timeouts(TcpStream::connect(addr).unwrap())
 }
 
-fn patient(client: TcpStream) -> TcpStream {
+fn with_timeouts(client: TcpStream) -> TcpStream {
     client.set_nodelay(true).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     client.set_write_timeout(Some(Duration::from_secs(30))).unwrap();

@@ -1,7 +1,10 @@
 //! Checks of RDB files, and of the values in them, which are also the payloads of DUMP and RESTORE.
 
-use velodrome_data::file::{Part, START_LEN, part};
-use velodrome_data::{Counts, Listener, Moment, ResultLimit, dumps_of_object, functions_of};
+use velodrome_data::file::{HEADER_LEN, RdbRecord, parse_record};
+use velodrome_data::{
+    CommandEffects, ExecContext, MemcachedStats, ResultLimit, parse_functions,
+    restore_payloads_from_rdb,
+};
 use velodrome_engine::{Config, Effect, Effects, Engine, KeyHasher};
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, ReplyParser, Span};
@@ -18,13 +21,13 @@ const USES: &str = "GETITEM k; MEMORY USAGE k; OBJECT ENCODING k; SORT k ALPHA; 
 /// Checks that every parsed RDB entry is within the file, does not parse when truncated, and passes
 /// [`check_value`]. Returns whether the end marker was reached.
 pub fn check_file(file: &[u8]) -> bool {
-    let mut rest = file.get(START_LEN..).unwrap_or_default();
+    let mut rest = file.get(HEADER_LEN..).unwrap_or_default();
     let mut cache = Cache::new();
-    while let Some((found, len)) = part(rest) {
-        assert!(part(&rest[..len - 1]).is_none(), "a truncated entry must not parse");
+    while let Some((found, len)) = parse_record(rest) {
+        assert!(parse_record(&rest[..len - 1]).is_none(), "a truncated entry must not parse");
         match found {
-            Part::Key { kind, object: Some(object), .. } => _ = cache.check(kind, object),
-            Part::End => return true,
+            RdbRecord::Key { kind, object: Some(object), .. } => _ = cache.check(kind, object),
+            RdbRecord::End => return true,
             _ => {}
         }
         rest = &rest[len..];
@@ -39,19 +42,19 @@ pub fn check_value(input: &[u8]) -> bool {
 }
 
 struct Cache {
-    engine: Engine<NoListener>,
-    moment: Moment,
+    engine: Engine<NoEffects>,
+    ctx: ExecContext,
 }
 
 #[derive(Default)]
-struct NoListener(Counts);
+struct NoEffects(MemcachedStats);
 
-impl Effects for NoListener {
+impl Effects for NoEffects {
     fn emit(&mut self, _: &Effect<'_>) {}
 }
 
-impl Listener for NoListener {
-    fn counts(&mut self) -> &mut Counts {
+impl CommandEffects for NoEffects {
+    fn counts(&mut self) -> &mut MemcachedStats {
         &mut self.0
     }
 }
@@ -59,15 +62,18 @@ impl Listener for NoListener {
 impl Cache {
     fn new() -> Self {
         let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
-        let engine = Engine::new(config, NoListener::default()).expect("the limits are valid");
+        let engine = Engine::new(config, NoEffects::default()).expect("the limits are valid");
         let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::of_node(0, 0));
-        Self { engine, moment: Moment { now_ms, databases: 1, result_limit, ..Moment::default() } }
+        Self {
+            engine,
+            ctx: ExecContext { now_ms, databases: 1, result_limit, ..ExecContext::default() },
+        }
     }
 
     fn check(&mut self, kind: u8, object: &[u8]) -> bool {
-        let Some(payloads) = dumps_of_object(kind, object) else { return false };
+        let Some(payloads) = restore_payloads_from_rdb(kind, object) else { return false };
         let payload = &payloads[0][..];
-        _ = functions_of(payload);
+        _ = parse_functions(payload);
         self.run(&[b"SET", b"k", b"before"]);
         if self.run(&[b"RESTORE", b"k", b"0", payload, b"REPLACE"]) != b"+OK\r\n" {
             assert_eq!(self.run(&[b"GET", b"k"]), b"$6\r\nbefore\r\n");
@@ -102,9 +108,9 @@ impl Cache {
         }
         let command = Command::decode(Args::new(&bytes, &spans)).expect("a valid request");
         let mut out = Encoder::new(&mut reply, Proto::Resp2);
-        let ran = velodrome_data::run(&mut self.engine, &command, None, 0, &self.moment, &mut out);
+        let ran = velodrome_data::run(&mut self.engine, &command, None, 0, &self.ctx, &mut out);
         if let Some(tail) = ran.expect("a data command") {
-            let at = reply.len() - usize::from(tail.after);
+            let at = reply.len() - usize::from(tail.trailing_len);
             reply.splice(at..at, tail.value.iter().copied());
         }
         let parsed = ReplyParser::new().skip(&reply).ok().flatten().map(|it| it.consumed);

@@ -26,21 +26,21 @@ impl Expiry {
     ///
     /// # Errors
     /// If it overflows an `i64`. Reply with `CommandError::InvalidExpire`.
-    pub fn deadline_ms(self, wall_ms: u64) -> Result<Option<i64>, DeadlineOverflow> {
-        let now_ms = i64::try_from(wall_ms).map_err(|_| DeadlineOverflow)?;
-        let deadline_ms = match self {
+    pub fn expires_at_ms(self, wall_ms: u64) -> Result<Option<i64>, ExpiryOverflow> {
+        let now_ms = i64::try_from(wall_ms).map_err(|_| ExpiryOverflow)?;
+        let expires_at_ms = match self {
             Self::None | Self::Keep | Self::Persist => return Ok(None),
             Self::Ex(s) => s.checked_mul(1000).and_then(|ms| ms.checked_add(now_ms)),
             Self::Px(ms) => ms.checked_add(now_ms),
             Self::ExAt(s) => s.checked_mul(1000),
             Self::PxAt(ms) => Some(ms),
         };
-        deadline_ms.map(Some).ok_or(DeadlineOverflow)
+        expires_at_ms.map(Some).ok_or(ExpiryOverflow)
     }
 
     /// The equivalent SET option and its argument.
     #[must_use]
-    pub fn words(self) -> (&'static str, Option<i64>) {
+    pub fn to_set_option(self) -> (&'static str, Option<i64>) {
         match self {
             Self::None => ("", None),
             Self::Keep => ("KEEPTTL", None),
@@ -70,7 +70,7 @@ impl Expiry {
 
 /// The expiry time overflows an `i64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeadlineOverflow;
+pub struct ExpiryOverflow;
 
 /// The condition of the `EXPIRE` family. A key without a TTL counts as having an infinite one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,13 +105,13 @@ mod tests {
             (Expiry::Px(-5), Ok(Some(995))),
             (Expiry::ExAt(-7), Ok(Some(-7000))),
             (Expiry::PxAt(8), Ok(Some(8))),
-            (Expiry::Ex(i64::MAX / 1000), Err(DeadlineOverflow)),
-            (Expiry::Px(i64::MAX - 999), Err(DeadlineOverflow)),
+            (Expiry::Ex(i64::MAX / 1000), Err(ExpiryOverflow)),
+            (Expiry::Px(i64::MAX - 999), Err(ExpiryOverflow)),
             (Expiry::Px(i64::MAX - 1000), Ok(Some(i64::MAX))),
-            (Expiry::ExAt(i64::MIN / 1000 - 1), Err(DeadlineOverflow)),
+            (Expiry::ExAt(i64::MIN / 1000 - 1), Err(ExpiryOverflow)),
         ];
         for (expiry, want) in cases {
-            assert_eq!(expiry.deadline_ms(1000), want, "{expiry:?}");
+            assert_eq!(expiry.expires_at_ms(1000), want, "{expiry:?}");
         }
     }
 }

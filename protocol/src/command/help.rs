@@ -31,12 +31,12 @@ fn syntax(arg: &Arg) -> String {
         "block" => parts(" "),
         _ => arg.name.to_owned(),
     };
-    let once = match arg.token {
+    let single = match arg.token {
         Some(token) if value.is_empty() => token.to_owned(),
         Some(token) => format!("{token} {value}"),
         None => value,
     };
-    let whole = if arg.multiple { format!("{once} [{once} ...]") } else { once };
+    let whole = if arg.multiple { format!("{single} [{single} ...]") } else { single };
     if arg.optional { format!("[{whole}]") } else { whole }
 }
 

@@ -2,33 +2,33 @@
 
 use super::flags::NO_MANDATORY_KEYS;
 use super::spec::{FindKeys, KeySpec, Spec};
-use super::words::is;
-use super::{Refused, find_full};
+use super::tokens::is;
+use super::{CommandError, find_full};
 use crate::resp::{Args, parse_i64};
 
 /// Keys, or alternating keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keys<'a> {
     args: Args<'a>,
-    shape: Shape,
+    layout: KeyLayout,
 }
 
 /// How the keys are laid out in the arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
+enum KeyLayout {
     Plain,
     WithValues,
     /// `destination numkeys key…`
-    BehindTarget,
+    DestinationThenCounted,
     /// `source … destination`. The destination has index 0.
-    TargetLast,
+    DestinationLast,
 }
 
 impl<'a> Keys<'a> {
     /// Every argument is a key.
     #[must_use]
     pub fn plain(args: Args<'a>) -> Self {
-        Self { args, shape: Shape::Plain }
+        Self { args, layout: KeyLayout::Plain }
     }
 
     /// The layout `destination numkeys key…`.
@@ -36,9 +36,9 @@ impl<'a> Keys<'a> {
     /// # Panics
     /// If `numkeys` is missing.
     #[must_use]
-    pub fn behind_target(args: Args<'a>) -> Self {
+    pub fn destination_then_counted(args: Args<'a>) -> Self {
         assert!(args.len() > 1, "decoding checks that numkeys is present");
-        Self { args, shape: Shape::BehindTarget }
+        Self { args, layout: KeyLayout::DestinationThenCounted }
     }
 
     /// The layout `source … destination`. The destination has index 0.
@@ -46,9 +46,9 @@ impl<'a> Keys<'a> {
     /// # Panics
     /// If there are fewer than two arguments.
     #[must_use]
-    pub fn target_last(args: Args<'a>) -> Self {
+    pub fn destination_last(args: Args<'a>) -> Self {
         assert!(args.len() > 1, "decoding has found both keys");
-        Self { args, shape: Shape::TargetLast }
+        Self { args, layout: KeyLayout::DestinationLast }
     }
 
     /// Alternating keys and values.
@@ -58,17 +58,17 @@ impl<'a> Keys<'a> {
     #[must_use]
     pub fn with_values(args: Args<'a>) -> Self {
         assert!(args.len().is_multiple_of(2), "decoding checks that every key has a value");
-        Self { args, shape: Shape::WithValues }
+        Self { args, layout: KeyLayout::WithValues }
     }
 
     /// Number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        match self.shape {
-            Shape::Plain => self.args.len(),
-            Shape::WithValues => self.args.len() / 2,
-            Shape::BehindTarget => self.args.len() - 1,
-            Shape::TargetLast => 2,
+        match self.layout {
+            KeyLayout::Plain => self.args.len(),
+            KeyLayout::WithValues => self.args.len() / 2,
+            KeyLayout::DestinationThenCounted => self.args.len() - 1,
+            KeyLayout::DestinationLast => 2,
         }
     }
 
@@ -84,12 +84,12 @@ impl<'a> Keys<'a> {
     /// If `index` is out of bounds.
     #[must_use]
     pub fn key(&self, index: usize) -> &'a [u8] {
-        self.args.get(match self.shape {
-            Shape::Plain => index,
-            Shape::WithValues => index * 2,
-            Shape::BehindTarget => index + usize::from(index > 0),
-            Shape::TargetLast if index == 0 => self.args.len() - 1,
-            Shape::TargetLast => index - 1,
+        self.args.get(match self.layout {
+            KeyLayout::Plain => index,
+            KeyLayout::WithValues => index * 2,
+            KeyLayout::DestinationThenCounted => index + usize::from(index > 0),
+            KeyLayout::DestinationLast if index == 0 => self.args.len() - 1,
+            KeyLayout::DestinationLast => index - 1,
         })
     }
 
@@ -99,26 +99,26 @@ impl<'a> Keys<'a> {
     /// If the layout has values and `index` is out of bounds.
     #[must_use]
     pub fn value(&self, index: usize) -> Option<&'a [u8]> {
-        (self.shape == Shape::WithValues).then(|| self.args.get(index * 2 + 1))
+        (self.layout == KeyLayout::WithValues).then(|| self.args.get(index * 2 + 1))
     }
 
     /// The keys in index order, each with its value if the layout has values.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
-        let (all, shape) = (self.args, self.shape);
+        let (all, layout) = (self.args, self.layout);
         let (mut args, mut first) = (all.iter(), true);
         std::iter::from_fn(move || {
             let key = args.next()?;
             if std::mem::take(&mut first) {
-                match shape {
-                    Shape::BehindTarget => _ = args.next(),
-                    Shape::TargetLast => {
+                match layout {
+                    KeyLayout::DestinationThenCounted => _ = args.next(),
+                    KeyLayout::DestinationLast => {
                         args = all.range(0..1).iter();
                         return Some((all.get(all.len() - 1), None));
                     }
                     _ => {}
                 }
             }
-            Some((key, if shape == Shape::WithValues { args.next() } else { None }))
+            Some((key, if layout == KeyLayout::WithValues { args.next() } else { None }))
         })
     }
 }
@@ -130,19 +130,20 @@ impl<'a> Keys<'a> {
 /// If the command is unknown or takes no keys, the arity is wrong, or keys are missing.
 pub fn keys_of<'a>(
     request: Args<'a>,
-) -> Result<impl Iterator<Item = (&'a [u8], &'static [&'static str])> + Clone, Refused> {
-    let spec = row_of(request).ok_or(Refused::Text("ERR Invalid command specified"))?;
+) -> Result<impl Iterator<Item = (&'a [u8], &'static [&'static str])> + Clone, CommandError> {
+    let spec = spec_of(request).ok_or(CommandError::Static("ERR Invalid command specified"))?;
     if spec.keys.iter().all(|keys| keys.flags.contains(&"not_key")) {
-        return Err(Refused::Text("ERR The command has no key arguments"));
+        return Err(CommandError::Static("ERR The command has no key arguments"));
     }
-    if !spec.takes(request.len()) {
-        return Err(Refused::Text("ERR Invalid number of arguments specified for command"));
+    if !spec.accepts_arity(request.len()) {
+        return Err(CommandError::Static("ERR Invalid number of arguments specified for command"));
     }
     let keys = spec.keys_in(request);
-    let lacks = |keys: &KeySpec| !keys.is_option() && indices_of(keys, request).next().is_none();
-    let lacks_some = spec.keys.iter().any(lacks);
-    if lacks_some && !spec.flags.contains(NO_MANDATORY_KEYS) {
-        return Err(Refused::Text("ERR Invalid arguments specified for command"));
+    let is_missing =
+        |keys: &KeySpec| !keys.is_optional() && indices_of(keys, request).next().is_none();
+    let any_missing = spec.keys.iter().any(is_missing);
+    if any_missing && !spec.flags.contains(NO_MANDATORY_KEYS) {
+        return Err(CommandError::Static("ERR Invalid arguments specified for command"));
     }
     Ok(keys.filter(|(_, flags)| !is_pattern(flags)))
 }
@@ -171,25 +172,25 @@ fn indices_of<'a>(
     keys: &KeySpec,
     request: Args<'a>,
 ) -> impl Iterator<Item = usize> + Clone + use<'a> {
-    let words = keys.find.words();
+    let keywords = keys.find.keywords();
     let (begin, len) = (keys.begin, request.len());
-    let is_of_sort = !words.is_empty() && keys.flags.contains(&"incomplete");
+    let is_sort_key = !keywords.is_empty() && keys.flags.contains(&"incomplete");
     let (indices, step) = match keys.find {
         FindKeys::One => (begin..begin + 1, 1),
         FindKeys::Two => (begin..begin + 2, 1),
         FindKeys::ToEnd { step } => (begin..len, step),
-        FindKeys::ToLastButOne => (begin..len - 1, 1),
+        FindKeys::AllButLast => (begin..len - 1, 1),
         // If STORE is repeated, SORT writes only the last destination.
-        FindKeys::Behind { .. } if is_of_sort && !is_pattern(keys.flags) => {
+        FindKeys::AfterKeyword { .. } if is_sort_key && !is_pattern(keys.flags) => {
             let mut is_option = sort_options();
             let is_store = |at: &usize| is_option(request, *at) && is(request.get(*at), "STORE");
             let last = (begin..len - 1).filter(is_store).last();
             (last.map_or(0..0, |at| at + 1..at + 2), 1)
         }
-        FindKeys::Behind { .. } => (begin + 1..len.max(begin + 1), 1),
+        FindKeys::AfterKeyword { .. } => (begin + 1..len.max(begin + 1), 1),
         FindKeys::Streams => {
-            let is_word = |at: &usize| request.get(*at).eq_ignore_ascii_case(b"STREAMS");
-            let first = (begin..len).find(is_word).map_or(len, |at| at + 1);
+            let is_keyword = |at: &usize| request.get(*at).eq_ignore_ascii_case(b"STREAMS");
+            let first = (begin..len).find(is_keyword).map_or(len, |at| at + 1);
             (first..first + (len - first) / 2, 1)
         }
         FindKeys::Counted { step } => {
@@ -201,12 +202,12 @@ fn indices_of<'a>(
         }
     };
     let mut is_option = sort_options();
-    let is_behind = move |at: &usize| {
-        words.is_empty()
-            || (!is_of_sort || is_option(request, at - 1))
-                && words.iter().any(|word| is(request.get(at - 1), word))
+    let follows_keyword = move |at: &usize| {
+        keywords.is_empty()
+            || (!is_sort_key || is_option(request, at - 1))
+                && keywords.iter().any(|token| is(request.get(at - 1), token))
     };
-    indices.step_by(step).filter(is_behind)
+    indices.step_by(step).filter(follows_keyword)
 }
 
 /// Returns a predicate that distinguishes SORT's option names from their values. It must be called
@@ -218,18 +219,18 @@ fn sort_options() -> impl FnMut(Args<'_>, usize) -> bool + Clone {
             return false;
         }
         let values = match request.get(at) {
-            word if is(word, "LIMIT") => 2,
-            word => usize::from(["BY", "GET", "STORE"].iter().any(|option| is(word, option))),
+            token if is(token, "LIMIT") => 2,
+            token => usize::from(["BY", "GET", "STORE"].iter().any(|option| is(token, option))),
         };
         next_option = at + 1 + values;
         true
     }
 }
 
-fn row_of(request: Args<'_>) -> Option<&'static Spec> {
+fn spec_of(request: Args<'_>) -> Option<&'static Spec> {
     let spec = find_full(request.try_get(0)?)?;
     match request.try_get(1) {
-        Some(word) if !spec.subcommands.is_empty() => spec.subcommand(word),
+        Some(token) if !spec.subcommands.is_empty() => spec.subcommand(token),
         _ => Some(spec),
     }
 }
@@ -246,28 +247,29 @@ fn flags_of(
         _ if !flags.contains(&"variable_flags") => return flags,
         _ => {}
     }
-    let has =
-        |options: &[&str]| request.iter().skip(3).any(|word| options.iter().any(|it| is(word, it)));
+    let has = |options: &[&str]| {
+        request.iter().skip(3).any(|token| options.iter().any(|it| is(token, it)))
+    };
     match spec.name {
         "set" if has(&["GET"]) => &["RW", "access", "update"],
         "set" if has(&["IFEQ", "IFNE", "IFDEQ", "IFDNE", "IFVERSION"]) => &["RW", "update"],
         "set" => &["OW", "update"],
         "delex" if request.len() == 2 => &["RM", "delete"],
         "delex" => &["RW", "delete"],
-        "bitfield" if only_reads(request.iter().skip(2)) => &["RO", "access"],
+        "bitfield" if is_read_only_bitfield(request.iter().skip(2)) => &["RO", "access"],
         _ => &["RW", "access", "update"],
     }
 }
 
 /// Whether a BITFIELD request consists only of well-formed GET and OVERFLOW operations.
-fn only_reads<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> bool {
-    while let Some(word) = words.next() {
-        let arguments = match word {
-            word if word.eq_ignore_ascii_case(b"GET") => 2,
-            word if word.eq_ignore_ascii_case(b"OVERFLOW") => 1,
+fn is_read_only_bitfield<'a>(mut tokens: impl Iterator<Item = &'a [u8]>) -> bool {
+    while let Some(token) = tokens.next() {
+        let arguments = match token {
+            token if token.eq_ignore_ascii_case(b"GET") => 2,
+            token if token.eq_ignore_ascii_case(b"OVERFLOW") => 1,
             _ => return false,
         };
-        if words.by_ref().take(arguments).count() < arguments {
+        if tokens.by_ref().take(arguments).count() < arguments {
             return false;
         }
     }
@@ -287,10 +289,10 @@ mod tests {
         assert_eq!((keys.len(), keys.key(3), keys.value(3)), (4, &b"d"[..], None));
         let pairs = Keys::with_values(args);
         assert_eq!((pairs.len(), pairs.key(1), pairs.value(1)), (2, &b"c"[..], Some(&b"d"[..])));
-        let keys = Keys::behind_target(args);
+        let keys = Keys::destination_then_counted(args);
         assert_eq!((keys.len(), keys.key(0), keys.key(1)), (3, &b"a"[..], &b"c"[..]));
         assert!(keys.iter().map(|(key, _)| key).eq([b"a", b"c", b"d"]));
-        let keys = Keys::target_last(args);
+        let keys = Keys::destination_last(args);
         assert_eq!((keys.len(), keys.key(0), keys.key(1)), (2, &b"d"[..], &b"a"[..]));
         assert!(keys.iter().map(|(key, _)| key).eq([b"d", b"a"]));
         let both: Vec<_> = pairs.iter().collect();

@@ -2,7 +2,9 @@
 //! RESP2, maps and sets in RESP3.
 
 use super::spec::{Arg, FindKeys, KeySpec, Spec};
-use super::{COMMANDS, CommandCommand, CommandFilter, Refused, find, find_full, help, keys_of};
+use super::{
+    COMMANDS, CommandCommand, CommandError, CommandFilter, find, find_full, help, keys_of,
+};
 use crate::glob;
 use crate::resp::{Args, Encoder};
 
@@ -36,7 +38,7 @@ pub const CATEGORIES: &[&str] = &[
 ///
 /// # Errors
 /// If GETKEYS or GETKEYSANDFLAGS is given an invalid command. Nothing is written in that case.
-pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), Refused> {
+pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), CommandError> {
     match command {
         CommandCommand::All => encode_infos(out, None),
         CommandCommand::Count => out.integer(COMMANDS.len() as i64),
@@ -106,8 +108,8 @@ pub fn encode_info(out: &mut Encoder<'_>, spec: &Spec) {
 
 /// First key, last key and step, for clients that predate key specifications.
 fn legacy_range(spec: &Spec) -> (i64, i64, i64) {
-    let mut known = spec.keys.iter().filter(|keys| !keys.find.is_movable());
-    let Some((first, last)) = known.next().map(|first| (first, known.next_back().unwrap_or(first)))
+    let mut fixed = spec.keys.iter().filter(|keys| !keys.find.is_movable());
+    let Some((first, last)) = fixed.next().map(|first| (first, fixed.next_back().unwrap_or(first)))
     else {
         return (0, 0, 0);
     };
@@ -116,8 +118,8 @@ fn legacy_range(spec: &Spec) -> (i64, i64, i64) {
         FindKeys::One => (begin, last.begin as i64, 1),
         FindKeys::Two => (begin, last.begin as i64 + 1, 1),
         FindKeys::ToEnd { step } => (begin, -1, step as i64),
-        FindKeys::ToLastButOne => (begin, -2, 1),
-        FindKeys::Counted { .. } | FindKeys::Streams | FindKeys::Behind { .. } => (0, 0, 0),
+        FindKeys::AllButLast => (begin, -2, 1),
+        FindKeys::Counted { .. } | FindKeys::Streams | FindKeys::AfterKeyword { .. } => (0, 0, 0),
     }
 }
 
@@ -133,11 +135,11 @@ fn encode_key_spec(out: &mut Encoder<'_>, keys: &KeySpec) {
     encode_set(out, keys.flags.iter().copied().filter(|flag| *flag != "incomplete"));
     out.bulk_str("begin_search");
     match keys.find {
-        FindKeys::Streams => return encode_behind(out, "STREAMS", keys.begin, (-1, 2)),
-        FindKeys::Behind { words: [word] } if !keys.flags.contains(&"incomplete") => {
-            return encode_behind(out, word, keys.begin, (0, 0));
+        FindKeys::Streams => return encode_keyword_search(out, "STREAMS", keys.begin, (-1, 2)),
+        FindKeys::AfterKeyword { keywords: [word] } if !keys.flags.contains(&"incomplete") => {
+            return encode_keyword_search(out, word, keys.begin, (0, 0));
         }
-        FindKeys::Behind { .. } => {
+        FindKeys::AfterKeyword { .. } => {
             encode_typed(out, "unknown", &[]);
             out.bulk_str("find_keys");
             return encode_typed(out, "unknown", &[]);
@@ -153,8 +155,8 @@ fn encode_key_spec(out: &mut Encoder<'_>, keys: &KeySpec) {
         FindKeys::One => range(0, 1),
         FindKeys::Two => range(1, 1),
         FindKeys::ToEnd { step } => range(-1, step as i64),
-        FindKeys::ToLastButOne => range(-2, 1),
-        FindKeys::Streams | FindKeys::Behind { .. } => {}
+        FindKeys::AllButLast => range(-2, 1),
+        FindKeys::Streams | FindKeys::AfterKeyword { .. } => {}
         FindKeys::Counted { step } => {
             let numbers = [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)];
             encode_typed(out, "keynum", &numbers);
@@ -163,14 +165,19 @@ fn encode_key_spec(out: &mut Encoder<'_>, keys: &KeySpec) {
 }
 
 /// Encodes a keyword-based `begin_search` and the `find_keys` range that follows it.
-fn encode_behind(out: &mut Encoder<'_>, word: &str, begin: usize, (last, limit): (i64, i64)) {
+fn encode_keyword_search(
+    out: &mut Encoder<'_>,
+    keyword: &str,
+    begin: usize,
+    (last, limit): (i64, i64),
+) {
     out.map(2);
     out.bulk_str("type");
     out.bulk_str("keyword");
     out.bulk_str("spec");
     out.map(2);
     out.bulk_str("keyword");
-    out.bulk_str(word);
+    out.bulk_str(keyword);
     out.bulk_str("startfrom");
     out.integer(begin as i64);
     out.bulk_str("find_keys");
@@ -242,7 +249,7 @@ fn encode_arg(out: &mut Encoder<'_>, arg: &Arg) {
     let flags = [
         (arg.optional, "optional"),
         (arg.multiple, "multiple"),
-        (arg.token_each, "multiple_token"),
+        (arg.multiple_token, "multiple_token"),
     ];
     let flags = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name);
     let has = [
@@ -284,7 +291,7 @@ fn encode_list(out: &mut Encoder<'_>, filter: CommandFilter<'_>) {
         CommandFilter::AclCategory(category) => std::str::from_utf8(category)
             .is_ok_and(|category| spec.in_category(&category.to_ascii_lowercase())),
         CommandFilter::Pattern(pattern) => {
-            glob::matches_any_case(pattern, spec.full_name.as_bytes())
+            glob::matches_ignore_case(pattern, spec.full_name.as_bytes())
         }
     };
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));

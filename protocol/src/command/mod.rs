@@ -7,60 +7,64 @@ pub mod flags;
 pub mod help;
 pub mod metadata;
 
-mod elsewhere;
+mod error;
 mod expiry;
 mod keys;
 mod name;
-mod refused;
 mod route;
 mod spec;
 mod table;
-mod words;
+mod tokens;
+mod unsupported;
 
-pub use elsewhere::{commands_elsewhere, is_category_elsewhere, is_command_elsewhere};
-pub use expiry::{DeadlineOverflow, ExpireCondition, Expiry};
+pub use error::CommandError;
+pub use expiry::{ExpireCondition, Expiry, ExpiryOverflow};
 pub use flags::Flags;
 pub use keys::{Keys, is_pattern, keys_of};
 pub use metadata::CATEGORIES;
-pub use refused::Refused;
 pub use route::Route;
 pub use spec::{Arg, FindKeys, KeySpec, Spec};
 pub use table::acl::AclCommand;
-pub use table::bits::{BitAction, BitField, BitFields, BitOp, BitRange, BitUnit, Overflow};
+pub use table::bitmaps::{BitAction, BitField, BitFields, BitOp, BitRange, BitUnit, Overflow};
 pub use table::client::{
     ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientList, ReplyMode, Tracking,
 };
 pub use table::cluster::ClusterCommand;
 pub use table::connection::Hello;
-pub use table::fields::FieldCommand;
-pub use table::functions::{FunctionCommand, Policy};
-pub use table::geo::{GeoCommand, GeoDetails, GeoFrom, GeoSearch, GeoShape, LATITUDE_MAX, place};
-pub use table::hashes::{HashChange, HashCommand, HashRead};
+pub use table::functions::{FunctionCommand, RestorePolicy};
+pub use table::geo::{
+    GeoCommand, GeoDetails, GeoFrom, GeoSearch, GeoShape, LATITUDE_MAX, parse_coordinates,
+};
+pub use table::hash_expiry::FieldCommand;
+pub use table::hashes::{HashCommand, HashRead, HashWrite};
 pub use table::introspection::{CommandCommand, CommandFilter};
 pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
 pub use table::lists::{End, ListCommand};
 pub use table::memcached::MemcachedCommand;
-pub use table::merges::{Aggregate, Merge, MergeHow, MergeReply};
+pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
 pub use table::pubsub::{PubSubCommand, Topic, channels_of};
-pub use table::scripts::{Program, ScriptCommand};
+pub use table::scripts::{ScriptCommand, ScriptRef};
 pub use table::sentinel::SentinelCommand;
 pub use table::server::{
     ConfigCommand, FlushMode, LatencyCommand, MemoryCommand, Shutdown, SlowlogCommand,
 };
 pub use table::sets::{MemberScan, SetCommand};
 pub use table::sort::Sort;
-pub use table::sorted::{AddRules, LexLimit, RangeBy, ScoreLimit, SortedCommand, SortedRange};
+pub use table::sorted_sets::{
+    AddOptions, LexBound, RangeBy, ScoreBound, SortedRange, SortedSetCommand,
+};
 pub use table::streams::{
     Claim, Delivered, IdOrLast, NewId, PendingRange, StreamCommand, StreamId, StreamRead, Trim,
     TrimTo,
 };
 pub use table::strings::{Lcs, LcsReply, Set, SetCondition, SetReply};
 pub use table::{COMMANDS, SPEC_COUNT, find, find_full};
+pub use unsupported::{is_unsupported_category, is_unsupported_command, unsupported_commands};
 
 use crate::resp::Args;
 
 /// The result of parsing a request's arguments.
-type Decoded<'a> = Result<Command<'a>, Refused>;
+type Decoded<'a> = Result<Command<'a>, CommandError>;
 
 /// A syntactically valid request. Numbers are parsed; strings borrow from the request buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -145,9 +149,9 @@ pub enum Command<'a> {
     /// `LPUSH key …`, `LRANGE key …` and related commands.
     List { key: &'a [u8], command: ListCommand<'a> },
     /// `SADD key …`, `SMEMBERS key …` and related commands.
-    Members { key: &'a [u8], command: SetCommand<'a> },
+    SetMembers { key: &'a [u8], command: SetCommand<'a> },
     /// `ZADD key …`, `ZRANGE key …` and related commands.
-    Sorted { key: &'a [u8], command: SortedCommand<'a> },
+    SortedSet { key: &'a [u8], command: SortedSetCommand<'a> },
     /// `XADD key …`, `XRANGE key …` and related commands.
     Stream { key: &'a [u8], command: StreamCommand<'a> },
     /// `XREAD …` and `XREADGROUP …`
@@ -157,19 +161,19 @@ pub enum Command<'a> {
     /// `GEOADD key …`, `GEOSEARCH key …` and related commands
     Geo { key: &'a [u8], command: GeoCommand<'a> },
     /// `GEOSEARCHSTORE destination source …`
-    StorePlaces { keys: Keys<'a>, search: GeoSearch<'a>, distances: bool },
+    GeoSearchStore { keys: Keys<'a>, search: GeoSearch<'a>, distances: bool },
     /// `PFADD key element…`
-    AddUnique { key: &'a [u8], elements: Args<'a> },
+    PfAdd { key: &'a [u8], elements: Args<'a> },
     /// `PFCOUNT key…` and `PFMERGE key source…`
-    CountUnique { keys: Keys<'a>, stores: bool },
+    PfCountOrMerge { keys: Keys<'a>, stores: bool },
     /// `LMOVE source destination …`, `RPOPLPUSH source destination`, and the blocking `BLMOVE` and
     /// `BRPOPLPUSH`.
-    MoveElement { keys: Keys<'a>, from: End, to: End, wait_ms: Option<u64> },
+    ListMove { keys: Keys<'a>, from: End, to: End, block_ms: Option<u64> },
     /// `SMOVE source destination member`
-    MoveMember { keys: Keys<'a>, member: &'a [u8] },
+    SetMove { keys: Keys<'a>, member: &'a [u8] },
     /// `LMPOP` and `ZMPOP numkeys key… end [COUNT count]`, and the blocking pops such as `BLPOP`.
     /// Without a count, the reply does not nest the element in an array.
-    PopFirst { keys: Keys<'a>, sorted: bool, end: End, count: Option<u64>, wait_ms: Option<u64> },
+    MultiPop { keys: Keys<'a>, sorted: bool, end: End, count: Option<u64>, block_ms: Option<u64> },
     /// `SINTER key…`, `ZUNIONSTORE destination …` and related commands.
     Merge(Merge<'a>),
     /// `SORT key …` and `SORT_RO key …`
@@ -193,7 +197,7 @@ pub enum Command<'a> {
     /// `TYPE key`
     Type { key: &'a [u8] },
     /// `RENAME key newkey`, and `RENAMENX`, which does not replace an existing key.
-    Rename { keys: Keys<'a>, if_none: bool },
+    Rename { keys: Keys<'a>, nx: bool },
     /// `COPY source destination [DB index] [REPLACE]`. The server checks that the database exists.
     Copy { keys: Keys<'a>, db: Option<i64>, replace: bool },
     /// `DUMP key`
@@ -290,7 +294,7 @@ pub enum Command<'a> {
 
     // Scripts.
     /// `EVAL`, `EVALSHA`, `FCALL script numkeys key… arg…`
-    Evaluate { program: Program<'a>, keys: Keys<'a>, args: Args<'a>, only_reads: bool },
+    Eval { script: ScriptRef<'a>, keys: Keys<'a>, args: Args<'a>, read_only: bool },
     /// `FUNCTION …`
     Function(FunctionCommand<'a>),
     /// `SCRIPT …`
@@ -310,10 +314,10 @@ pub enum Command<'a> {
 impl<'a> Command<'a> {
     /// The timeout of a blocking command, where 0 blocks indefinitely. `None` if it never blocks.
     #[must_use]
-    pub fn wait_ms(&self) -> Option<u64> {
+    pub fn block_ms(&self) -> Option<u64> {
         match self {
-            Self::MoveElement { wait_ms, .. } | Self::PopFirst { wait_ms, .. } => *wait_ms,
-            Self::ReadStreams(read) => read.wait_ms,
+            Self::ListMove { block_ms, .. } | Self::MultiPop { block_ms, .. } => *block_ms,
+            Self::ReadStreams(read) => read.block_ms,
             _ => None,
         }
     }
@@ -328,7 +332,7 @@ impl<'a> Command<'a> {
     /// # Panics
     /// If `args` is empty, which the parsers rule out.
     #[inline]
-    pub fn decode(args: Args<'a>) -> Result<Self, Refused> {
+    pub fn decode(args: Args<'a>) -> Result<Self, CommandError> {
         Spec::of(args)?.decode(args)
     }
 }

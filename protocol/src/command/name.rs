@@ -9,17 +9,20 @@
 //! lengths are equal, provided that one of them consists of letters.
 
 /// The encoding of the empty name. No name that consists of letters has it.
-pub(super) const NO_NAME: u64 = 0;
+pub(super) const EMPTY_NAME: u64 = 0;
 
 /// The ASCII lower-case bit in each of eight bytes.
-const SMALL: u64 = u64::from_ne_bytes([0x20; 8]);
+const LOWERCASE_BITS: u64 = u64::from_ne_bytes([0x20; 8]);
 
 /// Encodes a name, ignoring case.
 #[inline]
-pub(super) const fn word(name: &[u8]) -> u64 {
+pub(super) const fn encode(name: &[u8]) -> u64 {
     let len = name.len();
     if let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) {
-        let (first, last) = (u64::from_le_bytes(*first) | SMALL, u64::from_le_bytes(*last) | SMALL);
+        let (first, last) = (
+            u64::from_le_bytes(*first) | LOWERCASE_BITS,
+            u64::from_le_bytes(*last) | LOWERCASE_BITS,
+        );
         if len == 8 {
             return first;
         }
@@ -31,7 +34,7 @@ pub(super) const fn word(name: &[u8]) -> u64 {
             let (first, last) = (u32::from_le_bytes(*first), u32::from_le_bytes(*last));
             first as u64 | (last as u64) << (32 - unused_bits)
         }
-        _ if len == 0 => return NO_NAME,
+        _ if len == 0 => return EMPTY_NAME,
         _ => {
             let (middle, last) = (len / 2, len - 1);
             name[0] as u64
@@ -39,14 +42,14 @@ pub(super) const fn word(name: &[u8]) -> u64 {
                 | (name[last] as u64) << (8 * last)
         }
     };
-    bytes | SMALL >> unused_bits
+    bytes | LOWERCASE_BITS >> unused_bits
 }
 
 /// Confirms that `name` matches a command's name, given that their encodings are equal.
 #[inline]
-pub(super) fn is_same(of_command: &str, name: &[u8]) -> bool {
-    of_command.len() == name.len()
-        && (name.len() <= 8 || of_command.as_bytes().eq_ignore_ascii_case(name))
+pub(super) fn is_same(command_name: &str, name: &[u8]) -> bool {
+    command_name.len() == name.len()
+        && (name.len() <= 8 || command_name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Whether a command name is lower case, as [`encode`] requires. `_` is allowed, although in a
@@ -56,10 +59,10 @@ pub(super) const fn is_lower_case(name: &str) -> bool {
     let bytes = name.as_bytes();
     let mut at = 0;
     while at < bytes.len() {
-        let fits = bytes[at].is_ascii_lowercase()
+        let is_valid = bytes[at].is_ascii_lowercase()
             || bytes[at] == b'_'
             || bytes[at] == b'-' && bytes.len() > 8;
-        if !fits {
+        if !is_valid {
             return false;
         }
         at += 1;
@@ -76,11 +79,11 @@ mod tests {
         let names = ["a", "b", "ab", "ba", "abc", "acc", "abcd", "abcde", "abcdefg", "abcdefgh"];
         for one in names {
             for other in names {
-                let capitals = other.to_ascii_uppercase();
-                assert_eq!(word(one.as_bytes()) == word(capitals.as_bytes()), one == other);
+                let uppercase = other.to_ascii_uppercase();
+                assert_eq!(encode(one.as_bytes()) == encode(uppercase.as_bytes()), one == other);
             }
         }
-        assert_eq!(word(b""), NO_NAME);
+        assert_eq!(encode(b""), EMPTY_NAME);
     }
 
     /// Replacing any byte, other than by changing its case, makes the lookup fail.
@@ -94,7 +97,7 @@ mod tests {
                     other[at] = byte;
                     let same = byte.eq_ignore_ascii_case(&name[at]);
                     let text = std::str::from_utf8(name).unwrap();
-                    let found = word(&other) == word(name) && is_same(text, &other);
+                    let found = encode(&other) == encode(name) && is_same(text, &other);
                     assert_eq!(found, same, "{other:?}");
                 }
             }

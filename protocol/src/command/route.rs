@@ -62,36 +62,38 @@ impl<'a> Command<'a> {
             | Self::BitField { key, .. }
             | Self::Hash { key, .. }
             | Self::List { key, .. }
-            | Self::Members { key, .. }
+            | Self::SetMembers { key, .. }
             | Self::Stream { key, .. }
             | Self::Dump { key }
             | Self::Geo { key, .. }
-            | Self::AddUnique { key, .. }
+            | Self::PfAdd { key, .. }
             | Self::Restore { key, .. }
-            | Self::Sorted { key, .. } => Route::Key(key),
+            | Self::SortedSet { key, .. } => Route::Key(key),
             Self::Set(set) => Route::Key(set.key),
-            Self::Memcached(MemcachedCommand::Ask(ask)) => Route::Key(ask.key),
+            Self::Memcached(MemcachedCommand::Key(request)) => Route::Key(request.key),
             Self::Memcached(MemcachedCommand::Flush { .. } | MemcachedCommand::Stats { .. }) => {
                 Route::AllShards
             }
-            Self::MGet { keys } | Self::Del { keys } | Self::Exists { keys } => many(keys),
-            Self::Touch { keys } | Self::CountUnique { keys, stores: false } => many(keys),
-            Self::MSet { pairs } | Self::MSetEx { pairs, .. } => many(pairs),
+            Self::MGet { keys } | Self::Del { keys } | Self::Exists { keys } => route_by_keys(keys),
+            Self::Touch { keys } | Self::PfCountOrMerge { keys, stores: false } => {
+                route_by_keys(keys)
+            }
+            Self::MSet { pairs } | Self::MSetEx { pairs, .. } => route_by_keys(pairs),
             Self::Rename { keys, .. }
             | Self::Copy { keys, .. }
             | Self::BitOp { keys, .. }
             | Self::Lcs { keys, .. }
-            | Self::MoveElement { keys, .. }
-            | Self::MoveMember { keys, .. }
-            | Self::CountUnique { keys, .. }
-            | Self::StorePlaces { keys, .. }
+            | Self::ListMove { keys, .. }
+            | Self::SetMove { keys, .. }
+            | Self::PfCountOrMerge { keys, .. }
+            | Self::GeoSearchStore { keys, .. }
             | Self::Sort { keys, .. }
             | Self::RangeStore { keys, .. } => Route::Keys(keys),
-            Self::PopFirst { keys, .. } => many(keys),
-            Self::Merge(merge) => many(merge.keys),
-            Self::ReadStreams(read) => many(read.keys()),
-            Self::Evaluate { keys, .. } if keys.is_empty() => Route::Connection,
-            Self::Evaluate { keys, .. } => many(keys),
+            Self::MultiPop { keys, .. } => route_by_keys(keys),
+            Self::Merge(merge) => route_by_keys(merge.keys),
+            Self::ReadStreams(read) => route_by_keys(read.keys()),
+            Self::Eval { keys, .. } if keys.is_empty() => Route::Connection,
+            Self::Eval { keys, .. } => route_by_keys(keys),
             Self::Object(
                 ObjectCommand::Encoding { key }
                 | ObjectCommand::Freq { key }
@@ -186,6 +188,6 @@ impl<'a> Command<'a> {
 }
 
 /// Routes a multi-key command. With a single key it needs no scatter-gather.
-fn many(keys: Keys<'_>) -> Route<'_> {
+fn route_by_keys(keys: Keys<'_>) -> Route<'_> {
     if keys.len() == 1 { Route::Key(keys.key(0)) } else { Route::Keys(keys) }
 }

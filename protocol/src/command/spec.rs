@@ -5,7 +5,7 @@ use crate::resp::Args;
 use super::flags::{
     ADMIN, BLOCKING, FAST, Flags, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, WRITE,
 };
-use super::{Command, Decoded, Refused};
+use super::{Command, CommandError, Decoded};
 
 /// Decodes a request whose name and arity have been checked.
 pub(super) type Decode = for<'a> fn(Args<'a>) -> Decoded<'a>;
@@ -27,7 +27,7 @@ pub struct Spec {
     /// The key specifications.
     pub keys: &'static [KeySpec],
     /// Whether a single-key request can be routed straight to the shard that owns the key.
-    pub runs_at_its_key: bool,
+    pub routes_by_key: bool,
     /// ACL categories in addition to those implied by the flags, without `@`.
     pub categories: &'static [&'static str],
     /// Command tips for cluster clients and proxies.
@@ -58,12 +58,12 @@ impl Spec {
     ) -> Self {
         Self {
             id: u16::MAX,
-            name: own_name(full_name),
+            name: subcommand_name(full_name),
             full_name,
             arity,
             flags,
             keys: &[],
-            runs_at_its_key: true,
+            routes_by_key: true,
             categories: &[],
             tips: &[],
             since: "",
@@ -85,9 +85,9 @@ impl Spec {
         summary: &'static str,
         subcommands: &'static [Self],
     ) -> Self {
-        Self::new(name, -2, Flags::NONE, |_| Err(Refused::Syntax))
+        Self::new(name, -2, Flags::NONE, |_| Err(CommandError::Syntax))
             .about(since, summary)
-            .costs("Depends on the subcommand")
+            .complexity("Depends on the subcommand")
             .subcommands(subcommands)
     }
 
@@ -98,7 +98,7 @@ impl Spec {
     }
 
     /// Overrides the default complexity, `O(1)`.
-    pub(super) const fn costs(mut self, complexity: &'static str) -> Self {
+    pub(super) const fn complexity(mut self, complexity: &'static str) -> Self {
         self.complexity = complexity;
         self
     }
@@ -114,8 +114,12 @@ impl Spec {
         self
     }
 
-    pub(super) const fn deprecated(mut self, since: &'static str, instead: &'static str) -> Self {
-        self.deprecated = Some((since, instead));
+    pub(super) const fn deprecated(
+        mut self,
+        since: &'static str,
+        replacement: &'static str,
+    ) -> Self {
+        self.deprecated = Some((since, replacement));
         self
     }
 
@@ -130,8 +134,8 @@ impl Spec {
     }
 
     /// Marks a command that is not simply forwarded to the shard that owns its key.
-    pub(super) const fn runs_here(mut self) -> Self {
-        self.runs_at_its_key = false;
+    pub(super) const fn not_routed_by_key(mut self) -> Self {
+        self.routes_by_key = false;
         self
     }
 
@@ -163,7 +167,7 @@ impl Spec {
     /// Whether `len` arguments satisfy the arity.
     #[inline]
     #[must_use]
-    pub const fn takes(&self, len: usize) -> bool {
+    pub const fn accepts_arity(&self, len: usize) -> bool {
         let (len, arity) = (len as i64, self.arity as i64);
         len == arity || (arity < 0 && len >= -arity)
     }
@@ -179,8 +183,8 @@ impl Spec {
     /// # Errors
     /// The error to send to the client.
     #[inline]
-    pub fn decode<'a>(&self, args: Args<'a>) -> Result<Command<'a>, Refused> {
-        debug_assert!(self.takes(args.len()));
+    pub fn decode<'a>(&self, args: Args<'a>) -> Result<Command<'a>, CommandError> {
+        debug_assert!(self.accepts_arity(args.len()));
         (self.decode)(args)
     }
 
@@ -216,7 +220,7 @@ impl Spec {
 }
 
 /// Strips the container: `client|kill` becomes `kill`.
-const fn own_name(full_name: &'static str) -> &'static str {
+const fn subcommand_name(full_name: &'static str) -> &'static str {
     let bytes = full_name.as_bytes();
     let mut at = 0;
     while at < bytes.len() {
@@ -254,11 +258,11 @@ pub enum FindKeys {
     /// The first half of the arguments after `STREAMS`, which is searched for from `begin`.
     Streams,
     /// Every argument from `begin` on, except the last.
-    ToLastButOne,
+    AllButLast,
     /// The argument after each of these optional keywords, which are searched for from `begin`.
-    Behind {
+    AfterKeyword {
         /// The keywords, in upper case.
-        words: &'static [&'static str],
+        keywords: &'static [&'static str],
     },
     /// `numkeys` at `begin`, followed by the keys.
     Counted {
@@ -271,13 +275,13 @@ impl FindKeys {
     /// Whether the key positions depend on other arguments. Such specifications come after those
     /// with fixed positions.
     pub(super) const fn is_movable(self) -> bool {
-        matches!(self, Self::Counted { .. } | Self::Streams | Self::Behind { .. })
+        matches!(self, Self::Counted { .. } | Self::Streams | Self::AfterKeyword { .. })
     }
 
     /// The keywords that precede keys, if any.
-    pub(super) const fn words(self) -> &'static [&'static str] {
+    pub(super) const fn keywords(self) -> &'static [&'static str] {
         match self {
-            Self::Behind { words } => words,
+            Self::AfterKeyword { keywords } => keywords,
             _ => &[],
         }
     }
@@ -285,8 +289,8 @@ impl FindKeys {
 
 impl KeySpec {
     /// Whether a request may omit these keys.
-    pub(super) const fn is_option(&self) -> bool {
-        !self.find.words().is_empty()
+    pub(super) const fn is_optional(&self) -> bool {
+        !self.find.keywords().is_empty()
     }
 
     pub(super) const fn one(begin: usize, flags: &'static [&'static str]) -> Self {
@@ -301,20 +305,20 @@ impl KeySpec {
         Self { flags, begin, find: FindKeys::ToEnd { step } }
     }
 
-    pub(super) const fn to_last_but_one(begin: usize, flags: &'static [&'static str]) -> Self {
-        Self { flags, begin, find: FindKeys::ToLastButOne }
+    pub(super) const fn all_but_last_arg(begin: usize, flags: &'static [&'static str]) -> Self {
+        Self { flags, begin, find: FindKeys::AllButLast }
     }
 
     pub(super) const fn streams(begin: usize, flags: &'static [&'static str]) -> Self {
         Self { flags, begin, find: FindKeys::Streams }
     }
 
-    pub(super) const fn behind(
+    pub(super) const fn after_keyword(
         begin: usize,
-        words: &'static [&'static str],
+        keywords: &'static [&'static str],
         flags: &'static [&'static str],
     ) -> Self {
-        Self { flags, begin, find: FindKeys::Behind { words } }
+        Self { flags, begin, find: FindKeys::AfterKeyword { keywords } }
     }
 
     pub(super) const fn counted(begin: usize, step: usize, flags: &'static [&'static str]) -> Self {
@@ -336,7 +340,7 @@ pub struct Arg {
     /// May be repeated.
     pub multiple: bool,
     /// The keyword is repeated with each occurrence.
-    pub token_each: bool,
+    pub multiple_token: bool,
     /// For a key, the index of its key specification.
     pub key_spec: usize,
     /// The version that introduced it.
@@ -362,7 +366,7 @@ impl Arg {
             token: None,
             optional: false,
             multiple: false,
-            token_each: false,
+            multiple_token: false,
             key_spec: 0,
             since: None,
             args,
@@ -397,7 +401,7 @@ impl Arg {
     }
 
     /// A keyword without a value.
-    pub(super) const fn word(token: &'static str) -> Self {
+    pub(super) const fn pure_token(token: &'static str) -> Self {
         Self::of("", "pure-token", &[]).after(token)
     }
 
@@ -424,8 +428,8 @@ impl Arg {
         self
     }
 
-    pub(super) const fn token_each(mut self) -> Self {
-        self.token_each = true;
+    pub(super) const fn multiple_token(mut self) -> Self {
+        self.multiple_token = true;
         self
     }
 

@@ -7,10 +7,12 @@
 //!
 //! Quiet commands suppress the uninteresting reply: a miss for reads, success for writes.
 
-use super::ask::{Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store, Style};
+use super::key_request::{
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Store,
+};
 use super::request::name;
-use super::{Ask, Form, KEY_LEN_MAX_BYTES, MALFORMED};
-use crate::command::Refused;
+use super::{KEY_LEN_MAX_BYTES, KeyRequest, MALFORMED, ReplyFormat};
+use crate::command::CommandError;
 use crate::resp::Span;
 
 pub(crate) const REQUEST: u8 = 0x80;
@@ -72,7 +74,7 @@ const NEVER_CREATE: u32 = u32::MAX;
 pub(super) struct Header<'a>(&'a [u8; HEADER_LEN]);
 
 /// The internal command that a request maps to, and which arguments it has.
-pub(super) struct Row {
+pub(super) struct CommandLayout {
     pub(super) name: Span,
     pub(super) has_key: bool,
     pub(super) has_value: bool,
@@ -89,9 +91,9 @@ impl<'a> Header<'a> {
     }
 
     #[inline]
-    pub(super) fn form(&self) -> Form {
+    pub(super) fn format(&self) -> ReplyFormat {
         let opaque = u32::from_be_bytes([self.0[12], self.0[13], self.0[14], self.0[15]]);
-        Form::Binary { opcode: self.opcode(), opaque }
+        ReplyFormat::Binary { opcode: self.opcode(), opaque }
     }
 
     /// Whether the request never gets a reply.
@@ -100,7 +102,7 @@ impl<'a> Header<'a> {
     }
 
     /// Whether the opcode is SET or SETQ.
-    pub(super) fn sets(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         matches!(self.opcode(), SET | SETQ)
     }
 
@@ -120,7 +122,7 @@ impl<'a> Header<'a> {
 
     /// Maps the request to an internal command. `None` if its lengths are invalid for the opcode.
     #[inline]
-    pub(super) fn row(&self) -> Option<Row> {
+    pub(super) fn layout(&self) -> Option<CommandLayout> {
         let (key_at, value_at, end) = self.offsets();
         if value_at > end || value_at - key_at > KEY_LEN_MAX_BYTES {
             return None;
@@ -135,19 +137,25 @@ impl<'a> Header<'a> {
             FLUSH | FLUSHQ if key_at > HEADER_LEN => (name::FLUSH, 4, false, false),
             FLUSH | FLUSHQ => (name::FLUSH, 0, false, false),
             QUIT | QUITQ | NOOP | VERSION => (name::SELF, 0, false, false),
-            STAT => return (key_at == HEADER_LEN).then_some(Row::new(name::STATS, true, false)),
+            STAT => {
+                return (key_at == HEADER_LEN).then_some(CommandLayout::new(
+                    name::STATS,
+                    true,
+                    false,
+                ));
+            }
             SASL_LIST => (name::AUTH, 0, false, false),
             SASL_AUTH | SASL_STEP => (name::AUTH, 0, true, true),
-            _ => return Some(Row::new(name::SELF, false, false)),
+            _ => return Some(CommandLayout::new(name::SELF, false, false)),
         };
-        let sound = key_at == HEADER_LEN + extras_len
+        let is_valid = key_at == HEADER_LEN + extras_len
             && (value_at > key_at) == has_key
             && (has_value || value_at == end);
-        sound.then_some(Row::new(name, has_key, has_value))
+        is_valid.then_some(CommandLayout::new(name, has_key, has_value))
     }
 }
 
-impl Row {
+impl CommandLayout {
     fn new(name: Span, has_key: bool, has_value: bool) -> Self {
         Self { name, has_key, has_value }
     }
@@ -155,46 +163,52 @@ impl Row {
 
 /// Decodes a single-key request. `bytes` contains its header and extras.
 #[inline]
-pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], bytes: &[u8]) -> Result<Ask<'a>, Refused> {
-    let malformed = Refused::Text(MALFORMED);
+pub(super) fn decode<'a>(
+    key: &'a [u8],
+    value: &'a [u8],
+    bytes: &[u8],
+) -> Result<KeyRequest<'a>, CommandError> {
+    let malformed = CommandError::Static(MALFORMED);
     let Some(header) = Header::read(bytes) else { return Err(malformed) };
     let (extras, cas) = (&bytes[HEADER_LEN..], header.cas());
-    let long = |at: usize| extras.get(at..at + 4).and_then(|it| it.try_into().ok());
-    let long = |at: usize| long(at).map_or(0, u32::from_be_bytes);
-    let longer = |at: usize| u64::from(long(at)) << 32 | u64::from(long(at + 4));
-    let expiry = |at| Expiry(i64::from(long(at)));
+    let read_u32 = |at: usize| extras.get(at..at + 4).and_then(|it| it.try_into().ok());
+    let read_u32 = |at: usize| read_u32(at).map_or(0, u32::from_be_bytes);
+    let read_u64 = |at: usize| u64::from(read_u32(at)) << 32 | u64::from(read_u32(at + 4));
+    let expiry = |at| Expiry(i64::from(read_u32(at)));
     let store = |mode| {
         // A CAS token overrides the condition of ADD and REPLACE.
         let has_condition = cas.is_none() || extras.is_empty();
         let mode = if has_condition { mode } else { Mode::Set };
         let mut store = Store { mode, value, cas, ..Store::default() };
         if extras.len() == 8 {
-            (store.client_flags, store.expiry) = (long(0), expiry(4));
+            (store.client_flags, store.expiry) = (read_u32(0), expiry(4));
         }
-        Deed::Store(store)
+        Operation::Store(store)
     };
     let opcode = header.opcode();
-    let deed = match opcode {
-        GET | GETQ | GETK | GETKQ => Deed::Get(Get::default()),
+    let operation = match opcode {
+        GET | GETQ | GETK | GETKQ => Operation::Get(Get::default()),
         SET | SETQ => store(Mode::Set),
         ADD | ADDQ => store(Mode::Add),
         REPLACE | REPLACEQ => store(Mode::Replace),
         APPEND | APPENDQ => store(Mode::Append),
         PREPEND | PREPENDQ => store(Mode::Prepend),
-        DELETE | DELETEQ => Deed::Delete(Delete { cas, ..Delete::default() }),
-        TOUCH => Deed::Touch(expiry(0)),
-        GAT | GATQ | GATK | GATKQ => Deed::Get(Get { expiry: Some(expiry(0)), ..Get::default() }),
-        INCREMENT | DECREMENT | INCREMENTQ | DECREMENTQ => Deed::Count(Count {
-            down: matches!(opcode, DECREMENT | DECREMENTQ),
-            delta: longer(0),
+        DELETE | DELETEQ => Operation::Delete(Delete { cas, ..Delete::default() }),
+        TOUCH => Operation::Touch(expiry(0)),
+        GAT | GATQ | GATK | GATKQ => {
+            Operation::Get(Get { expiry: Some(expiry(0)), ..Get::default() })
+        }
+        INCREMENT | DECREMENT | INCREMENTQ | DECREMENTQ => Operation::Arithmetic(Arithmetic {
+            decrement: matches!(opcode, DECREMENT | DECREMENTQ),
+            delta: read_u64(0),
             cas,
-            initial: (long(16) != NEVER_CREATE).then(|| (longer(8), expiry(16))),
+            initial: (read_u32(16) != NEVER_CREATE).then(|| (read_u64(8), expiry(16))),
             expiry: None,
         }),
         _ => return Err(malformed),
     };
-    let Form::Binary { opcode, opaque } = header.form() else { return Err(malformed) };
-    Ok(Ask { key, deed, style: Style::Binary { opcode, opaque } })
+    let ReplyFormat::Binary { opcode, opaque } = header.format() else { return Err(malformed) };
+    Ok(KeyRequest { key, operation, style: ReplyStyle::Binary { opcode, opaque } })
 }
 
 /// The delay of a flush. `bytes` contains the request's header and extras.
@@ -205,14 +219,14 @@ pub(crate) fn delay_s(bytes: &[u8]) -> u32 {
 
 /// Encodes a reply up to its value: header, extras and key.
 #[inline]
-fn frame(
+fn encode_header(
     out: &mut Vec<u8>,
-    form: Form,
+    format: ReplyFormat,
     (status, cas): (u16, u64),
     (extras, key): (&[u8], &[u8]),
     value_len: usize,
 ) {
-    let Form::Binary { opcode, opaque } = form else { return };
+    let ReplyFormat::Binary { opcode, opaque } = format else { return };
     let body_len = (extras.len() + key.len() + value_len) as u32;
     let mut header = [0; HEADER_LEN];
     (header[0], header[1], header[4]) = (RESPONSE, opcode, extras.len() as u8);
@@ -228,64 +242,69 @@ fn frame(
 }
 
 #[inline]
-pub(super) fn done(
-    ask: &Ask<'_>,
-    form: Form,
-    facts: &Facts,
+pub(super) fn encode_success(
+    request: &KeyRequest<'_>,
+    format: ReplyFormat,
+    item: &ItemInfo,
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
-    let Form::Binary { opcode, .. } = form else { return };
-    let success = (OK, facts.version);
-    match ask.deed {
-        Deed::Get(_) | Deed::Touch(_) => {
-            let key = if returns_key(opcode) { ask.key } else { b"" };
-            let flags = facts.client_flags.to_be_bytes();
-            let value_len = if opcode == TOUCH { 0 } else { facts.value_len };
-            frame(out, form, success, (&flags, key), value_len);
+    let ReplyFormat::Binary { opcode, .. } = format else { return };
+    let success = (OK, item.version);
+    match request.operation {
+        Operation::Get(_) | Operation::Touch(_) => {
+            let key = if returns_key(opcode) { request.key } else { b"" };
+            let flags = item.client_flags.to_be_bytes();
+            let value_len = if opcode == TOUCH { 0 } else { item.value_len };
+            encode_header(out, format, success, (&flags, key), value_len);
             if opcode != TOUCH {
                 value(out);
             }
         }
         _ if is_quiet(opcode) => {}
-        Deed::Count(_) => {
-            frame(out, form, success, (b"", b""), 8);
-            out.extend_from_slice(&facts.number.to_be_bytes());
+        Operation::Arithmetic(_) => {
+            encode_header(out, format, success, (b"", b""), 8);
+            out.extend_from_slice(&item.number.to_be_bytes());
         }
-        Deed::Delete(_) => frame(out, form, (OK, 0), (b"", b""), 0),
-        _ => frame(out, form, success, (b"", b""), 0),
+        Operation::Delete(_) => encode_header(out, format, (OK, 0), (b"", b""), 0),
+        _ => encode_header(out, format, success, (b"", b""), 0),
     }
 }
 
 #[inline]
-pub(super) fn failed(ask: &Ask<'_>, form: Form, outcome: Outcome, out: &mut Vec<u8>) {
-    let Form::Binary { opcode, .. } = form else { return };
-    let (status, text) = match (outcome, ask.deed) {
-        (Outcome::Missing, Deed::Get(_)) if is_quiet(opcode) => return,
-        (Outcome::Missing, Deed::Get(_)) if returns_key(opcode) => {
-            return frame(out, form, (NOT_FOUND, 0), (b"", ask.key), 0);
+pub(super) fn encode_failure(
+    request: &KeyRequest<'_>,
+    format: ReplyFormat,
+    failure: Failure,
+    out: &mut Vec<u8>,
+) {
+    let ReplyFormat::Binary { opcode, .. } = format else { return };
+    let (status, text) = match (failure, request.operation) {
+        (Failure::Missing, Operation::Get(_)) if is_quiet(opcode) => return,
+        (Failure::Missing, Operation::Get(_)) if returns_key(opcode) => {
+            return encode_header(out, format, (NOT_FOUND, 0), (b"", request.key), 0);
         }
-        (Outcome::NotStored, Deed::Store(Store { mode: Mode::Add, .. }))
-        | (Outcome::Changed, _) => (EXISTS, "Data exists for key."),
-        (Outcome::Missing, _)
-        | (Outcome::NotStored, Deed::Store(Store { mode: Mode::Replace, .. })) => {
+        (Failure::NotStored, Operation::Store(Store { mode: Mode::Add, .. }))
+        | (Failure::CasMismatch, _) => (EXISTS, "Data exists for key."),
+        (Failure::Missing, _)
+        | (Failure::NotStored, Operation::Store(Store { mode: Mode::Replace, .. })) => {
             (NOT_FOUND, "Not found")
         }
-        (Outcome::NotStored, _) => (NOT_STORED, "Not stored."),
-        (Outcome::NotANumber, _) => {
+        (Failure::NotStored, _) => (NOT_STORED, "Not stored."),
+        (Failure::NotANumber, _) => {
             (NOT_A_NUMBER, "Non-numeric server-side value for incr or decr")
         }
     };
-    error(form, status, text, out);
+    error(format, status, text, out);
 }
 
-fn error(form: Form, status: u16, text: &str, out: &mut Vec<u8>) {
-    frame(out, form, (status, 0), (b"", b""), text.len());
+fn error(format: ReplyFormat, status: u16, text: &str, out: &mut Vec<u8>) {
+    encode_header(out, format, (status, 0), (b"", b""), text.len());
     out.extend_from_slice(text.as_bytes());
 }
 
 /// Encodes an error, mapping the Redis or memcached error `code` to a binary status.
-pub(super) fn refuse(form: Form, code: &str, text: &str, out: &mut Vec<u8>) {
+pub(super) fn encode_error(format: ReplyFormat, code: &str, text: &str, out: &mut Vec<u8>) {
     let (status, text) = match code {
         "ERROR" => (UNKNOWN, "Unknown command"),
         "NOAUTH" | "NOPERM" | "WRONGPASS" => (AUTH_ERROR, "Auth failure."),
@@ -294,18 +313,18 @@ pub(super) fn refuse(form: Form, code: &str, text: &str, out: &mut Vec<u8>) {
         "CLIENT_ERROR" => (INVALID, "Invalid arguments"),
         _ => (TEMPORARY, text),
     };
-    error(form, status, text, out);
+    error(format, status, text, out);
 }
 
 /// Encodes a successful reply with `text` as its body.
-pub(super) fn tell(form: Form, text: &[u8], out: &mut Vec<u8>) {
-    frame(out, form, (OK, 0), (b"", b""), text.len());
+pub(super) fn encode_ok(format: ReplyFormat, text: &[u8], out: &mut Vec<u8>) {
+    encode_header(out, format, (OK, 0), (b"", b""), text.len());
     out.extend_from_slice(text);
 }
 
 /// Encodes one statistic. An empty one terminates the list.
-pub(super) fn stat(form: Form, (name, value): (&str, &str), out: &mut Vec<u8>) {
-    frame(out, form, (OK, 0), (b"", name.as_bytes()), value.len());
+pub(super) fn stat(format: ReplyFormat, (name, value): (&str, &str), out: &mut Vec<u8>) {
+    encode_header(out, format, (OK, 0), (b"", name.as_bytes()), value.len());
     out.extend_from_slice(value.as_bytes());
 }
 

@@ -6,10 +6,12 @@ use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::ask::{Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store, Style};
+use super::key_request::{
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, Mode, Operation, ReplyStyle, Store,
+};
 use super::text::push_number;
-use super::{Ask, MALFORMED, number};
-use crate::command::Refused;
+use super::{KeyRequest, MALFORMED, number};
+use crate::command::CommandError;
 use crate::resp::Args;
 
 /// The maximum length of the `O` flag, including the letter.
@@ -29,7 +31,7 @@ pub(super) fn decode_key(key: &[u8]) -> Vec<u8> {
 }
 
 /// Whether `mg` with these flags changes nothing that must be replicated.
-pub(super) fn only_reads<'a>(mut flags: impl Iterator<Item = &'a [u8]>) -> bool {
+pub(super) fn is_read_only<'a>(mut flags: impl Iterator<Item = &'a [u8]>) -> bool {
     !flags.any(|flag| matches!(flag.first(), Some(b'N' | b'R' | b'T')))
 }
 
@@ -39,16 +41,16 @@ struct Flags {
     encoded_key: bool,
     quiet: bool,
     value: bool,
-    invalidates: bool,
-    empties: bool,
-    looks_back: bool,
-    unnoticed: bool,
+    invalidate: bool,
+    remove_value: bool,
+    wants_access_info: bool,
+    no_lru_bump: bool,
     mode: Option<u8>,
     client_flags: u32,
     cas: Option<u64>,
     expiry: Option<Expiry>,
-    fill: Option<Expiry>,
-    renew_s: Option<i64>,
+    vivify: Option<Expiry>,
+    recache_s: Option<i64>,
     initial: u64,
     delta: Option<u64>,
 }
@@ -68,13 +70,13 @@ impl Flags {
                 b'b' => flags.encoded_key = true,
                 b'q' => flags.quiet = true,
                 b'v' => flags.value = true,
-                b'I' => flags.invalidates = true,
-                b'x' => flags.empties = true,
-                b'h' | b'l' => flags.looks_back = true,
-                b'u' => flags.unnoticed = true,
-                b'N' => flags.fill = Some(Expiry(time()?)),
+                b'I' => flags.invalidate = true,
+                b'x' => flags.remove_value = true,
+                b'h' | b'l' => flags.wants_access_info = true,
+                b'u' => flags.no_lru_bump = true,
+                b'N' => flags.vivify = Some(Expiry(time()?)),
                 b'T' => flags.expiry = Some(Expiry(time()?)),
-                b'R' => flags.renew_s = Some(time()?),
+                b'R' => flags.recache_s = Some(time()?),
                 b'F' => flags.client_flags = number(token).ok_or(MALFORMED)?,
                 b'C' => flags.cas = Some(number(token).ok_or(BAD_TOKEN)?),
                 b'M' => match token {
@@ -107,30 +109,34 @@ impl Flags {
 }
 
 /// Decodes a meta command. `words` contains the command and the tokens after the key.
-pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result<Ask<'a>, Refused> {
-    let refused = |text| Err(Refused::Text(text));
+pub(super) fn decode<'a>(
+    key: &'a [u8],
+    value: &'a [u8],
+    words: Args<'a>,
+) -> Result<KeyRequest<'a>, CommandError> {
+    let error = |text| Err(CommandError::Static(text));
     let verb = words.get(0);
     if words.len() > WORDS_MAX {
-        return refused("CLIENT_ERROR options flags are too long");
+        return error("CLIENT_ERROR options flags are too long");
     }
     let tokens = words.slice(if verb == b"ms" { 2 } else { 1 });
     let flags = match Flags::read(tokens.iter()) {
         Ok(flags) => flags,
         Err(_) if matches!(verb, b"md" | b"ma") => {
-            return refused("CLIENT_ERROR invalid or duplicate flag");
+            return error("CLIENT_ERROR invalid or duplicate flag");
         }
-        Err(text) => return refused(text),
+        Err(text) => return error(text),
     };
-    let Flags { cas, expiry, fill, renew_s, looks_back, unnoticed, .. } = flags;
-    let deed = match verb {
-        b"mg" => Deed::Get(Get {
+    let Flags { cas, expiry, vivify, recache_s, wants_access_info, no_lru_bump, .. } = flags;
+    let operation = match verb {
+        b"mg" => Operation::Get(Get {
             expiry,
-            fill,
-            renew_s,
-            looks_back,
-            unnoticed,
-            minds_stale: true,
-            has: cas,
+            vivify,
+            recache_s,
+            wants_access_info,
+            no_lru_bump,
+            reports_stale: true,
+            known_cas: cas,
         }),
         b"ms" => {
             let mode = match flags.mode {
@@ -139,63 +145,64 @@ pub(super) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result
                 Some(b'R' | b'r') => Mode::Replace,
                 Some(b'A' | b'a') => Mode::Append,
                 Some(b'P' | b'p') => Mode::Prepend,
-                _ => return refused("CLIENT_ERROR invalid mode for ms M token"),
+                _ => return error("CLIENT_ERROR invalid mode for ms M token"),
             };
             let extends = matches!(mode, Mode::Append | Mode::Prepend);
-            Deed::Store(Store {
+            Operation::Store(Store {
                 mode,
                 value,
                 client_flags: flags.client_flags,
-                expiry: fill.filter(|_| extends).or(expiry).unwrap_or_default(),
+                expiry: vivify.filter(|_| extends).or(expiry).unwrap_or_default(),
                 cas,
-                stale_if_late: flags.invalidates,
-                creates: extends && fill.is_some(),
+                stale_if_outdated: flags.invalidate,
+                creates: extends && vivify.is_some(),
             })
         }
         b"md" => {
-            let (marks, empties) = (flags.invalidates, flags.empties);
-            Deed::Delete(Delete { cas, marks, expiry, empties })
+            let (marks, remove_value) = (flags.invalidate, flags.remove_value);
+            Operation::Delete(Delete { cas, invalidate: marks, expiry, remove_value })
         }
         b"ma" => {
-            let down = match flags.mode {
+            let decrement = match flags.mode {
                 None | Some(b'I' | b'i' | b'+') => false,
                 Some(b'D' | b'd' | b'-') => true,
-                _ => return refused("CLIENT_ERROR invalid mode for ma M token"),
+                _ => return error("CLIENT_ERROR invalid mode for ma M token"),
             };
             let (delta, initial) = (flags.delta.unwrap_or(1), flags.initial);
-            let initial = fill.map(|expiry| (initial, expiry));
-            Deed::Count(Count { down, delta, cas, initial, expiry })
+            let initial = vivify.map(|expiry| (initial, expiry));
+            Operation::Arithmetic(Arithmetic { decrement, delta, cas, initial, expiry })
         }
-        b"me" => Deed::Describe,
-        _ => return refused("ERROR"),
+        b"me" => Operation::Describe,
+        _ => return error("ERROR"),
     };
-    let style = Style::Meta { flags: tokens, quiet: flags.quiet, encoded_key: flags.encoded_key };
-    Ok(Ask { key, deed, style })
+    let style =
+        ReplyStyle::Meta { flags: tokens, quiet: flags.quiet, encoded_key: flags.encoded_key };
+    Ok(KeyRequest { key, operation, style })
 }
 
-pub(super) fn done(
-    ask: &Ask<'_>,
-    facts: &Facts,
+pub(super) fn encode_success(
+    request: &KeyRequest<'_>,
+    item: &ItemInfo,
     out: &mut Vec<u8>,
     value: impl FnOnce(&mut Vec<u8>),
 ) {
-    let Style::Meta { flags, quiet, .. } = ask.style else { return };
-    let is_get = matches!(ask.deed, Deed::Get(_));
-    if ask.deed == Deed::Describe {
-        return describe(ask, facts, out);
+    let ReplyStyle::Meta { flags, quiet, .. } = request.style else { return };
+    let is_get = matches!(request.operation, Operation::Get(_));
+    if request.operation == Operation::Describe {
+        return describe(request, item, out);
     }
-    if quiet && !is_get && !facts.created {
+    if quiet && !is_get && !item.created {
         return;
     }
     let mut digits = itoa::Buffer::new();
-    let number = digits.format(facts.number).as_bytes();
-    let counts = matches!(ask.deed, Deed::Count(_));
-    let is_known =
-        matches!(ask.deed, Deed::Get(Get { has: Some(cas), .. }) if cas == facts.version);
-    let shows_value =
-        (is_get || counts) && !is_known && flags.iter().any(|flag| flag.first() == Some(&b'v'));
-    let len = if counts { number.len() } else { facts.value_len };
-    if shows_value {
+    let number = digits.format(item.number).as_bytes();
+    let is_arithmetic = matches!(request.operation, Operation::Arithmetic(_));
+    let client_has_value = matches!(request.operation, Operation::Get(Get { known_cas: Some(cas), .. }) if cas == item.version);
+    let returns_value = (is_get || is_arithmetic)
+        && !client_has_value
+        && flags.iter().any(|flag| flag.first() == Some(&b'v'));
+    let len = if is_arithmetic { number.len() } else { item.value_len };
+    if returns_value {
         out.extend_from_slice(b"VA ");
         push_number(len as u64, out);
     } else {
@@ -203,13 +210,13 @@ pub(super) fn done(
     }
     for flag in flags.iter() {
         let Some(letter) = flag.first() else { continue };
-        let figure = match letter {
-            b's' => facts.value_len as u64,
-            b'c' => facts.version,
-            b'f' if is_get => u64::from(facts.client_flags),
-            b'l' if is_get => facts.idle_s,
-            b'h' if is_get => facts.was_read.into(),
-            b't' if is_get || counts => match facts.ttl_s() {
+        let flag_value = match letter {
+            b's' => item.value_len as u64,
+            b'c' => item.version,
+            b'f' if is_get => u64::from(item.client_flags),
+            b'l' if is_get => item.idle_s,
+            b'h' if is_get => item.was_read.into(),
+            b't' if is_get || is_arithmetic => match item.ttl_s() {
                 Some(ttl_s) => ttl_s,
                 None => {
                     out.extend_from_slice(b" t-1");
@@ -217,21 +224,21 @@ pub(super) fn done(
                 }
             },
             _ => {
-                repeat(ask, flag, out);
+                echo_flag(request, flag, out);
                 continue;
             }
         };
         out.extend_from_slice(&[b' ', *letter]);
-        push_number(figure, out);
+        push_number(flag_value, out);
     }
-    for (is_set, letter) in [(facts.awaited, b'Z'), (facts.stale, b'X'), (facts.won, b'W')] {
+    for (is_set, letter) in [(item.win_taken, b'Z'), (item.stale, b'X'), (item.won, b'W')] {
         if is_set {
             out.extend_from_slice(&[b' ', letter]);
         }
     }
     out.extend_from_slice(b"\r\n");
-    if shows_value {
-        if counts {
+    if returns_value {
+        if is_arithmetic {
             out.extend_from_slice(number)
         } else {
             value(out)
@@ -240,31 +247,31 @@ pub(super) fn done(
     }
 }
 
-pub(super) fn failed(ask: &Ask<'_>, outcome: Outcome, out: &mut Vec<u8>) {
-    let Style::Meta { flags, quiet, .. } = ask.style else { return };
-    out.extend_from_slice(match (outcome, ask.deed) {
-        (_, Deed::Get(_)) if quiet => return,
-        (_, Deed::Get(_) | Deed::Describe) => b"EN",
-        (Outcome::Missing, _) => b"NF",
-        (Outcome::NotStored, _) => b"NS",
-        (Outcome::Changed, _) => b"EX",
-        (Outcome::NotANumber, _) => {
+pub(super) fn encode_failure(request: &KeyRequest<'_>, failure: Failure, out: &mut Vec<u8>) {
+    let ReplyStyle::Meta { flags, quiet, .. } = request.style else { return };
+    out.extend_from_slice(match (failure, request.operation) {
+        (_, Operation::Get(_)) if quiet => return,
+        (_, Operation::Get(_) | Operation::Describe) => b"EN",
+        (Failure::Missing, _) => b"NF",
+        (Failure::NotStored, _) => b"NS",
+        (Failure::CasMismatch, _) => b"EX",
+        (Failure::NotANumber, _) => {
             let text = b"CLIENT_ERROR cannot increment or decrement non-numeric value\r\n";
             return out.extend_from_slice(text);
         }
     });
-    let is_store = matches!(ask.deed, Deed::Store(_));
-    for flag in flags.iter().filter(|_| ask.deed != Deed::Describe) {
+    let is_store = matches!(request.operation, Operation::Store(_));
+    for flag in flags.iter().filter(|_| request.operation != Operation::Describe) {
         match flag {
             b"c" if is_store => out.extend_from_slice(b" c0"),
-            _ => repeat(ask, flag, out),
+            _ => echo_flag(request, flag, out),
         }
     }
     out.extend_from_slice(b"\r\n");
 }
 
 /// Echoes the flags that let a client match the reply to its request: opaque and key.
-fn repeat(ask: &Ask<'_>, flag: &[u8], out: &mut Vec<u8>) {
+fn echo_flag(request: &KeyRequest<'_>, flag: &[u8], out: &mut Vec<u8>) {
     match flag.first() {
         Some(b'O') => {
             out.push(b' ');
@@ -272,8 +279,8 @@ fn repeat(ask: &Ask<'_>, flag: &[u8], out: &mut Vec<u8>) {
         }
         Some(b'k') => {
             out.extend_from_slice(b" k");
-            push_key(ask, out);
-            if matches!(ask.style, Style::Meta { encoded_key: true, .. }) {
+            push_key(request, out);
+            if matches!(request.style, ReplyStyle::Meta { encoded_key: true, .. }) {
                 out.extend_from_slice(b" b");
             }
         }
@@ -281,22 +288,22 @@ fn repeat(ask: &Ask<'_>, flag: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-fn push_key(ask: &Ask<'_>, out: &mut Vec<u8>) {
-    match ask.style {
-        Style::Meta { encoded_key: true, .. } => {
-            out.extend_from_slice(BASE64.encode(ask.key).as_bytes());
+fn push_key(request: &KeyRequest<'_>, out: &mut Vec<u8>) {
+    match request.style {
+        ReplyStyle::Meta { encoded_key: true, .. } => {
+            out.extend_from_slice(BASE64.encode(request.key).as_bytes());
         }
-        _ => out.extend_from_slice(ask.key),
+        _ => out.extend_from_slice(request.key),
     }
 }
 
 /// Encodes the `ME` reply: the item's metadata, for debugging.
-fn describe(ask: &Ask<'_>, facts: &Facts, out: &mut Vec<u8>) {
+fn describe(request: &KeyRequest<'_>, item: &ItemInfo, out: &mut Vec<u8>) {
     out.extend_from_slice(b"ME ");
-    push_key(ask, out);
-    let expires = facts.ttl_s().map_or("-1".to_owned(), |ttl_s| ttl_s.to_string());
-    let (idle_s, version, len) = (facts.idle_s, facts.version, facts.value_len);
-    let fetched = if facts.was_read { "yes" } else { "no" };
+    push_key(request, out);
+    let expires = item.ttl_s().map_or("-1".to_owned(), |ttl_s| ttl_s.to_string());
+    let (idle_s, version, len) = (item.idle_s, item.version, item.value_len);
+    let fetched = if item.was_read { "yes" } else { "no" };
     let text =
         format!(" exp={expires} la={idle_s} cas={version} fetch={fetched} cls=1 size={len}\r\n");
     out.extend_from_slice(text.as_bytes());

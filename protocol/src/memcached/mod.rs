@@ -15,16 +15,18 @@
 //! protocol of the request. The implementation follows memcached's `doc/protocol.txt` and its
 //! observed behaviour.
 
-mod ask;
 pub(crate) mod binary;
+mod key_request;
 mod meta;
 mod request;
 mod text;
 
-pub use ask::{Ask, Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store};
+pub use key_request::{
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Store,
+};
 pub use request::{Framing, RequestParser};
 
-use crate::command::Refused;
+use crate::command::CommandError;
 use crate::resp::Args;
 
 /// The maximum key length.
@@ -40,12 +42,12 @@ pub const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 
 /// The reply format of the current request: enough to encode an error without decoding it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Form {
+pub enum ReplyFormat {
     /// A text line.
     #[default]
     Text,
     /// Part of the reply to a multi-key get, with more keys to follow.
-    Part,
+    Partial,
     /// A binary frame that echoes these request fields.
     Binary {
         /// The request's opcode.
@@ -55,12 +57,12 @@ pub enum Form {
     },
 }
 
-impl Form {
+impl ReplyFormat {
     /// Encodes an error. `text` starts with a memcached or Redis error code. In the middle of a
     /// multi-key get the error is reported as a miss, because clients treat it as the end of the
     /// reply.
     #[cold]
-    pub(crate) fn refuse(self, text: &str, out: &mut Vec<u8>) {
+    pub(crate) fn encode_error(self, text: &str, out: &mut Vec<u8>) {
         let code = text.split(' ').next().unwrap_or_default();
         let text = match code {
             "ERROR" | "CLIENT_ERROR" | "SERVER_ERROR" => text.to_owned(),
@@ -75,15 +77,15 @@ impl Form {
                 out.extend(text.bytes().map(|byte| if byte < b' ' { b' ' } else { byte }));
                 out.extend_from_slice(b"\r\n");
             }
-            Self::Part => {}
-            Self::Binary { .. } => binary::refuse(self, code, &text, out),
+            Self::Partial => {}
+            Self::Binary { .. } => binary::encode_error(self, code, &text, out),
         }
     }
 
     /// Encodes one statistic, or the terminator for `None`.
-    pub fn stat(self, figure: Option<(&str, &str)>, out: &mut Vec<u8>) {
-        match (self, figure) {
-            (Self::Binary { .. }, _) => binary::stat(self, figure.unwrap_or_default(), out),
+    pub fn stat(self, stat: Option<(&str, &str)>, out: &mut Vec<u8>) {
+        match (self, stat) {
+            (Self::Binary { .. }, _) => binary::stat(self, stat.unwrap_or_default(), out),
             (_, Some((name, value))) => {
                 for part in ["STAT ", name, " ", value, "\r\n"] {
                     out.extend_from_slice(part.as_bytes());
@@ -94,9 +96,9 @@ impl Form {
     }
 
     /// Encodes a successful reply: `line` in the text protocol, `body` in the binary protocol.
-    pub fn tell(self, line: &str, body: &str, out: &mut Vec<u8>) {
+    pub fn encode_ok(self, line: &str, body: &str, out: &mut Vec<u8>) {
         match self {
-            Self::Binary { .. } => binary::tell(self, body.as_bytes(), out),
+            Self::Binary { .. } => binary::encode_ok(self, body.as_bytes(), out),
             _ => {
                 out.extend_from_slice(line.as_bytes());
                 out.extend_from_slice(b"\r\n");
@@ -107,14 +109,18 @@ impl Form {
 
 /// Decodes a single-key request. `words` contains the request line without the key, or the binary
 /// header and extras.
-pub(crate) fn ask<'a>(key: &'a [u8], value: &'a [u8], words: Args<'a>) -> Result<Ask<'a>, Refused> {
+pub(crate) fn decode<'a>(
+    key: &'a [u8],
+    value: &'a [u8],
+    words: Args<'a>,
+) -> Result<KeyRequest<'a>, CommandError> {
     if key.is_empty() || key.len() > KEY_LEN_MAX_BYTES {
-        return Err(Refused::Text(MALFORMED));
+        return Err(CommandError::Static(MALFORMED));
     }
     match words.get(0) {
-        header @ [binary::REQUEST, ..] => binary::ask(key, value, header),
-        [b'm', _] => meta::ask(key, value, words),
-        _ => text::ask(key, value, words),
+        header @ [binary::REQUEST, ..] => binary::decode(key, value, header),
+        [b'm', _] => meta::decode(key, value, words),
+        _ => text::decode(key, value, words),
     }
 }
 

@@ -2,10 +2,10 @@
 //! escaped arguments of inline requests are copied, into the [`ArgBuf`].
 
 const UNESCAPED_BIT: u32 = 1 << 31;
-const STOCK_BIT: u32 = 1 << 30;
+const STATIC_BIT: u32 = 1 << 30;
 
 /// Static text that a span can point into: the names of the internal memcached commands.
-const STOCK: &[u8] = b"mcgets\nmcget\nmcsetmctouchmccountmcdeletemcflushmcstatsmcselfmcauth";
+const STATIC_TEXT: &[u8] = b"mcgets\nmcget\nmcsetmctouchmccountmcdeletemcflushmcstatsmcselfmcauth";
 
 /// The position of one argument.
 ///
@@ -35,15 +35,15 @@ impl Span {
     }
 
     /// The span of `word` within `STATIC_TEXT`, which must contain it.
-    pub(crate) const fn of_stock(word: &[u8]) -> Self {
+    pub(crate) const fn of_static(word: &[u8]) -> Self {
         let mut start = 0;
         loop {
-            let (mut at, found) = (0, STOCK.split_at(start).1);
+            let (mut at, found) = (0, STATIC_TEXT.split_at(start).1);
             while at < word.len() && found[at] == word[at] {
                 at += 1;
             }
             if at == word.len() {
-                let start = start as u32 | UNESCAPED_BIT | STOCK_BIT;
+                let start = start as u32 | UNESCAPED_BIT | STATIC_BIT;
                 return Self { start, len: word.len() as u32 };
             }
             start += 1;
@@ -232,8 +232,8 @@ impl<'a> Args<'a> {
     fn resolve(&self, span: Span) -> &'a [u8] {
         let (bytes, start) = match span.start {
             start if start & UNESCAPED_BIT == 0 => (self.bytes, start),
-            start if start & STOCK_BIT == 0 => (self.unescaped, start ^ UNESCAPED_BIT),
-            start => (STOCK, start ^ (UNESCAPED_BIT | STOCK_BIT)),
+            start if start & STATIC_BIT == 0 => (self.unescaped, start ^ UNESCAPED_BIT),
+            start => (STATIC_TEXT, start ^ (UNESCAPED_BIT | STATIC_BIT)),
         };
         &bytes[start as usize..start as usize + span.len as usize]
     }
@@ -276,17 +276,17 @@ mod tests {
         for third in [Span::of_request(6, 3), Span::of_request(6, 0), unescaped] {
             let spans = [Span::of_request(2, 1), Span::of_request(4, 2), third];
             let args = Args { bytes: b"..a.bc.def", unescaped: b"xyz", spans: &spans };
-            let (mut bytes, mut copies) = (b"before".to_vec(), vec![unescaped]);
-            args.append_to(&mut bytes, &mut copies);
-            assert_eq!(Args::new(&bytes, &copies[1..]), args);
-            args.slice(3).append_to(&mut bytes, &mut copies);
-            assert_eq!(copies.len(), 4, "an empty view appends nothing");
+            let (mut bytes, mut copied_spans) = (b"before".to_vec(), vec![unescaped]);
+            args.append_to(&mut bytes, &mut copied_spans);
+            assert_eq!(Args::new(&bytes, &copied_spans[1..]), args);
+            args.slice(3).append_to(&mut bytes, &mut copied_spans);
+            assert_eq!(copied_spans.len(), 4, "an empty view appends nothing");
         }
     }
 
     #[test]
     fn static_spans_resolve_without_a_buffer() {
-        let spans = ["mcget", "gets", "mcauth"].map(|word| Span::of_stock(word.as_bytes()));
+        let spans = ["mcget", "gets", "mcauth"].map(|word| Span::of_static(word.as_bytes()));
         let args = Args::new(b"", &spans);
         assert_eq!(args.iter().collect::<Vec<_>>(), [&b"mcget"[..], b"gets", b"mcauth"]);
     }

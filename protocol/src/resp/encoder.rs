@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::error::ProtocolError;
-use crate::memcached::Form;
+use crate::memcached::ReplyFormat;
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -14,7 +14,7 @@ pub enum Proto {
     /// After `HELLO 3`.
     Resp3,
     /// memcached, with the reply format of the current request. The encoder writes only errors.
-    Memcached(Form),
+    Memcached(ReplyFormat),
 }
 
 impl Proto {
@@ -109,8 +109,8 @@ impl<'a> Encoder<'a> {
     /// to [`Encoder::bytes`].
     #[inline]
     #[must_use]
-    pub fn memcached(&self) -> Option<Form> {
-        if let Proto::Memcached(form) = self.proto { Some(form) } else { None }
+    pub fn memcached(&self) -> Option<ReplyFormat> {
+        if let Proto::Memcached(format) = self.proto { Some(format) } else { None }
     }
 
     /// The output buffer, for replies that this encoder cannot produce.
@@ -172,7 +172,7 @@ impl<'a> Encoder<'a> {
     /// Writes an error, replacing CR and LF with spaces. `text` starts with the error code.
     pub fn error(&mut self, text: &str) {
         match self.proto {
-            Proto::Memcached(form) => form.refuse(text, self.out),
+            Proto::Memcached(format) => format.encode_error(text, self.out),
             _ => self.line(b'-', text),
         }
     }
@@ -391,10 +391,10 @@ fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
         let (digits, exponent) = shortest.split_once('e').unwrap_or((&shortest, "0"));
         let exponent: i32 = exponent.parse().unwrap_or(0);
         let decimals = digits.split_once('.').map_or(0, |(_, decimals)| decimals.len() as i32);
-        let (places, len) = (exponent - decimals, decimals + 1);
-        let is_short = match places {
+        let (scale, len) = (exponent - decimals, decimals + 1);
+        let is_short = match scale {
             0.. => exponent < len + 7,
-            _ => places > -7 || exponent.abs() < 4,
+            _ => scale > -7 || exponent.abs() < 4,
         };
         match is_short {
             true => write!(rest, "{number}"),
@@ -408,7 +408,7 @@ fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
 
 /// An owned reply that can be produced on another thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Done {
+pub enum SimpleReply {
     /// OK.
     Ok,
     /// An integer.
@@ -417,7 +417,7 @@ pub enum Done {
     Text(String),
 }
 
-impl Done {
+impl SimpleReply {
     /// Writes the reply.
     pub fn write(&self, out: &mut Encoder<'_>) {
         match self {

@@ -13,7 +13,7 @@ mod request;
 pub use args::{ArgBuf, Args, Span};
 pub use client::{ReplyKind, ReplyParser, Skipped, Value, encode_command};
 pub use encoded::{Elements, Encoded};
-pub use encoder::{Done, Encoder, Proto, Reply};
+pub use encoder::{Encoder, Proto, Reply, SimpleReply};
 pub use error::ProtocolError;
 pub use inline::words as inline_words;
 pub use limits::{

@@ -34,12 +34,12 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
         return hexadecimal(text);
     }
     let number: f64 = text.parse().ok()?;
-    let is_beyond = match number {
+    let is_out_of_range = match number {
         f64::INFINITY | f64::NEG_INFINITY => text.contains(|digit: char| digit.is_ascii_digit()),
         0.0 => text.split(['e', 'E']).next()?.contains(|digit| matches!(digit, '1'..='9')),
         _ => number.is_nan(),
     };
-    (!is_beyond).then_some(number)
+    (!is_out_of_range).then_some(number)
 }
 
 /// Parses a hexadecimal float such as `-0x1F.8p2`, as `strtod` does.
@@ -50,15 +50,15 @@ fn hexadecimal(text: &str) -> Option<f64> {
     };
     let digits = digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X"))?;
     let (digits, exponent) = digits.split_once(['p', 'P']).unwrap_or((digits, "0"));
-    let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
-    if whole.len() + part.len() == 0 {
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    if whole.len() + fraction.len() == 0 {
         return None;
     }
     let mut number = 0.0;
-    for digit in whole.chars().chain(part.chars()) {
+    for digit in whole.chars().chain(fraction.chars()) {
         number = number * 16.0 + f64::from(digit.to_digit(16)?);
     }
-    let exponent = exponent.parse::<i32>().ok()?.saturating_sub(4 * part.len() as i32);
+    let exponent = exponent.parse::<i32>().ok()?.saturating_sub(4 * fraction.len() as i32);
     let number = sign * number * 2_f64.powi(exponent);
     number.is_finite().then_some(number)
 }

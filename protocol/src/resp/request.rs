@@ -35,7 +35,7 @@ pub enum Parsed {
         hint: usize,
     },
     /// A protocol error. Reply with it and close the connection.
-    Refused(ProtocolError),
+    Invalid(ProtocolError),
 }
 
 /// The value of `bulk_len` before the next argument's length has been parsed.
@@ -86,16 +86,11 @@ impl RequestParser {
             self.scanned = 0;
             return Parsed::Command { consumed };
         }
-        self.next_of_any_form(bytes, args, limits)
+        self.next_slow(bytes, args, limits)
     }
 
     /// The slow path, for requests that are long, inline or incomplete.
-    fn next_of_any_form(
-        &mut self,
-        bytes: &[u8],
-        args: &mut ArgBuf,
-        limits: &RequestLimits,
-    ) -> Parsed {
+    fn next_slow(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         if self.args_left == 0 {
             match bytes.first() {
                 None => return Parsed::Incomplete { hint: 1 },
@@ -112,7 +107,7 @@ impl RequestParser {
             if !matches!(outcome, Parsed::Command { .. }) {
                 self.partial.extend(args.spans.drain(before..));
             }
-            self.settle(outcome)
+            self.reset_if_finished(outcome)
         } else {
             let mut partial = std::mem::take(&mut self.partial);
             let outcome = self.bulks(bytes, &mut partial, limits);
@@ -121,7 +116,7 @@ impl RequestParser {
             } else {
                 self.partial = partial;
             }
-            self.settle(outcome)
+            self.reset_if_finished(outcome)
         }
     }
 
@@ -139,7 +134,7 @@ impl RequestParser {
 
     /// Resets the parser for the next request, unless the current one is incomplete.
     #[inline]
-    fn settle(&mut self, outcome: Parsed) -> Parsed {
+    fn reset_if_finished(&mut self, outcome: Parsed) -> Parsed {
         if !matches!(outcome, Parsed::Incomplete { .. }) {
             self.pos = 0;
             self.scanned = 0;
@@ -160,20 +155,22 @@ impl RequestParser {
             None => match self.line(bytes, limits.inline_len_max) {
                 Line::Text { end, next } => (parse_i64(&bytes[1..end]), next),
                 Line::Missing => return Err(Parsed::Incomplete { hint: 1 }),
-                Line::TooLong => return Err(self.refuse(ProtocolError::TooBigMultibulkCount)),
+                Line::TooLong => return Err(self.fail(ProtocolError::TooBigMultibulkCount)),
             },
         };
         match count {
-            Some(count) if count <= 0 => Err(self.settle(Parsed::Empty { consumed: next })),
+            Some(count) if count <= 0 => {
+                Err(self.reset_if_finished(Parsed::Empty { consumed: next }))
+            }
             Some(count) if count <= limits.args_max.min(ARGS_MAX) as i64 => {
                 self.pos = next as u32;
                 self.args_left = count as u32;
                 Ok(())
             }
             Some(count) if limits.unauthenticated && count <= i64::from(i32::MAX) => {
-                Err(self.refuse(ProtocolError::UnauthenticatedMultibulkLength))
+                Err(self.fail(ProtocolError::UnauthenticatedMultibulkLength))
             }
-            _ => Err(self.refuse(ProtocolError::InvalidMultibulkLength)),
+            _ => Err(self.fail(ProtocolError::InvalidMultibulkLength)),
         }
     }
 
@@ -225,24 +222,24 @@ impl RequestParser {
         let (end, next) = match self.line(bytes, limits.inline_len_max) {
             Line::Text { end, next } => (end, next),
             Line::Missing => return Err(Parsed::Incomplete { hint: 1 }),
-            Line::TooLong => return Err(Parsed::Refused(ProtocolError::TooBigBulkCount)),
+            Line::TooLong => return Err(Parsed::Invalid(ProtocolError::TooBigBulkCount)),
         };
         if bytes[pos] != b'$' {
-            return Err(Parsed::Refused(ProtocolError::ExpectedBulk(bytes[pos])));
+            return Err(Parsed::Invalid(ProtocolError::ExpectedBulk(bytes[pos])));
         }
         let len = match parse_i64(&bytes[pos + 1..end]) {
             Some(len) if (0..=REQUEST_LEN_HARD_MAX_BYTES as i64).contains(&len) => len as usize,
-            _ => return Err(Parsed::Refused(ProtocolError::InvalidBulkLength)),
+            _ => return Err(Parsed::Invalid(ProtocolError::InvalidBulkLength)),
         };
         if len > limits.arg_len_max {
-            return Err(Parsed::Refused(if limits.unauthenticated {
+            return Err(Parsed::Invalid(if limits.unauthenticated {
                 ProtocolError::UnauthenticatedBulkLength
             } else {
                 ProtocolError::InvalidBulkLength
             }));
         }
         if next + len >= limits.request_len_max.min(REQUEST_LEN_HARD_MAX_BYTES) {
-            return Err(Parsed::Refused(ProtocolError::TooBigRequest));
+            return Err(Parsed::Invalid(ProtocolError::TooBigRequest));
         }
         Ok((len, next))
     }
@@ -254,7 +251,7 @@ impl RequestParser {
         let stop = bytes.len().min(limits.inline_len_max + 1);
         let Some(at) = memchr(b'\n', &bytes[from..stop]) else {
             if bytes.len() > limits.inline_len_max {
-                return self.refuse(ProtocolError::TooBigInline);
+                return self.fail(ProtocolError::TooBigInline);
             }
             self.scanned = stop as u32;
             return Parsed::Incomplete { hint: 1 };
@@ -264,10 +261,10 @@ impl RequestParser {
         let line = bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]);
         let before = (args.spans.len(), args.unescaped.len());
         let outcome = match inline::split(line, args) {
-            Err(inline::Unbalanced) => Parsed::Refused(ProtocolError::UnbalancedQuotes),
+            Err(inline::Unbalanced) => Parsed::Invalid(ProtocolError::UnbalancedQuotes),
             Ok(0) => Parsed::Empty { consumed },
             Ok(count) if count <= limits.args_max => Parsed::Command { consumed },
-            Ok(_) => Parsed::Refused(if limits.unauthenticated {
+            Ok(_) => Parsed::Invalid(if limits.unauthenticated {
                 ProtocolError::UnauthenticatedMultibulkLength
             } else {
                 ProtocolError::InvalidMultibulkLength
@@ -277,7 +274,7 @@ impl RequestParser {
             args.spans.truncate(before.0);
             args.unescaped.truncate(before.1);
         }
-        self.settle(outcome)
+        self.reset_if_finished(outcome)
     }
 
     /// Finds the end of the line at `pos`, without rescanning bytes from earlier calls.
@@ -299,8 +296,8 @@ impl RequestParser {
         }
     }
 
-    fn refuse(&mut self, error: ProtocolError) -> Parsed {
-        self.settle(Parsed::Refused(error))
+    fn fail(&mut self, error: ProtocolError) -> Parsed {
+        self.reset_if_finished(Parsed::Invalid(error))
     }
 }
 
@@ -408,9 +405,9 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_refused(bytes: &[u8], limits: &RequestLimits, text: &str) {
+    fn check_invalid(bytes: &[u8], limits: &RequestLimits, text: &str) {
         match parse(bytes, limits).0 {
-            Parsed::Refused(error) => assert_eq!(error.to_string(), text),
+            Parsed::Invalid(error) => assert_eq!(error.to_string(), text),
             other => panic!("{other:?}"),
         }
     }
@@ -464,7 +461,7 @@ mod tests {
             (&long("*1\r\n$"), "too big bulk count string"),
         ];
         for (bytes, text) in cases {
-            check_refused(bytes, &limits, &format!("Protocol error: {text}"));
+            check_invalid(bytes, &limits, &format!("Protocol error: {text}"));
         }
     }
 
@@ -473,7 +470,7 @@ mod tests {
         let mut args = ArgBuf::new();
         for line in [&b"a 'b' \"c\r\n"[..], b"\"\r\n"] {
             let parsed = RequestParser::new().next(line, &mut args, &RequestLimits::default());
-            assert_eq!(parsed, Parsed::Refused(ProtocolError::UnbalancedQuotes));
+            assert_eq!(parsed, Parsed::Invalid(ProtocolError::UnbalancedQuotes));
             assert!(args.spans.is_empty() && args.unescaped.is_empty());
         }
     }
@@ -482,9 +479,9 @@ mod tests {
     fn unauthenticated_limits_apply() {
         let limits = RequestLimits::unauthenticated();
         let error = "Protocol error: unauthenticated multibulk length";
-        check_refused(b"*11\r\n", &limits, error);
-        check_refused(b"a b c d e f g h i j k\r\n", &limits, error);
-        check_refused(b"*1\r\n$16385\r\n", &limits, "Protocol error: unauthenticated bulk length");
+        check_invalid(b"*11\r\n", &limits, error);
+        check_invalid(b"a b c d e f g h i j k\r\n", &limits, error);
+        check_invalid(b"*1\r\n$16385\r\n", &limits, "Protocol error: unauthenticated bulk length");
         assert_eq!(parse(b"*10\r\n$16384\r\n", &limits).0, Parsed::Incomplete { hint: 16386 });
     }
 
@@ -492,6 +489,6 @@ mod tests {
     fn the_whole_request_is_bounded() {
         let limits = RequestLimits { request_len_max: 40, ..RequestLimits::default() };
         let bytes = b"*9\r\n$9\r\n123456789\r\n$9\r\n123456789\r\n$9\r\n123456789\r\n";
-        check_refused(bytes, &limits, "Protocol error: too big request");
+        check_invalid(bytes, &limits, "Protocol error: too big request");
     }
 }

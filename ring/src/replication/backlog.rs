@@ -40,15 +40,15 @@ impl<E: Clone + Weight> Backlog<E> {
         assert_eq!(version.seq(), self.last() + 1, "effects have no gaps");
         self.bytes += effect.bytes();
         self.effects.push_back((version, effect));
-        self.shorten(BACKLOG_EFFECTS_MAX);
+        self.truncate_front(BACKLOG_EFFECTS_MAX);
         while self.bytes > BACKLOG_BYTES_MAX && self.effects.len() > 1 {
-            self.shorten(self.effects.len() - 1);
+            self.truncate_front(self.effects.len() - 1);
         }
         self.position = Version::new(self.position.epoch(), version.seq());
     }
 
     /// Drops the oldest effects until at most `count_max` remain.
-    pub(super) fn shorten(&mut self, count_max: usize) {
+    pub(super) fn truncate_front(&mut self, count_max: usize) {
         while self.effects.len() > count_max {
             self.bytes -= self.effects.pop_front().map_or(0, |(_, effect)| effect.bytes());
         }
@@ -68,9 +68,9 @@ impl<E: Clone + Weight> Backlog<E> {
     }
 
     /// Whether any effect after sequence number `seq` matches `predicate`.
-    pub(super) fn has_after(&self, seq: u64, is_it: impl Fn(&E) -> bool) -> bool {
+    pub(super) fn has_after(&self, seq: u64, predicate: impl Fn(&E) -> bool) -> bool {
         let count = self.last().saturating_sub(seq) as usize;
-        self.effects.iter().rev().take(count).any(|(_, effect)| is_it(effect))
+        self.effects.iter().rev().take(count).any(|(_, effect)| predicate(effect))
     }
 
     /// The effects after sequence number `seq`, as many as fit into one message.

@@ -112,8 +112,8 @@ impl Configuration {
             }
             Proposal::Report { epoch, copy, position } if epoch == self.epoch && !served => {
                 let known = self.reports.iter().any(|&(member, _)| member == copy);
-                let may = |&other: &Member| copy == other || copy.follows(other);
-                if known || !self.copies.iter().any(may) {
+                let is_eligible = |&other: &Member| copy == other || copy.follows(other);
+                if known || !self.copies.iter().any(is_eligible) {
                     return false;
                 }
                 self.reports.push((copy, position));
@@ -159,7 +159,7 @@ impl Configuration {
     #[must_use]
     pub fn next_copies(&self) -> Option<Vec<Member>> {
         let replaces = self.learner?.replaces;
-        let staying = self.copies.iter().copied().filter(|&copy| Some(copy) != replaces);
+        let staying = self.copies.iter().copied().filter(|&replica| Some(replica) != replaces);
         let next: Vec<Member> = staying.chain(self.new_member()).collect();
         let stays = self.primary.is_some_and(|primary| next.contains(&primary));
         (stays && next != self.copies).then_some(next)
@@ -173,8 +173,8 @@ impl Configuration {
 
     /// The position that this replica has reported since the group was sealed.
     #[must_use]
-    pub fn reported(&self, copy: Member) -> Option<Version> {
-        self.reports.iter().find(|(member, _)| *member == copy).map(|&(_, position)| position)
+    pub fn reported(&self, replica: Member) -> Option<Version> {
+        self.reports.iter().find(|(member, _)| *member == replica).map(|&(_, position)| position)
     }
 
     /// The next primary, once N − W + 1 replicas have reported: at least one of them has any write

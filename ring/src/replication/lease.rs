@@ -44,78 +44,84 @@ pub struct Leases {
     /// The number of ended epochs, over all groups, known to this shard.
     seals: u64,
     /// The holder and expiry of each lease that this shard has granted.
-    given: Vec<(Member, u64)>,
-    taken: Vec<Taken>,
+    granted: Vec<(Member, u64)>,
+    received: Vec<ReceivedLease>,
 }
 
 /// A lease granted by another shard.
 #[derive(Debug)]
-struct Taken {
-    by: u16,
+struct ReceivedLease {
+    grantor: u16,
     until_ms: u64,
     /// A newer grant, as `(seals, until_ms)`, that becomes valid once this shard knows of that many
     /// ended epochs.
-    next: Option<(u64, u64)>,
+    pending: Option<(u64, u64)>,
 }
 
 impl Leases {
     /// Records that the shard has adopted a cluster state in which `seals` epochs have ended.
     pub fn configure(&mut self, seals: u64) {
         self.seals = self.seals.max(seals);
-        self.taken.iter_mut().for_each(|taken| taken.settle(self.seals));
+        self.received.iter_mut().for_each(|received| received.activate(self.seals));
     }
 
     /// Grants `to` a lease: this shard will not report for an election that replaces `to` until it
     /// expires.
     pub fn promise(&mut self, now_ms: u64, to: Member, asked_ms: u64) -> Promise {
-        self.given.retain(|&(other, until_ms)| other != to && until_ms > now_ms);
-        self.given.push((to, now_ms + LEASE_MS));
+        self.granted.retain(|&(other, until_ms)| other != to && until_ms > now_ms);
+        self.granted.push((to, now_ms + LEASE_MS));
         Promise { asked_ms, seals: self.seals }
     }
 
     /// When the lease granted to `to` expires.
     #[must_use]
     pub fn kept_until_ms(&self, to: Member) -> u64 {
-        self.given.iter().find(|(member, _)| *member == to).map_or(0, |(_, until_ms)| *until_ms)
+        self.granted.iter().find(|(member, _)| *member == to).map_or(0, |(_, until_ms)| *until_ms)
     }
 
     /// Records a lease received from the shard at address `grantor`.
-    pub fn take(&mut self, now_ms: u64, by: u16, promise: Promise) {
+    pub fn take(&mut self, now_ms: u64, grantor: u16, promise: Promise) {
         let margin_ms = if planted(Fault::NoMargin) { 0 } else { LEASE_MARGIN_MS };
         let since_ms =
             if planted(Fault::LateCount) { now_ms } else { promise.asked_ms.min(now_ms) };
         let until_ms = since_ms + LEASE_MS - margin_ms;
         let seals = if planted(Fault::OutdatedPromise) { 0 } else { promise.seals };
-        let taken = self.taken_from(by);
-        taken.next = Some((seals, until_ms));
+        let received = self.received_from(grantor);
+        received.pending = Some((seals, until_ms));
         let known = self.seals;
-        self.taken_from(by).settle(known);
+        self.received_from(grantor).activate(known);
     }
 
     /// Treats the lease of `grantor` as unlimited. It runs the previous release, which grants no
     /// leases, so reads have that release's guarantees.
-    pub fn do_without(&mut self, by: u16) {
-        self.taken_from(by).until_ms = u64::MAX;
+    pub fn do_without(&mut self, grantor: u16) {
+        self.received_from(grantor).until_ms = u64::MAX;
     }
 
     /// Until when the lease received from `grantor` is valid.
     #[must_use]
-    pub fn lasts_until_ms(&self, by: u16) -> u64 {
-        self.taken.iter().find(|taken| taken.by == by).map_or(0, |taken| taken.until_ms)
+    pub fn lasts_until_ms(&self, grantor: u16) -> u64 {
+        self.received
+            .iter()
+            .find(|received| received.grantor == grantor)
+            .map_or(0, |received| received.until_ms)
     }
 
-    fn taken_from(&mut self, by: u16) -> &mut Taken {
-        let at = self.taken.iter().position(|taken| taken.by == by).unwrap_or_else(|| {
-            self.taken.push(Taken { by, until_ms: 0, next: None });
-            self.taken.len() - 1
-        });
-        &mut self.taken[at]
+    fn received_from(&mut self, grantor: u16) -> &mut ReceivedLease {
+        let at =
+            self.received.iter().position(|received| received.grantor == grantor).unwrap_or_else(
+                || {
+                    self.received.push(ReceivedLease { grantor, until_ms: 0, pending: None });
+                    self.received.len() - 1
+                },
+            );
+        &mut self.received[at]
     }
 }
 
-impl Taken {
-    fn settle(&mut self, known: u64) {
-        if let Some((_, until_ms)) = self.next.take_if(|(seals, _)| *seals <= known) {
+impl ReceivedLease {
+    fn activate(&mut self, known: u64) {
+        if let Some((_, until_ms)) = self.pending.take_if(|(seals, _)| *seals <= known) {
             self.until_ms = self.until_ms.max(until_ms);
         }
     }

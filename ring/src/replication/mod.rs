@@ -32,8 +32,8 @@ use crate::limits::EPOCH_MAX;
 
 mod backlog;
 mod configuration;
-mod copy;
 mod fault;
+mod follower;
 mod lease;
 mod primary;
 mod replica;
@@ -277,6 +277,6 @@ impl<E> Message<E> {
 }
 
 /// The write quorum for this replication factor.
-fn majority(copies: usize) -> usize {
-    copies / 2 + 1
+fn majority(replicas: usize) -> usize {
+    replicas / 2 + 1
 }

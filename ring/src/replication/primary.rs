@@ -46,20 +46,20 @@ pub(super) struct Primary<E> {
     origin: Option<Version>,
     configuration: Configuration,
     /// The replica set after an admission that was proposed and may have been committed.
-    next_copies: Option<Vec<Member>>,
-    links: Vec<Link>,
+    next_replicas: Option<Vec<Member>>,
+    peers: Vec<Peer>,
     barrier: u64,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<Waiter>,
     /// Writes are paused until this time, for a handover.
     drained_by_ms: u64,
-    drain_again_ms: u64,
+    drain_retry_ms: u64,
     /// The designated primary has caught up, and the end of this epoch was proposed.
     is_drained: bool,
     /// The end of this epoch was proposed, and may be committed at any time until the configuration
     /// changes.
-    gives_up: bool,
+    is_stepping_down: bool,
     /// The store has changes whose effects have not been appended yet.
-    pub(super) holds_back: bool,
+    pub(super) has_uncommitted: bool,
     /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
@@ -67,10 +67,10 @@ pub(super) struct Primary<E> {
 
 /// The primary's view of one replica or learner.
 #[derive(Debug, Default)]
-struct Link {
+struct Peer {
     to: Member,
     /// False for a learner.
-    is_copy: bool,
+    is_replica: bool,
     /// Acknowledgements from before this configuration revision are ignored: a learner that was
     /// removed from the group earlier may still be about to clear its store.
     revision: u64,
@@ -80,21 +80,21 @@ struct Link {
     received: u64,
     /// The peer has every effect up to this one. `None` until it is fully synchronised in this
     /// epoch.
-    held: Option<u64>,
+    acked: Option<u64>,
     barrier: u64,
-    heard_ms: Option<u64>,
+    last_seen_ms: Option<u64>,
     /// Unacknowledged effects are retransmitted at this time.
     resend_ms: u64,
     /// Large effects in flight, as sequence number and allowed transfer time. All later effects
     /// queue behind them.
-    long: VecDeque<(u64, u64)>,
+    large: VecDeque<(u64, u64)>,
     /// The peer has requested the range after this cursor.
     range: Option<u64>,
 }
 
 /// A request that waits for acknowledgements.
 #[derive(Debug)]
-struct Waiting {
+struct Waiter {
     ticket: u64,
     level: Level,
     seq: u64,
@@ -121,15 +121,15 @@ impl<E: Clone + Weight> Primary<E> {
             epoch,
             origin,
             configuration: Configuration::default(),
-            next_copies: None,
-            links: Vec::new(),
+            next_replicas: None,
+            peers: Vec::new(),
             barrier: 0,
             waiting: VecDeque::new(),
             drained_by_ms: 0,
-            drain_again_ms: 0,
+            drain_retry_ms: 0,
             is_drained: false,
-            gives_up: false,
-            holds_back: false,
+            is_stepping_down: false,
+            has_uncommitted: false,
             unsent: (0, 0),
             backlog,
         };
@@ -141,23 +141,23 @@ impl<E: Clone + Weight> Primary<E> {
     /// proposed for an earlier revision.
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         let known = std::mem::replace(&mut self.configuration, configuration.clone());
-        self.next_copies = None;
-        (self.drained_by_ms, self.drain_again_ms, self.gives_up) = (0, 0, false);
+        self.next_replicas = None;
+        (self.drained_by_ms, self.drain_retry_ms, self.is_stepping_down) = (0, 0, false);
         let learner = configuration.new_member();
         let others =
             || configuration.copies.iter().copied().chain(learner).filter(|&to| to != self.me);
         // The learner may have been removed, and have cleared its store, in a skipped revision.
         let skipped = configuration.revision != known.revision + 1 || known.new_member() != learner;
         let begins = |to| Some(to) == learner && skipped && !planted(Fault::SkippedRevision);
-        self.links.retain(|link| others().any(|to| to == link.to) && !begins(link.to));
+        self.peers.retain(|peer| others().any(|to| to == peer.to) && !begins(peer.to));
         for to in others() {
-            if self.links.iter().all(|link| link.to != to) {
+            if self.peers.iter().all(|peer| peer.to != to) {
                 let revision = if Some(to) == learner { configuration.revision } else { 0 };
-                self.links.push(Link { to, revision, ..Link::default() });
+                self.peers.push(Peer { to, revision, ..Peer::default() });
             }
         }
-        for link in &mut self.links {
-            link.is_copy = configuration.copies.contains(&link.to);
+        for peer in &mut self.peers {
+            peer.is_replica = configuration.copies.contains(&peer.to);
         }
     }
 
@@ -166,17 +166,17 @@ impl<E: Clone + Weight> Primary<E> {
         if now_ms < self.drained_by_ms {
             return Err(Refusal::Moving);
         }
-        let heard_since = |ms_max| {
-            let alive = move |link: &Link| {
-                link.held.is_some()
-                    && link.heard_ms.is_some_and(|it| now_ms <= it + ms_max + link.slack_ms())
+        let seen_within = |ms_max| {
+            let alive = move |peer: &Peer| {
+                peer.acked.is_some()
+                    && peer.last_seen_ms.is_some_and(|it| now_ms <= it + ms_max + peer.slack_ms())
             };
-            move |level| self.enough(level, alive)
+            move |level| self.is_level_met(level, alive)
         };
         match level {
-            Level::One if !heard_since(ISOLATION_MS_MAX)(Level::Quorum) => Err(Refusal::Isolated),
+            Level::One if !seen_within(ISOLATION_MS_MAX)(Level::Quorum) => Err(Refusal::Isolated),
             Level::One => Ok(Version::new(self.epoch, self.backlog.last() + 1)),
-            _ if !heard_since(SILENCE_MS_MAX)(level) => Err(Refusal::NoQuorum),
+            _ if !seen_within(SILENCE_MS_MAX)(level) => Err(Refusal::NoQuorum),
             _ if self.waiting.len() == WAITING_MAX => Err(Refusal::Busy),
             _ => Ok(Version::new(self.epoch, self.backlog.last() + 1)),
         }
@@ -184,9 +184,9 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Appends the effect of a change that was applied in this step. Without peers it is not
     /// retained, because a replica that joins later starts with a full resynchronisation.
-    pub(super) fn take(&mut self, effect: E) {
+    pub(super) fn append(&mut self, effect: E) {
         let version = Version::new(self.epoch, self.backlog.last() + 1);
-        if self.links.is_empty() {
+        if self.peers.is_empty() {
             self.backlog = Backlog::at(version);
             return;
         }
@@ -221,7 +221,7 @@ impl<E: Clone + Weight> Primary<E> {
             _ => 0,
         };
         let seq = self.backlog.last();
-        self.waiting.push_back(Waiting { ticket, level, seq, barrier, until_ms });
+        self.waiting.push_back(Waiter { ticket, level, seq, barrier, until_ms });
         Ok(())
     }
 
@@ -236,47 +236,47 @@ impl<E: Clone + Weight> Primary<E> {
         let Message::Ack { epoch, revision, seq, complete, barrier, range } = message else {
             return;
         };
-        let Some(link) = self.links.iter_mut().find(|link| link.to == from) else { return };
-        if epoch != self.epoch || revision < link.revision && !planted(Fault::StaleLearner) {
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.to == from) else { return };
+        if epoch != self.epoch || revision < peer.revision && !planted(Fault::StaleLearner) {
             return;
         }
-        link.heard_ms = Some(now_ms);
-        if link.received != seq {
-            link.long.retain(|(long, _)| *long > seq);
-            (link.received, link.resend_ms) = (seq, now_ms + RESEND_MS + link.slack_ms());
+        peer.last_seen_ms = Some(now_ms);
+        if peer.received != seq {
+            peer.large.retain(|(large, _)| *large > seq);
+            (peer.received, peer.resend_ms) = (seq, now_ms + RESEND_MS + peer.slack_ms());
         }
-        link.sent = link.sent.or(Some(seq));
-        link.barrier = link.barrier.max(barrier);
-        link.range = range.or(link.range);
+        peer.sent = peer.sent.or(Some(seq));
+        peer.barrier = peer.barrier.max(barrier);
+        peer.range = range.or(peer.range);
         if complete {
-            link.held = link.held.max(Some(seq));
+            peer.acked = peer.acked.max(Some(seq));
         }
-        self.answer(now_ms, actions);
+        self.complete_waiters(now_ms, actions);
     }
 
     /// Records that the connection to `from` is alive. This counts only while the peer owes no
     /// acknowledgement: a peer that follows a newer primary sends none, but stays connected.
-    pub(super) fn heard(&mut self, now_ms: u64, from: Member) {
+    pub(super) fn mark_alive(&mut self, now_ms: u64, from: Member) {
         let (last, barrier) = (Some(self.backlog.last()), self.barrier);
-        let link = self.links.iter_mut().find(|link| link.to == from);
-        if let Some(link) = link.filter(|link| link.held == last && link.barrier == barrier) {
-            link.heard_ms = link.heard_ms.max(Some(now_ms));
+        let peer = self.peers.iter_mut().find(|peer| peer.to == from);
+        if let Some(peer) = peer.filter(|peer| peer.acked == last && peer.barrier == barrier) {
+            peer.last_seen_ms = peer.last_seen_ms.max(Some(now_ms));
         }
     }
 
     /// Postpones retransmission to `to`, because earlier messages are still in this node's send
     /// queue.
     pub(super) fn is_sending(&mut self, now_ms: u64, to: Member) {
-        if let Some(link) = self.links.iter_mut().find(|link| link.to == to) {
-            link.resend_ms = link.resend_ms.max(now_ms + RESEND_MS);
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.to == to) {
+            peer.resend_ms = peer.resend_ms.max(now_ms + RESEND_MS);
         }
     }
 
     /// Treats all messages in flight to `from` as lost.
     pub(super) fn reconnected(&mut self, from: Member) {
-        if let Some(link) = self.links.iter_mut().find(|link| link.to == from) {
-            link.sent = None;
-            link.long.clear();
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.to == from) {
+            peer.sent = None;
+            peer.large.clear();
         }
     }
 
@@ -284,92 +284,93 @@ impl<E: Clone + Weight> Primary<E> {
     /// `promised`. Only members that have followed this primary count, since only they know whose
     /// lease to honour.
     pub(super) fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
-        let until_ms = |link: &Link| link.held.map_or(0, |_| promised(link.to));
-        let lasts = |ms: u64| self.enough(Level::Quorum, |link| until_ms(link) >= ms);
+        let until_ms = |peer: &Peer| peer.acked.map_or(0, |_| promised(peer.to));
+        let lasts = |ms: u64| self.is_level_met(Level::Quorum, |peer| until_ms(peer) >= ms);
         match lasts(u64::MAX) {
-            _ if self.gives_up => 0,
+            _ if self.is_stepping_down => 0,
             true => u64::MAX,
-            false => self.links.iter().map(until_ms).filter(|ms| lasts(*ms)).max().unwrap_or(0),
+            false => self.peers.iter().map(until_ms).filter(|ms| lasts(*ms)).max().unwrap_or(0),
         }
     }
 
     /// Whether a quorum has every write so far.
     pub(super) fn is_confirmed(&self) -> bool {
         let last = Some(self.backlog.last());
-        self.enough(Level::Quorum, |link| link.held == last) || planted(Fault::DirtyRead)
+        self.is_level_met(Level::Quorum, |peer| peer.acked == last) || planted(Fault::DirtyRead)
     }
 
     /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
-    pub(super) fn may_lose(&self, is_it: impl Fn(&E) -> bool) -> bool {
-        let sets = [Some(&self.configuration.copies), self.next_copies.as_ref()];
-        let confirmed = sets.into_iter().flatten().map(|copies| self.confirmed(copies));
+    pub(super) fn may_lose(&self, predicate: impl Fn(&E) -> bool) -> bool {
+        let sets = [Some(&self.configuration.copies), self.next_replicas.as_ref()];
+        let confirmed = sets.into_iter().flatten().map(|replicas| self.confirmed(replicas));
         let Some(confirmed) = confirmed.min().flatten() else { return true };
-        confirmed + 1 < self.backlog.oldest() || self.backlog.has_after(confirmed, is_it)
+        confirmed + 1 < self.backlog.oldest() || self.backlog.has_after(confirmed, predicate)
     }
 
     /// The extra time that requests may wait because large effects are in flight.
     pub(super) fn slack_ms(&self) -> u64 {
-        self.links.iter().map(Link::slack_ms).max().unwrap_or(0)
+        self.peers.iter().map(Peer::slack_ms).max().unwrap_or(0)
     }
 
     /// Whether all peers are in sync, no request is waiting and no reconfiguration is pending.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         let (last, barrier) = (Some(self.backlog.last()), self.barrier);
         let follows =
-            |link: &Link| (link.held, link.barrier) == (last, barrier) && link.range.is_none();
+            |peer: &Peer| (peer.acked, peer.barrier) == (last, barrier) && peer.range.is_none();
         self.waiting.is_empty()
             && self.configuration.learner.is_none()
             && self.configuration.wanted.is_none()
-            && self.links.iter().all(follows)
+            && self.peers.iter().all(follows)
     }
 
     /// Whether a peer has unsent effects or a range request, or a handover is pending.
     pub(super) fn has_to_send(&self) -> bool {
         let last = Some(self.backlog.last());
         self.configuration.wanted.is_some()
-            || self.links.iter().any(|link| link.sent != last || link.range.is_some())
+            || self.peers.iter().any(|peer| peer.sent != last || peer.range.is_some())
     }
 
     /// The other replicas with their lag in effects; `None` for one that is not yet fully
     /// synchronised in this epoch.
     pub(super) fn lags(&self) -> impl Iterator<Item = (Member, Option<u64>)> + '_ {
-        let copies = self.links.iter().filter(|link| link.is_copy);
-        copies.map(|link| (link.to, link.held.map(|held| self.backlog.last() - held)))
+        let replicas = self.peers.iter().filter(|peer| peer.is_replica);
+        replicas.map(|peer| (peer.to, peer.acked.map(|acked| self.backlog.last() - acked)))
     }
 
     /// Completes confirmed and timed-out requests, and sends each peer its new effects.
-    pub(super) fn end_turn(&mut self, now_ms: u64, beat: bool, actions: &mut Vec<Action<E>>) {
-        self.answer(now_ms, actions);
-        self.propose_move(now_ms, beat, actions);
-        if beat {
+    pub(super) fn end_turn(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
+        self.complete_waiters(now_ms, actions);
+        self.propose_move(now_ms, heartbeat, actions);
+        if heartbeat {
             self.propose_admission(actions);
         }
-        let asked = self.waiting.iter().any(|waiting| waiting.barrier > self.barrier);
-        if asked || beat {
+        let needs_barrier = self.waiting.iter().any(|waiting| waiting.barrier > self.barrier);
+        if needs_barrier || heartbeat {
             self.barrier += 1;
         }
         let last = self.backlog.last();
-        for link in &mut self.links {
-            if beat && now_ms >= link.resend_ms {
+        for peer in &mut self.peers {
+            if heartbeat && now_ms >= peer.resend_ms {
                 // An unresponsive peer gets only heartbeats, so that no data queues up for it.
-                let silent_ms = SILENCE_MS_MAX + link.slack_ms();
-                let silent = link.heard_ms.is_none_or(|heard_ms| now_ms > heard_ms + silent_ms);
-                link.sent = link.sent.filter(|_| !silent).map(|_| link.received);
-                link.long.clear();
+                let silent_ms = SILENCE_MS_MAX + peer.slack_ms();
+                let silent =
+                    peer.last_seen_ms.is_none_or(|last_seen_ms| now_ms > last_seen_ms + silent_ms);
+                peer.sent = peer.sent.filter(|_| !silent).map(|_| peer.received);
+                peer.large.clear();
             }
-            if link.range == Some(0) {
-                link.sent = Some(last);
+            if peer.range == Some(0) {
+                peer.sent = Some(last);
             }
         }
-        self.send(now_ms, asked || beat, actions);
-        for link in &mut self.links {
+        self.send(now_ms, needs_barrier || heartbeat, actions);
+        for peer in &mut self.peers {
             // A range must not include changes beyond the last effect.
-            if link.sent == Some(last)
-                && !self.holds_back
-                && let Some(after) = link.range.take()
+            if peer.sent == Some(last)
+                && !self.has_uncommitted
+                && let Some(after) = peer.range.take()
             {
                 actions.push(Action::SendRange {
-                    to: link.to,
+                    to: peer.to,
                     epoch: self.epoch,
                     seq: last,
                     after,
@@ -382,59 +383,59 @@ impl<E: Clone + Weight> Primary<E> {
     fn send(&mut self, now_ms: u64, all: bool, actions: &mut Vec<Action<E>>) {
         self.unsent = (0, 0);
         let last = self.backlog.last();
-        for link in &mut self.links {
+        for peer in &mut self.peers {
             let mut due = all;
-            while due || link.sent.is_some_and(|sent| sent < last) {
+            while due || peer.sent.is_some_and(|sent| sent < last) {
                 due = false;
-                let effects = link.sent.map_or_else(Vec::new, |sent| self.backlog.after(sent));
-                if link.sent == Some(link.received) {
-                    link.resend_ms = now_ms + RESEND_MS;
+                let effects = peer.sent.map_or_else(Vec::new, |sent| self.backlog.after(sent));
+                if peer.sent == Some(peer.received) {
+                    peer.resend_ms = now_ms + RESEND_MS;
                 }
                 for (version, effect) in &effects {
                     if effect.bytes() >= LONG_EFFECT_BYTES {
                         let takes_ms = (effect.bytes() / BYTES_PER_MS_MIN) as u64;
-                        link.long.push_back((version.seq(), takes_ms));
-                        link.resend_ms += takes_ms;
+                        peer.large.push_back((version.seq(), takes_ms));
+                        peer.resend_ms += takes_ms;
                     }
                 }
                 // A peer that needs effects no longer in the backlog must request a full
                 // resynchronisation.
-                link.sent = effects
+                peer.sent = effects
                     .last()
                     .map(|(version, _)| version.seq())
-                    .or(link.sent.filter(|&sent| sent == last));
+                    .or(peer.sent.filter(|&sent| sent == last));
                 let (epoch, origin, oldest) = (self.epoch, self.origin, self.backlog.oldest());
                 let barrier = self.barrier;
                 let append = Message::Append { epoch, origin, oldest, effects, barrier };
-                actions.push(Action::Send(link.to, append));
+                actions.push(Action::Send(peer.to, append));
             }
         }
     }
 
     /// Ends the epoch. The outcome of every waiting request is uncertain.
-    pub(super) fn resign(self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
-        let uncertain = |waiting: Waiting| Action::Answer(waiting.ticket, Outcome::Uncertain);
+    pub(super) fn step_down(self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
+        let uncertain = |waiting: Waiter| Action::Answer(waiting.ticket, Outcome::Uncertain);
         actions.extend(self.waiting.into_iter().map(uncertain));
         self.backlog
     }
 
     /// Completes the requests that are confirmed or have timed out.
-    fn answer(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
+    fn complete_waiters(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         // Effects that every peer has are no longer needed; free them now so that their memory is
         // reused.
         // Otherwise each write would touch cold memory, and a node would retain up to 1 GB of
         // effects.
-        if let Some(held) = self.links.iter().map(|link| link.held).min().flatten() {
-            let unheld = self.backlog.last().saturating_sub(held) as usize;
-            self.backlog.shorten(unheld);
+        if let Some(acked) = self.peers.iter().map(|peer| peer.acked).min().flatten() {
+            let unacked = self.backlog.last().saturating_sub(acked) as usize;
+            self.backlog.truncate_front(unacked);
         }
         if self.waiting.is_empty() {
             return;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
-        waiting.retain(|&Waiting { ticket, level, seq, barrier, until_ms }| {
-            let has = |link: &Link| link.held >= Some(seq) && link.barrier >= barrier;
-            let outcome = if self.enough(level, has) {
+        waiting.retain(|&Waiter { ticket, level, seq, barrier, until_ms }| {
+            let has = |peer: &Peer| peer.acked >= Some(seq) && peer.barrier >= barrier;
+            let outcome = if self.is_level_met(level, has) {
                 Outcome::Confirmed
             } else if now_ms >= until_ms {
                 Outcome::Uncertain
@@ -448,22 +449,24 @@ impl<E: Clone + Weight> Primary<E> {
     }
 
     /// Proposes to end the epoch once the designated primary has caught up.
-    fn propose_move(&mut self, now_ms: u64, beat: bool, actions: &mut Vec<Action<E>>) {
-        let Some(wanted) = self.configuration.wanted.filter(|_| !self.holds_back) else { return };
-        let Some(held) = self.held(wanted) else { return };
-        let lag = self.backlog.last() - held;
-        if now_ms >= self.drain_again_ms && lag <= APPEND_EFFECTS_MAX as u64 {
+    fn propose_move(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
+        let Some(wanted) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
+            return;
+        };
+        let Some(acked) = self.acked(wanted) else { return };
+        let lag = self.backlog.last() - acked;
+        if now_ms >= self.drain_retry_ms && lag <= APPEND_EFFECTS_MAX as u64 {
             self.drained_by_ms = now_ms + DRAIN_MS_MAX;
-            self.drain_again_ms = now_ms + DRAIN_AGAIN_MS;
+            self.drain_retry_ms = now_ms + DRAIN_AGAIN_MS;
             self.is_drained = false;
         }
-        if lag > 0 || now_ms >= self.drained_by_ms || self.is_drained && !beat {
+        if lag > 0 || now_ms >= self.drained_by_ms || self.is_drained && !heartbeat {
             return;
         }
         if !self.is_drained {
             (self.is_drained, self.drained_by_ms) = (true, now_ms + DRAIN_MS_MAX);
         }
-        self.gives_up = !planted(Fault::KeptLease);
+        self.is_stepping_down = !planted(Fault::KeptLease);
         let revision = self.configuration.revision;
         actions.push(Action::Propose(Proposal::Seal { revision }));
     }
@@ -472,59 +475,60 @@ impl<E: Clone + Weight> Primary<E> {
     /// write.
     fn propose_admission(&mut self, actions: &mut Vec<Action<E>>) {
         let revision = self.configuration.revision;
-        if self.next_copies.is_none()
+        if self.next_replicas.is_none()
             && let Some(learner) = self.configuration.learner
-            && self.held(learner.member).is_some()
+            && self.acked(learner.member).is_some()
             && let Some(next) = self.configuration.next_copies()
             && self
                 .confirmed(&next)
                 .is_some_and(|seq| Some(seq) >= self.confirmed(&self.configuration.copies))
         {
-            self.next_copies = Some(next);
+            self.next_replicas = Some(next);
         }
-        if self.next_copies.is_some() {
+        if self.next_replicas.is_some() {
             actions.push(Action::Propose(Proposal::Admit { revision }));
         }
     }
 
     /// The last effect that `member` has, if it is fully synchronised.
-    fn held(&self, member: Member) -> Option<u64> {
+    fn acked(&self, member: Member) -> Option<u64> {
         if member == self.me {
             return Some(self.backlog.last());
         }
-        self.links.iter().find(|link| link.to == member)?.held
+        self.peers.iter().find(|peer| peer.to == member)?.acked
     }
 
     /// The last effect that a majority of `replicas` has, if a majority is fully synchronised.
-    fn confirmed(&self, copies: &[Member]) -> Option<u64> {
-        let mut held: Vec<Option<u64>> = copies.iter().map(|&copy| self.held(copy)).collect();
-        held.sort_unstable();
-        held[copies.len() - majority(copies.len())]
+    fn confirmed(&self, replicas: &[Member]) -> Option<u64> {
+        let mut acked: Vec<Option<u64>> =
+            replicas.iter().map(|&replica| self.acked(replica)).collect();
+        acked.sort_unstable();
+        acked[replicas.len() - majority(replicas.len())]
     }
 
     /// Whether this primary and the peers for which `counts` is true satisfy `level`. While an
     /// admission may have been committed, they must satisfy it in both the old and the new replica
     /// set (joint consensus).
-    fn enough(&self, level: Level, counts: impl Fn(&Link) -> bool) -> bool {
-        let among = |copies: &[Member], others: usize| match level {
+    fn is_level_met(&self, level: Level, counts: impl Fn(&Peer) -> bool) -> bool {
+        let among = |replicas: &[Member], others: usize| match level {
             Level::One => true,
-            Level::Quorum => 1 + others >= majority(copies.len()),
-            Level::All => 1 + others >= copies.len(),
+            Level::Quorum => 1 + others >= majority(replicas.len()),
+            Level::All => 1 + others >= replicas.len(),
             Level::Copies(count) => others >= count,
         };
-        let counted = || self.links.iter().filter(|link| counts(link));
+        let counted = || self.peers.iter().filter(|peer| counts(peer));
         let any_counts = planted(Fault::CountedLearner);
-        let old = counted().filter(|link| link.is_copy || any_counts).count();
+        let old = counted().filter(|peer| peer.is_replica || any_counts).count();
         let new =
             |next: &[Member]| counted().filter(|it| next.contains(&it.to) || any_counts).count();
-        let next = self.next_copies.as_ref().filter(|_| !planted(Fault::SingleMajority));
+        let next = self.next_replicas.as_ref().filter(|_| !planted(Fault::SingleMajority));
         among(&self.configuration.copies, old) && next.is_none_or(|next| among(next, new(next)))
     }
 }
 
-impl Link {
+impl Peer {
     /// The extra time that the peer may take to acknowledge.
     fn slack_ms(&self) -> u64 {
-        self.long.iter().map(|(_, takes_ms)| takes_ms).sum()
+        self.large.iter().map(|(_, takes_ms)| takes_ms).sum()
     }
 }

@@ -1,8 +1,8 @@
 //! One member's replica of a group: a follower or the primary, as the configuration dictates.
 
 use super::backlog::Backlog;
-use super::copy::Copy;
 use super::fault::{Fault, planted};
+use super::follower::Follower;
 use super::primary::{Primary, Refusal};
 use super::{
     Action, BEAT_MS, Configuration, Leases, Level, Member, Message, Proposal, QUIET_BEAT_MS,
@@ -20,7 +20,7 @@ pub struct Replica<E> {
     promised: u32,
     revision: u64,
     /// The time of the last heartbeat. `None` if the next is due immediately.
-    beaten_ms: Option<u64>,
+    heartbeat_ms: Option<u64>,
     /// The last primary that this replica has followed.
     followed: Option<Member>,
     /// Proposed repeatedly while the group is sealed.
@@ -34,7 +34,7 @@ pub struct Replica<E> {
 
 #[derive(Debug)]
 enum Role<E> {
-    Copy(Copy, Backlog<E>),
+    Follower(Follower, Backlog<E>),
     Primary(Box<Primary<E>>),
 }
 
@@ -50,12 +50,12 @@ impl<E: Clone + Weight> Replica<E> {
     /// promises.
     #[must_use]
     pub fn returned(me: Member, Standing { position, is_mixed }: Standing) -> Self {
-        let role = Role::Copy(Copy::returned(is_mixed), Backlog::at(position));
+        let role = Role::Follower(Follower::recovered(is_mixed), Backlog::at(position));
         Self {
             me,
             promised: 0,
             revision: 0,
-            beaten_ms: None,
+            heartbeat_ms: None,
             followed: None,
             report: None,
             report_from_ms: 0,
@@ -67,7 +67,7 @@ impl<E: Clone + Weight> Replica<E> {
     /// The replication position to persist for the next incarnation.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        let is_mixed = matches!(&self.role, Role::Copy(copy, _) if copy.is_mixed());
+        let is_mixed = matches!(&self.role, Role::Follower(follower, _) if follower.is_mixed());
         Standing { position: self.position(), is_mixed }
     }
 
@@ -75,7 +75,7 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn position(&self) -> Version {
         match &self.role {
-            Role::Copy(_, backlog) => backlog.position(),
+            Role::Follower(_, backlog) => backlog.position(),
             Role::Primary(primary) => primary.backlog.position(),
         }
     }
@@ -91,7 +91,7 @@ impl<E: Clone + Weight> Replica<E> {
     pub fn lags(&self) -> impl Iterator<Item = (Member, Option<u64>)> + '_ {
         let primary = match &self.role {
             Role::Primary(primary) => Some(primary),
-            Role::Copy(..) => None,
+            Role::Follower(..) => None,
         };
         primary.into_iter().flat_map(|primary| primary.lags())
     }
@@ -118,39 +118,39 @@ impl<E: Clone + Weight> Replica<E> {
         if !(sealed && planted(Fault::NoSeal)) {
             self.promise(configuration.epoch, actions);
         }
-        let is_copy = configuration.copies.contains(&self.me);
+        let is_replica = configuration.copies.contains(&self.me);
         let is_learner = configuration.learner.is_some_and(|learner| learner.member == self.me);
         // A later incarnation does not count towards the quorum, but may have data that all others
         // have lost.
-        let was_copy = configuration.copies.iter().any(|&copy| self.me.follows(copy));
+        let was_replica = configuration.copies.iter().any(|&follower| self.me.follows(follower));
         // The admission of its previous incarnation may be in flight.
         let was_learner = configuration.learner.is_some_and(|it| self.me.follows(it.member));
-        if !is_copy && !is_learner && !was_copy && !was_learner {
-            self.role = Role::Copy(Copy::default(), Backlog::at(Version::default()));
+        if !is_replica && !is_learner && !was_replica && !was_learner {
+            self.role = Role::Follower(Follower::default(), Backlog::at(Version::default()));
             actions.push(Action::Clear);
-        } else if sealed && (is_copy || was_copy) {
+        } else if sealed && (is_replica || was_replica) {
             let position = match &self.role {
-                Role::Copy(_, backlog) => backlog.reported(),
+                Role::Follower(_, backlog) => backlog.reported(),
                 Role::Primary(primary) => primary.backlog.reported(),
             };
-            let lessor = self.followed.filter(|_| configuration.wanted.is_none());
-            let kept_until_ms = lessor.map_or(0, |primary| leases.kept_until_ms(primary));
+            let lease_holder = self.followed.filter(|_| configuration.wanted.is_none());
+            let kept_until_ms = lease_holder.map_or(0, |primary| leases.kept_until_ms(primary));
             self.report_from_ms = self.report_from_ms.max(kept_until_ms);
-            let (epoch, copy) = (configuration.epoch, self.me);
-            self.report = Some(Proposal::Report { epoch, copy, position });
-            self.is_spare = !is_copy;
-            self.beaten_ms = None;
+            let (epoch, follower) = (configuration.epoch, self.me);
+            self.report = Some(Proposal::Report { epoch, copy: follower, position });
+            self.is_spare = !is_replica;
+            self.heartbeat_ms = None;
         } else if configuration.primary == Some(self.me) && configuration.epoch == self.promised {
             match &mut self.role {
                 Role::Primary(primary) => primary.configure(configuration),
-                Role::Copy(copy, backlog) => {
+                Role::Follower(follower, backlog) => {
                     let backlog = std::mem::replace(backlog, Backlog::at(Version::default()));
-                    let mixed = copy.is_mixed();
+                    let mixed = follower.is_mixed();
                     let primary = Primary::new(self.me, configuration, backlog, mixed);
                     self.role = Role::Primary(Box::new(primary));
                 }
             }
-            self.beaten_ms = None;
+            self.heartbeat_ms = None;
         }
     }
 
@@ -170,8 +170,8 @@ impl<E: Clone + Weight> Replica<E> {
             (self.followed, self.report_from_ms) = (Some(from), 0);
         }
         match &mut self.role {
-            Role::Copy(copy, backlog) => {
-                let ack = copy.receive(now_ms, self.revision, message, backlog, actions);
+            Role::Follower(follower, backlog) => {
+                let ack = follower.receive(now_ms, self.revision, message, backlog, actions);
                 actions.extend(ack.map(|ack| Action::Send(from, ack)));
             }
             Role::Primary(primary) => primary.acknowledged(now_ms, from, message, actions),
@@ -192,9 +192,9 @@ impl<E: Clone + Weight> Replica<E> {
         let Message::Append { epoch, effects, .. } = &mut message else { return };
         effects.clear();
         if *epoch >= self.promised
-            && let Role::Copy(copy, _) = &mut self.role
+            && let Role::Follower(follower, _) = &mut self.role
         {
-            copy.resynchronise(*epoch);
+            follower.resynchronise(*epoch);
         }
         self.receive(now_ms, from, message, actions);
     }
@@ -203,8 +203,8 @@ impl<E: Clone + Weight> Replica<E> {
     /// `position`. The caller drops the remaining actions, including the acknowledgement. The
     /// replica resynchronises.
     pub fn rewind(&mut self, position: Version) {
-        if matches!(self.role, Role::Copy(..)) {
-            self.role = Role::Copy(Copy::returned(true), Backlog::at(position));
+        if matches!(self.role, Role::Follower(..)) {
+            self.role = Role::Follower(Follower::recovered(true), Backlog::at(position));
         }
     }
 
@@ -213,7 +213,7 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
         match &self.role {
-            Role::Copy(..) => 0,
+            Role::Follower(..) => 0,
             Role::Primary(primary) => primary.leased_until_ms(promised),
         }
     }
@@ -223,23 +223,23 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         match &self.role {
-            Role::Copy(..) => false,
+            Role::Follower(..) => false,
             Role::Primary(primary) => primary.is_confirmed(),
         }
     }
 
     /// Whether an effect that matches `predicate` could still be lost because no quorum has it.
-    pub fn may_lose(&self, is_it: impl Fn(&E) -> bool) -> bool {
+    pub fn may_lose(&self, predicate: impl Fn(&E) -> bool) -> bool {
         match &self.role {
-            Role::Copy(..) => true,
-            Role::Primary(primary) => primary.may_lose(is_it),
+            Role::Follower(..) => true,
+            Role::Primary(primary) => primary.may_lose(predicate),
         }
     }
 
     /// Checks a write before it is applied, and returns the version to apply it with.
     pub fn prepare(&self, now_ms: u64, level: Level) -> Result<Version, Refusal> {
         match &self.role {
-            Role::Copy(..) => Err(Refusal::NotPrimary),
+            Role::Follower(..) => Err(Refusal::NotPrimary),
             Role::Primary(primary) => primary.prepare(now_ms, level),
         }
     }
@@ -248,23 +248,23 @@ impl<E: Clone + Weight> Replica<E> {
     /// nothing unless this is the primary.
     pub fn follow(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.take(effect);
+            primary.append(effect);
             primary.send_full(now_ms, actions);
         }
     }
 
     /// Sets whether the store has uncommitted changes whose effects will be passed to
     /// [`Replica::follow`] later. While it does, no ranges are sent and no handover starts.
-    pub fn hold_back(&mut self, holds: bool) {
+    pub fn hold_back(&mut self, has_uncommitted: bool) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.holds_back = holds;
+            primary.has_uncommitted = has_uncommitted;
         }
     }
 
     /// Completes `ticket` once every effect so far is replicated at `level`.
     pub fn confirm(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
-            Role::Copy(..) => Err(Refusal::NotPrimary),
+            Role::Follower(..) => Err(Refusal::NotPrimary),
             Role::Primary(primary) => {
                 let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
                 primary.wait(ticket, level, false, until_ms)
@@ -276,7 +276,7 @@ impl<E: Clone + Weight> Replica<E> {
     /// write. Not needed at `Level::One`, where any replica's data is acceptable.
     pub fn read(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
-            Role::Copy(..) => Err(Refusal::NotPrimary),
+            Role::Follower(..) => Err(Refusal::NotPrimary),
             Role::Primary(primary) => {
                 let until_ms = now_ms + WAIT_MS_MAX + primary.slack_ms();
                 primary.wait(ticket, level, true, until_ms)
@@ -293,7 +293,7 @@ impl<E: Clone + Weight> Replica<E> {
         until_ms: u64,
     ) -> Result<(), Refusal> {
         match &mut self.role {
-            Role::Copy(..) => Err(Refusal::NotPrimary),
+            Role::Follower(..) => Err(Refusal::NotPrimary),
             Role::Primary(primary) => primary.wait(ticket, Level::Copies(count), false, until_ms),
         }
     }
@@ -303,7 +303,7 @@ impl<E: Clone + Weight> Replica<E> {
     /// for lack of a quorum.
     pub fn heard(&mut self, now_ms: u64, from: Member) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.heard(now_ms, from);
+            primary.mark_alive(now_ms, from);
         }
     }
 
@@ -317,7 +317,7 @@ impl<E: Clone + Weight> Replica<E> {
 
     /// Records a new connection to `from`. Messages in flight on the old one are lost.
     pub fn reconnected(&mut self, from: Member) {
-        self.beaten_ms = None;
+        self.heartbeat_ms = None;
         if let Role::Primary(primary) = &mut self.role {
             primary.reconnected(from);
         }
@@ -327,8 +327,10 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         match &self.role {
-            Role::Copy(..) => self.report.is_none() || self.is_spare && self.beaten_ms.is_some(),
-            Role::Primary(primary) => self.beaten_ms.is_some() && primary.is_quiet(),
+            Role::Follower(..) => {
+                self.report.is_none() || self.is_spare && self.heartbeat_ms.is_some()
+            }
+            Role::Primary(primary) => self.heartbeat_ms.is_some() && primary.is_idle(),
         }
     }
 
@@ -336,7 +338,7 @@ impl<E: Clone + Weight> Replica<E> {
     #[must_use]
     pub fn has_to_send(&self) -> bool {
         match &self.role {
-            Role::Copy(..) => self.report.is_some(),
+            Role::Follower(..) => self.report.is_some(),
             Role::Primary(primary) => primary.has_to_send(),
         }
     }
@@ -344,23 +346,23 @@ impl<E: Clone + Weight> Replica<E> {
     /// Whether the next `end_turn` will send a heartbeat.
     #[must_use]
     pub fn is_beat_due(&self, now_ms: u64) -> bool {
-        let pause_ms = if self.is_quiet() { QUIET_BEAT_MS } else { BEAT_MS };
-        self.beaten_ms.is_none_or(|beaten_ms| now_ms >= beaten_ms + pause_ms)
+        let interval_ms = if self.is_quiet() { QUIET_BEAT_MS } else { BEAT_MS };
+        self.heartbeat_ms.is_none_or(|heartbeat_ms| now_ms >= heartbeat_ms + interval_ms)
     }
 
     /// Sends the turn's output and retransmits what may have been lost. Call promptly after any
     /// event; after a received message, only if the replica `has_to_send`. Also call at least every
     /// `BEAT_MS` while the replica is active, and every `QUIET_BEAT_MS` while it is idle.
     pub fn end_turn(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
-        let beat = self.is_beat_due(now_ms);
-        if beat {
-            self.beaten_ms = Some(now_ms);
+        let heartbeat = self.is_beat_due(now_ms);
+        if heartbeat {
+            self.heartbeat_ms = Some(now_ms);
             let may_report = now_ms >= self.report_from_ms || planted(Fault::EarlyReport);
             let report = self.report.clone().filter(|_| may_report);
             actions.extend(report.map(Action::Propose));
         }
         if let Role::Primary(primary) = &mut self.role {
-            primary.end_turn(now_ms, beat, actions);
+            primary.end_turn(now_ms, heartbeat, actions);
         }
     }
 
@@ -371,11 +373,11 @@ impl<E: Clone + Weight> Replica<E> {
         }
         self.promised = epoch;
         if matches!(self.role, Role::Primary(_)) {
-            let blank = Role::Copy(Copy::default(), Backlog::at(Version::default()));
+            let blank = Role::Follower(Follower::default(), Backlog::at(Version::default()));
             if let Role::Primary(primary) = std::mem::replace(&mut self.role, blank) {
                 // No other replica has the uncommitted changes, so they force a resynchronisation.
-                let copy = Copy::returned(primary.holds_back);
-                self.role = Role::Copy(copy, primary.resign(actions));
+                let follower = Follower::recovered(primary.has_uncommitted);
+                self.role = Role::Follower(follower, primary.step_down(actions));
             }
         }
     }

@@ -27,7 +27,7 @@ const KEYS: u64 = 3;
 const CLIENTS: usize = 4;
 const TURN_MS: u64 = 10;
 const CONTROL_MS: u64 = 100;
-const CLIENT_PATIENCE_MS: u64 = 300;
+const CLIENT_TIMEOUT_MS: u64 = 300;
 /// How often nodes request leases from each other.
 const LEASE_EVERY_MS: u64 = 60;
 /// Maximum clock drift in either direction.
@@ -54,7 +54,7 @@ struct Clock {
     ahead_ms: u64,
     permille: u64,
     /// The time that the node cached in its last turn.
-    noted_ms: u64,
+    cached_ms: u64,
 }
 
 impl Clock {
@@ -74,12 +74,12 @@ enum Event {
     Lease {
         from: Member,
         to: Member,
-        letter: Letter,
+        lease_message: LeaseMessage,
     },
     Commit(Proposal),
     Configure(Member, Configuration),
     Turn(usize),
-    Beat(usize),
+    Heartbeat(usize),
     /// The client abandons its pending operation and starts a new one.
     Begin {
         client: usize,
@@ -91,25 +91,25 @@ enum Event {
     },
     Reply {
         operation: usize,
-        refused: bool,
+        rejected: bool,
     },
     Control,
-    Trouble,
+    InjectFault,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Letter {
-    Ask { asked_ms: u64 },
+enum LeaseMessage {
+    Request { asked_ms: u64 },
     Promise(Promise),
 }
 
 /// Message loss, delay and reordering.
-struct Weather {
+struct NetworkConditions {
     loss_percent: u32,
     delay_ms_max: u64,
     in_order: bool,
     /// The probability that a node receives a new configuration late.
-    laggards: f64,
+    lagging_ratio: f64,
 }
 
 pub(crate) struct Cluster {
@@ -121,8 +121,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) configuration: Configuration,
     sealed_ms: u64,
-    copies_max: usize,
-    weather: Weather,
+    replicas_max: usize,
+    network: NetworkConditions,
     /// Partitioned directions, as sender and receiver.
     blocked: BTreeSet<(NodeId, NodeId)>,
     arrivals_ms: BTreeMap<(Member, Member), u64>,
@@ -140,7 +140,7 @@ pub(crate) struct Cluster {
     pub(crate) stale_clocks: bool,
     /// All nodes lose power at this time, or as soon afterwards as a majority has logged every
     /// confirmed write.
-    pub(crate) blackout_ms: Option<u64>,
+    pub(crate) power_loss_ms: Option<u64>,
     pub(crate) trace: bool,
 }
 
@@ -149,17 +149,17 @@ impl Cluster {
     pub(crate) fn new(seed: u64) -> Cluster {
         let mut rng = SmallRng::seed_from_u64(seed);
         let node_count = rng.random_range(3..=5);
-        let copy_count = rng.random_range(3..=node_count);
-        let weather = Weather {
+        let replica_count = rng.random_range(3..=node_count);
+        let network = NetworkConditions {
             loss_percent: [0, 1, 5, 20][rng.random_range(0..4)],
             delay_ms_max: [2, 10, 60][rng.random_range(0..3)],
             in_order: rng.random_bool(0.7),
-            laggards: [0.0, 0.1, 0.4][rng.random_range(0..3)],
+            lagging_ratio: [0.0, 0.1, 0.4][rng.random_range(0..3)],
         };
         let mut clock = || Clock {
             ahead_ms: rng.random_range(0..10_000),
             permille: 1000 - DRIFT_PERMILLE_MAX + rng.random_range(0..=2 * DRIFT_PERMILLE_MAX),
-            noted_ms: 0,
+            cached_ms: 0,
         };
         let nodes = (0..node_count).map(|node| Node::new(NodeId(node), 0, clock())).collect();
         let mut cluster = Cluster {
@@ -170,8 +170,8 @@ impl Cluster {
             nodes,
             configuration: Configuration::default(),
             sealed_ms: 0,
-            copies_max: copy_count as usize,
-            weather,
+            replicas_max: replica_count as usize,
+            network,
             blocked: BTreeSet::new(),
             arrivals_ms: BTreeMap::new(),
             operations: Vec::new(),
@@ -180,16 +180,17 @@ impl Cluster {
             known: [0; KEYS as usize],
             amnesia: false,
             stale_clocks: false,
-            blackout_ms: None,
+            power_loss_ms: None,
             trace: false,
         };
-        let copies = cluster.nodes[..copy_count as usize].iter().map(|node| node.member).collect();
+        let copies =
+            cluster.nodes[..replica_count as usize].iter().map(|node| node.member).collect();
         cluster.after(0, Event::Commit(Proposal::Appoint { revision: 0, copies }));
         (0..cluster.nodes.len()).for_each(|node| cluster.after(0, Event::Turn(node)));
         (0..CLIENTS).for_each(|client| cluster.after(20, Event::Begin { client, after: None }));
-        (0..cluster.nodes.len()).for_each(|node| cluster.after(0, Event::Beat(node)));
+        (0..cluster.nodes.len()).for_each(|node| cluster.after(0, Event::Heartbeat(node)));
         cluster.after(CONTROL_MS, Event::Control);
-        cluster.after(200, Event::Trouble);
+        cluster.after(200, Event::InjectFault);
         cluster
     }
 
@@ -197,8 +198,8 @@ impl Cluster {
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end_ms) {
             let ((now_ms, _), event) = entry.remove_entry();
             self.now_ms = now_ms;
-            if self.blackout_ms.is_some_and(|at_ms| at_ms <= now_ms) && self.is_logged() {
-                self.blackout_ms = None;
+            if self.power_loss_ms.is_some_and(|at_ms| at_ms <= now_ms) && self.is_logged() {
+                self.power_loss_ms = None;
                 (0..self.nodes.len()).for_each(|node| self.restart(node, 0));
             }
             if self.trace {
@@ -210,14 +211,19 @@ impl Cluster {
 
     /// Repairs all faults and stops injecting new ones.
     pub(crate) fn heal(&mut self) {
-        self.events.retain(|_, event| !matches!(**event, Event::Trouble));
+        self.events.retain(|_, event| !matches!(**event, Event::InjectFault));
         self.reconnect();
-        self.weather = Weather { loss_percent: 0, delay_ms_max: 2, in_order: true, laggards: 0.0 };
+        self.network = NetworkConditions {
+            loss_percent: 0,
+            delay_ms_max: 2,
+            in_order: true,
+            lagging_ratio: 0.0,
+        };
         self.nodes.iter_mut().for_each(|node| node.paused_until_ms = 0);
     }
 
     /// Lets pending operations finish, and starts no new ones.
-    pub(crate) fn dismiss_clients(&mut self) {
+    pub(crate) fn stop_clients(&mut self) {
         self.events.retain(|_, event| !matches!(**event, Event::Begin { .. }));
         self.waits = [None; CLIENTS];
     }
@@ -228,7 +234,7 @@ impl Cluster {
     }
 
     fn soon(&mut self, event: Event) {
-        let delay_ms = self.rng.random_range(0..=self.weather.delay_ms_max);
+        let delay_ms = self.rng.random_range(0..=self.network.delay_ms_max);
         self.after(delay_ms, event);
     }
 
@@ -237,7 +243,7 @@ impl Cluster {
             Event::Deliver { to, .. } | Event::Lease { to, .. } | Event::Configure(to, _) => {
                 to.node.0 as usize
             }
-            Event::Turn(node) | Event::Beat(node) | Event::Request { node, .. } => node,
+            Event::Turn(node) | Event::Heartbeat(node) | Event::Request { node, .. } => node,
             _ => usize::MAX,
         };
         if let Some(node) = self.nodes.get(paused).filter(|node| node.paused_until_ms > self.now_ms)
@@ -256,18 +262,18 @@ impl Cluster {
                 node.replica.configure(&configuration, &node.leases, actions);
                 node.leases.configure(configuration.epoch.into());
             }),
-            Event::Lease { from, to, letter } => self.lease(from, to, letter),
-            Event::Beat(node) => {
+            Event::Lease { from, to, lease_message } => self.lease(from, to, lease_message),
+            Event::Heartbeat(node) => {
                 let Node { member, clock, .. } = self.nodes[node];
-                let letter = Letter::Ask { asked_ms: clock.at(now_ms) };
+                let lease_message = LeaseMessage::Request { asked_ms: clock.at(now_ms) };
                 for to in self.members().into_iter().filter(|&to| to != member) {
-                    self.post(node, to, Event::Lease { from: member, to, letter });
+                    self.post(node, to, Event::Lease { from: member, to, lease_message });
                 }
-                self.after(LEASE_EVERY_MS, Event::Beat(node));
+                self.after(LEASE_EVERY_MS, Event::Heartbeat(node));
             }
             Event::Turn(node) => {
-                self.nodes[node].clock.noted_ms = self.nodes[node].clock.at(now_ms);
-                self.hear(node);
+                self.nodes[node].clock.cached_ms = self.nodes[node].clock.at(now_ms);
+                self.report_liveness(node);
                 if !self.nodes[node].replica.is_quiet() || self.rng.random_ratio(1, 20) {
                     self.end_turn(node);
                 }
@@ -277,8 +283,8 @@ impl Cluster {
                 if self.configuration.apply(command) {
                     self.sealed_ms = now_ms;
                     for member in self.members() {
-                        let slow =
-                            self.is_cut_off(member) || self.rng.random_bool(self.weather.laggards);
+                        let slow = self.is_partitioned(member)
+                            || self.rng.random_bool(self.network.lagging_ratio);
                         let delay_ms = self.rng.random_range(0..if slow { 600 } else { 10 });
                         self.after(delay_ms, Event::Configure(member, self.configuration.clone()));
                     }
@@ -287,15 +293,15 @@ impl Cluster {
             Event::Begin { client, after } if self.waits[client] == after => self.begin(client),
             Event::Begin { .. } => {}
             Event::Request { operation, node } => self.request(operation, node),
-            Event::Reply { operation, refused } => self.reply(operation, refused),
+            Event::Reply { operation, rejected } => self.reply(operation, rejected),
             Event::Control => {
                 self.control();
                 self.after(CONTROL_MS, Event::Control);
             }
-            Event::Trouble => {
-                self.trouble();
+            Event::InjectFault => {
+                self.inject_fault();
                 let delay_ms = self.rng.random_range(10..400);
-                self.after(delay_ms, Event::Trouble);
+                self.after(delay_ms, Event::InjectFault);
             }
         }
     }
@@ -313,14 +319,14 @@ impl Cluster {
         }
         let mut actions = Vec::new();
         step(&mut self.nodes[index], &mut actions);
-        self.carry_out(index, actions);
+        self.execute(index, actions);
         if self.rng.random_bool(0.7) {
             self.end_turn(index);
         }
     }
 
     /// Reports which connections are alive, as links do even while replicas are idle.
-    fn hear(&mut self, index: usize) {
+    fn report_liveness(&mut self, index: usize) {
         for from in self.members() {
             let Node { member, .. } = self.nodes[index];
             let is_paused = self.nodes[from.node.0 as usize].paused_until_ms > self.now_ms;
@@ -345,10 +351,10 @@ impl Cluster {
     fn end_turn(&mut self, index: usize) {
         let (mut actions, now_ms) = (Vec::new(), self.nodes[index].clock.at(self.now_ms));
         self.nodes[index].replica.end_turn(now_ms, &mut actions);
-        self.carry_out(index, actions);
+        self.execute(index, actions);
     }
 
-    fn carry_out(&mut self, index: usize, actions: Vec<Action<Effect>>) {
+    fn execute(&mut self, index: usize, actions: Vec<Action<Effect>>) {
         for action in actions {
             let node = &mut self.nodes[index];
             match action {
@@ -374,7 +380,7 @@ impl Cluster {
                 Action::Answer(operation, Outcome::Confirmed) => {
                     let (seen, _) = self.operations[operation as usize].seen;
                     self.confirmed = self.confirmed.max(seen);
-                    self.soon(Event::Reply { operation: operation as usize, refused: false });
+                    self.soon(Event::Reply { operation: operation as usize, rejected: false });
                 }
                 Action::Answer(_, Outcome::Uncertain) => {}
                 Action::Propose(command) => self.propose(command),
@@ -393,30 +399,31 @@ impl Cluster {
     }
 
     /// Delivers a lease request or grant.
-    fn lease(&mut self, from: Member, to: Member, letter: Letter) {
+    fn lease(&mut self, from: Member, to: Member, lease_message: LeaseMessage) {
         let (index, now_ms) = (to.node.0 as usize, self.now_ms);
         let node = &mut self.nodes[index];
         if node.member != to {
             return;
         }
         let now_ms = node.clock.at(now_ms);
-        match letter {
-            Letter::Ask { asked_ms } => {
-                let letter = Letter::Promise(node.leases.promise(now_ms, from, asked_ms));
-                self.post(index, from, Event::Lease { from: to, to: from, letter });
+        match lease_message {
+            LeaseMessage::Request { asked_ms } => {
+                let lease_message =
+                    LeaseMessage::Promise(node.leases.promise(now_ms, from, asked_ms));
+                self.post(index, from, Event::Lease { from: to, to: from, lease_message });
             }
-            Letter::Promise(promise) => node.leases.take(now_ms, from.node.0 as u16, promise),
+            LeaseMessage::Promise(promise) => node.leases.take(now_ms, from.node.0 as u16, promise),
         }
     }
 
     fn post(&mut self, index: usize, to: Member, event: Event) {
         let from = self.nodes[index].member;
-        let lost = self.rng.random_ratio(self.weather.loss_percent, 100);
+        let lost = self.rng.random_ratio(self.network.loss_percent, 100);
         if lost || self.blocked.contains(&(from.node, to.node)) {
             return;
         }
-        let mut at_ms = self.now_ms + self.rng.random_range(0..=self.weather.delay_ms_max);
-        if self.weather.in_order {
+        let mut at_ms = self.now_ms + self.rng.random_range(0..=self.network.delay_ms_max);
+        if self.network.in_order {
             let last_ms = self.arrivals_ms.entry((from, to)).or_default();
             at_ms = at_ms.max(*last_ms);
             *last_ms = at_ms;
@@ -425,7 +432,7 @@ impl Cluster {
     }
 
     fn propose(&mut self, command: Proposal) {
-        if !self.rng.random_ratio(self.weather.loss_percent, 100) {
+        if !self.rng.random_ratio(self.network.loss_percent, 100) {
             let delay_ms = self.rng.random_range(1..20);
             self.after(delay_ms, Event::Commit(command));
         }
@@ -446,15 +453,15 @@ impl Cluster {
             _ => Level::Quorum,
         };
         let (called, seen) = (self.order, (Version::default(), 0));
-        let (returned, refused, asks) = (None, false, self.rng.random_bool(0.3));
+        let (returned, rejected, asks) = (None, false, self.rng.random_bool(0.3));
         self.operations.push(Operation {
             key,
             request,
             level,
-            asks,
+            uses_barrier: asks,
             called,
             returned,
-            refused,
+            rejected,
             seen,
         });
         self.waits[client] = Some(operation);
@@ -464,13 +471,13 @@ impl Cluster {
             _ => self.rng.random_range(0..self.nodes.len()),
         };
         self.soon(Event::Request { operation, node });
-        self.after(CLIENT_PATIENCE_MS, Event::Begin { client, after: Some(operation) });
+        self.after(CLIENT_TIMEOUT_MS, Event::Begin { client, after: Some(operation) });
     }
 
     fn request(&mut self, index: usize, node: usize) {
         let operation = &mut self.operations[index];
         let Node { member, replica, store, leases, clock, .. } = &mut self.nodes[node];
-        let now_ms = if self.stale_clocks { clock.noted_ms } else { clock.at(self.now_ms) };
+        let now_ms = if self.stale_clocks { clock.cached_ms } else { clock.at(self.now_ms) };
         let (member, ticket, key, level) = (*member, index as u64, operation.key, operation.level);
         let found = store.get(&key).copied().unwrap_or_default();
         let mut actions = Vec::new();
@@ -489,7 +496,7 @@ impl Cluster {
                     _ => replica.confirm(now_ms, ticket, level).expect("`prepare` allowed it"),
                 }
             }),
-            None if operation.asks || level != Level::Quorum => {
+            None if operation.uses_barrier || level != Level::Quorum => {
                 operation.seen = found;
                 replica.read(now_ms, ticket, level)
             }
@@ -507,19 +514,19 @@ impl Cluster {
             }
         };
         if accepted.is_err() {
-            self.soon(Event::Reply { operation: index, refused: true });
+            self.soon(Event::Reply { operation: index, rejected: true });
         }
         self.step(member, |_, queue| queue.extend(actions));
     }
 
-    fn reply(&mut self, index: usize, refused: bool) {
+    fn reply(&mut self, index: usize, rejected: bool) {
         let Some(client) = self.waits.iter().position(|&waits| waits == Some(index)) else {
             return;
         };
         self.order += 1;
         let operation = &mut self.operations[index];
-        (operation.refused, operation.returned) = (refused, (!refused).then_some(self.order));
-        if !refused {
+        (operation.rejected, operation.returned) = (rejected, (!rejected).then_some(self.order));
+        if !rejected {
             self.known[operation.key as usize] = operation.seen.1;
         }
         let delay_ms = self.rng.random_range(0..20);
@@ -529,37 +536,40 @@ impl Cluster {
     /// The control plane: replaces failed primaries, and replicas that lost their state.
     fn control(&mut self) {
         let Configuration { revision, primary, learner, ref copies, .. } = self.configuration;
-        let lives = |member: &Member| self.nodes[member.node.0 as usize].member == *member;
-        let left = copies.iter().filter(|copy| lives(copy)).count();
+        let is_current = |member: &Member| self.nodes[member.node.0 as usize].member == *member;
+        let left = copies.iter().filter(|replica| is_current(replica)).count();
         let command = match primary {
             None if left < self.configuration.reports_needed() => {
                 // All former replicas have an append-only log, and report the position that they
                 // recovered.
-                let heirs = copies.iter().map(|copy| self.nodes[copy.node.0 as usize].member);
-                let report = |heir| Some((self.configuration.reported(heir)?, heir));
-                let Some(mut reports) = heirs.map(report).collect::<Option<Vec<_>>>() else {
+                let successors =
+                    copies.iter().map(|replica| self.nodes[replica.node.0 as usize].member);
+                let report = |successor| Some((self.configuration.reported(successor)?, successor));
+                let Some(mut reports) = successors.map(report).collect::<Option<Vec<_>>>() else {
                     return;
                 };
                 reports.sort_unstable();
                 reports.dedup();
-                let copies = reports.into_iter().rev().map(|(_, heir)| heir).collect();
+                let copies = reports.into_iter().rev().map(|(_, successor)| successor).collect();
                 Proposal::Appoint { revision, copies }
             }
             None if self.now_ms < self.sealed_ms + 3 * CONTROL_MS => return,
             None => Proposal::Seal { revision },
-            Some(primary) if !lives(&primary) || self.is_cut_off(primary) => self.deposition(),
+            Some(primary) if !is_current(&primary) || self.is_partitioned(primary) => {
+                self.depose_proposal()
+            }
             Some(primary) => {
-                let lost = copies.iter().copied().find(|copy| !lives(copy));
+                let lost = copies.iter().copied().find(|replica| !is_current(replica));
                 let useless = learner.is_some() && self.configuration.next_copies().is_none();
-                let stuck = learner.is_some_and(|learner| !lives(&learner.member)) || useless;
-                let missing = copies.len() < self.copies_max;
+                let stuck = learner.is_some_and(|learner| !is_current(&learner.member)) || useless;
+                let missing = copies.len() < self.replicas_max;
                 // A learner that only removes another replica repairs nothing.
                 let joins = self.configuration.new_member().is_some();
                 let heals = |learner: Learner| joins && learner.replaces == lost;
                 if !stuck && (lost.is_none() && !missing || learner.is_some_and(heals)) {
                     return;
                 }
-                let spare = copies.iter().copied().find(|&copy| copy != primary);
+                let spare = copies.iter().copied().find(|&replica| replica != primary);
                 let replaces = lost.or(spare.filter(|_| !missing));
                 let free = |member: &Member| !copies.contains(member);
                 let Some(member) = self.members().into_iter().find(free) else { return };
@@ -570,7 +580,7 @@ impl Cluster {
     }
 
     /// The next proposal towards deposing the primary.
-    fn deposition(&self) -> Proposal {
+    fn depose_proposal(&self) -> Proposal {
         let Configuration { revision, primary, wanted, .. } = self.configuration;
         match primary.filter(|_| wanted.is_some()) {
             Some(to) => Proposal::Move { revision, to },
@@ -578,14 +588,14 @@ impl Cluster {
         }
     }
 
-    fn is_cut_off(&self, member: Member) -> bool {
+    fn is_partitioned(&self, member: Member) -> bool {
         let node = &self.nodes[member.node.0 as usize];
-        let deaf =
+        let blocked_count =
             self.blocked.iter().filter(|(from, to)| [*from, *to].contains(&member.node)).count();
-        node.paused_until_ms > self.now_ms + CONTROL_MS || deaf >= self.nodes.len() - 1
+        node.paused_until_ms > self.now_ms + CONTROL_MS || blocked_count >= self.nodes.len() - 1
     }
 
-    fn trouble(&mut self) {
+    fn inject_fault(&mut self) {
         let index = self.rng.random_range(0..self.nodes.len());
         let Node { member, .. } = self.nodes[index];
         let revision = self.configuration.revision;
@@ -604,12 +614,12 @@ impl Cluster {
             }
             3..6 => self.reconnect(),
             6 => self.nodes[index].paused_until_ms = self.now_ms + self.rng.random_range(1..800),
-            7 if self.can_lose(member) => self.lose_memory(index),
+            7 if self.can_lose(member) => self.lose_state(index),
             8 if self.can_lose(member) => {
                 let missing = self.rng.random_range(0..UNSYNCED_STEPS_MAX);
                 self.restart(index, missing);
             }
-            9 => self.propose(self.deposition()),
+            9 => self.propose(self.depose_proposal()),
             // Remove one replica.
             12 => {
                 if let Some(primary) = self.configuration.primary {
@@ -619,7 +629,8 @@ impl Cluster {
             }
             10.. if !self.configuration.copies.contains(&member) => {
                 let mut replaces = self.configuration.copies.iter().copied();
-                let replaces = replaces.rfind(|&copy| Some(copy) != self.configuration.primary);
+                let replaces =
+                    replaces.rfind(|&replica| Some(replica) != self.configuration.primary);
                 self.propose(Proposal::Learn { revision, learner: Learner { member, replaces } });
             }
             10.. => self.propose(Proposal::Move { revision, to: member }),
@@ -630,13 +641,14 @@ impl Cluster {
     /// Quorum writes survive only if no majority of the replicas loses its state at the same time.
     fn can_lose(&self, member: Member) -> bool {
         let Configuration { epoch, ref copies, .. } = self.configuration;
-        let intact = |copy: &&Member| {
-            let node = &self.nodes[copy.node.0 as usize];
+        let intact = |replica: &&Member| {
+            let node = &self.nodes[replica.node.0 as usize];
             let position = node.replica.position();
-            node.member == **copy && position.epoch() == epoch && position >= self.confirmed
+            node.member == **replica && position.epoch() == epoch && position >= self.confirmed
         };
-        let lives = |copy: &&Member| self.nodes[copy.node.0 as usize].member == **copy;
-        if copies.iter().filter(lives).count() <= copies.len() / 2 {
+        let is_current =
+            |replica: &&Member| self.nodes[replica.node.0 as usize].member == **replica;
+        if copies.iter().filter(is_current).count() <= copies.len() / 2 {
             // After a power loss, the writes exist only in the append-only logs.
             return false;
         }
@@ -648,8 +660,8 @@ impl Cluster {
     /// append-only log soon catches up.
     fn is_logged(&self) -> bool {
         let copies = &self.configuration.copies;
-        let has_all = |copy: &&Member| {
-            let node = &self.nodes[copy.node.0 as usize];
+        let has_all = |replica: &&Member| {
+            let node = &self.nodes[replica.node.0 as usize];
             node.replica.position() >= self.confirmed
         };
         copies.iter().filter(has_all).count() > copies.len() / 2
@@ -658,14 +670,14 @@ impl Cluster {
     /// Restarts a node from its append-only log, minus the last `missing` steps.
     fn restart(&mut self, index: usize, missing: usize) {
         let logged = std::mem::take(&mut self.nodes[index].logged);
-        self.lose_memory(index);
+        self.lose_state(index);
         let last = logged.len().saturating_sub(missing + 1);
-        let Some((standing, store)) = logged.into_iter().nth(last) else { return };
+        let Some((position, store)) = logged.into_iter().nth(last) else { return };
         let node = &mut self.nodes[index];
-        (node.replica, node.store) = (Replica::returned(node.member, standing), store);
+        (node.replica, node.store) = (Replica::returned(node.member, position), store);
     }
 
-    pub(crate) fn lose_memory(&mut self, index: usize) {
+    pub(crate) fn lose_state(&mut self, index: usize) {
         let Member { node, incarnation } = self.nodes[index].member;
         let incarnation = if self.amnesia { incarnation } else { incarnation + 1 };
         self.nodes[index] = Node::new(node, incarnation, self.nodes[index].clock);

@@ -19,13 +19,13 @@ pub(crate) struct Operation {
     pub(crate) request: Request,
     pub(crate) level: Level,
     /// The primary confirms a read with a barrier even if it has a lease.
-    pub(crate) asks: bool,
+    pub(crate) uses_barrier: bool,
     /// Times are positions in the order of all events.
     pub(crate) called: u64,
     /// None as long as the outcome is unknown.
     pub(crate) returned: Option<u64>,
     /// Rejected operations had no effect.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
     /// The value that the operation found, or the one that it wrote, with its version.
     pub(crate) seen: (Version, u64),
 }
@@ -48,7 +48,7 @@ impl Operation {
 /// Runs both checkers on each key's history.
 pub(crate) fn check(operations: &[Operation]) -> Result<(), String> {
     let mut by_key: BTreeMap<u64, Vec<&Operation>> = BTreeMap::new();
-    for operation in operations.iter().filter(|operation| !operation.refused) {
+    for operation in operations.iter().filter(|operation| !operation.rejected) {
         by_key.entry(operation.key).or_default().push(operation);
     }
     by_key.values().try_for_each(|operations| {

@@ -18,7 +18,7 @@ use cluster::Cluster;
 use replication::{Fault, Level, plant};
 use velodrome_ring::{NodeId, limits};
 
-const TROUBLE_MS: u64 = 2500;
+const FAULT_PHASE_MS: u64 = 2500;
 const RECOVERY_MS: u64 = 2000;
 const SEEDS: u64 = 500;
 const FAULT_SEEDS: u64 = 6000;
@@ -38,12 +38,12 @@ const FAULTS: [Fault; 8] = [
 fn run(seed: u64, prepare: impl Fn(&mut Cluster)) -> Result<usize, String> {
     let mut cluster = Cluster::new(seed);
     prepare(&mut cluster);
-    cluster.run_until(TROUBLE_MS);
+    cluster.run_until(FAULT_PHASE_MS);
     cluster.heal();
-    cluster.run_until(TROUBLE_MS + RECOVERY_MS);
+    cluster.run_until(FAULT_PHASE_MS + RECOVERY_MS);
     let recovered = cluster.operations.len();
     cluster.run_until(cluster.now_ms + 500);
-    cluster.dismiss_clients();
+    cluster.stop_clients();
     cluster.run_until(cluster.now_ms + 500);
     if cluster.trace {
         cluster.operations.iter().for_each(|operation| println!("{operation:?}"));
@@ -55,10 +55,10 @@ fn run(seed: u64, prepare: impl Fn(&mut Cluster)) -> Result<usize, String> {
     if cluster.operations[recovered..].iter().filter(served).count() < 10 {
         return Err(format!("no progress after the faults ended: {:?}", cluster.configuration));
     }
-    let mut copies =
-        cluster.configuration.copies.iter().map(|copy| &cluster.nodes[copy.node.0 as usize]);
-    let first = copies.next().expect("a group has replicas");
-    if let Some(other) = copies.find(|other| other.store != first.store) {
+    let mut replicas =
+        cluster.configuration.copies.iter().map(|replica| &cluster.nodes[replica.node.0 as usize]);
+    let first = replicas.next().expect("a group has replicas");
+    if let Some(other) = replicas.find(|other| other.store != first.store) {
         return Err(format!("{:?} and {:?} differ", first.member, other.member));
     }
     Ok(cluster.operations.iter().filter(served).count())
@@ -97,7 +97,7 @@ fn histories_are_linearizable_under_faults() {
 #[test]
 fn histories_are_linearizable_across_a_cluster_wide_power_loss() {
     run_all("blackouts", |seed, cluster| {
-        cluster.blackout_ms = Some(100 + seed * 37 % (TROUBLE_MS - 100));
+        cluster.power_loss_ms = Some(100 + seed * 37 % (FAULT_PHASE_MS - 100));
     });
 }
 

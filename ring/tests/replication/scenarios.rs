@@ -25,11 +25,11 @@ const ALL: [usize; 4] = [0, 1, 2, 3];
 
 /// Four nodes whose message delivery the test controls. Nodes 0 to 2 start as replicas, with 0 as
 /// the primary.
-struct Stage {
+struct Harness {
     now_ms: u64,
     configuration: Configuration,
     replicas: Vec<Replica<()>>,
-    mail: Vec<(usize, Member, Message<()>)>,
+    messages: Vec<(usize, Member, Message<()>)>,
     proposed: Vec<Proposal>,
     confirmed: Vec<u64>,
 }
@@ -38,19 +38,20 @@ fn member(node: usize) -> Member {
     Member { node: NodeId(node as u64), incarnation: 0 }
 }
 
-impl Stage {
-    fn new() -> Stage {
-        let mut stage = Stage {
+impl Harness {
+    fn new() -> Harness {
+        let mut harness = Harness {
             now_ms: 0,
             configuration: Configuration::default(),
             replicas: ALL.map(|node| Replica::new(member(node))).into(),
-            mail: Vec::new(),
+            messages: Vec::new(),
             proposed: Vec::new(),
             confirmed: Vec::new(),
         };
-        stage.commit(Proposal::Appoint { revision: 0, copies: [0, 1, 2].map(member).into() }, &ALL);
-        stage.talk(&ALL);
-        stage
+        harness
+            .commit(Proposal::Appoint { revision: 0, copies: [0, 1, 2].map(member).into() }, &ALL);
+        harness.exchange(&ALL);
+        harness
     }
 
     fn step(&mut self, node: usize, step: impl FnOnce(&mut Replica<()>, &mut Vec<Action<()>>)) {
@@ -58,7 +59,7 @@ impl Stage {
         step(&mut self.replicas[node], &mut actions);
         for action in actions {
             match action {
-                Action::Send(to, message) => self.mail.push((node, to, message)),
+                Action::Send(to, message) => self.messages.push((node, to, message)),
                 Action::Propose(command) => self.proposed.push(command),
                 Action::Answer(ticket, Outcome::Confirmed) => self.confirmed.push(ticket),
                 _ => {}
@@ -77,7 +78,7 @@ impl Stage {
     /// Delivers all messages between these nodes. The others are lost.
     fn deliver(&mut self, nodes: &[usize]) {
         let now_ms = self.now_ms;
-        for (from, to, message) in std::mem::take(&mut self.mail) {
+        for (from, to, message) in std::mem::take(&mut self.messages) {
             let to = to.node.0 as usize;
             if nodes.contains(&from) && nodes.contains(&to) {
                 self.step(to, |replica, out| replica.receive(now_ms, member(from), message, out));
@@ -86,14 +87,14 @@ impl Stage {
     }
 
     /// Exchanges messages among only these nodes until they are in sync.
-    fn talk(&mut self, nodes: &[usize]) {
+    fn exchange(&mut self, nodes: &[usize]) {
         for _ in 0..5 {
             self.end_turns(nodes);
             self.deliver(nodes);
             self.deliver(nodes);
         }
         self.end_turns(nodes);
-        self.mail.clear();
+        self.messages.clear();
     }
 
     fn commit(&mut self, command: Proposal, informed: &[usize]) {
@@ -140,96 +141,96 @@ type Scenario = fn() -> bool;
 
 /// A deposed primary does not confirm reads, even if an old acknowledgement arrives late.
 fn a_replaced_primary_confirms_no_read() -> bool {
-    let mut stage = Stage::new();
-    stage.end_turns(&[0]);
-    stage.deliver(&ALL);
-    let late = std::mem::take(&mut stage.mail);
-    stage.elect(&[1, 2]);
-    stage.talk(&[1, 2]);
-    stage.read(0, 7);
-    stage.mail = late;
-    stage.deliver(&ALL);
-    stage.end_turns(&[0]);
-    !stage.confirmed.contains(&7)
+    let mut harness = Harness::new();
+    harness.end_turns(&[0]);
+    harness.deliver(&ALL);
+    let late = std::mem::take(&mut harness.messages);
+    harness.elect(&[1, 2]);
+    harness.exchange(&[1, 2]);
+    harness.read(0, 7);
+    harness.messages = late;
+    harness.deliver(&ALL);
+    harness.end_turns(&[0]);
+    !harness.confirmed.contains(&7)
 }
 
 /// A write that only a learner has is not confirmed.
 fn a_learner_does_not_count() -> bool {
-    let mut stage = Stage::new();
-    stage.learn(3, 2, &ALL);
-    stage.talk(&ALL);
-    stage.write(0, 7);
-    stage.talk(&[0, 3]);
-    !stage.confirmed.contains(&7)
+    let mut harness = Harness::new();
+    harness.learn(3, 2, &ALL);
+    harness.exchange(&ALL);
+    harness.write(0, 7);
+    harness.exchange(&[0, 3]);
+    !harness.confirmed.contains(&7)
 }
 
 /// While the primary does not know whether the learner was admitted, a majority of the old replica
 /// set is not enough: the new set may elect another primary without it.
 fn an_admission_needs_both_majorities() -> bool {
-    let mut stage = Stage::new();
-    stage.learn(3, 2, &ALL);
-    stage.talk(&ALL);
-    stage.commit(Proposal::Admit { revision: stage.configuration.revision }, &[1, 3]);
-    stage.write(0, 7);
-    stage.talk(&[0, 2]);
-    !stage.confirmed.contains(&7)
+    let mut harness = Harness::new();
+    harness.learn(3, 2, &ALL);
+    harness.exchange(&ALL);
+    harness.commit(Proposal::Admit { revision: harness.configuration.revision }, &[1, 3]);
+    harness.write(0, 7);
+    harness.exchange(&[0, 2]);
+    !harness.confirmed.contains(&7)
 }
 
 /// A replica was removed and then made a learner, but has seen neither change. It will clear its
 /// store when it sees the first, so its earlier acknowledgements must not admit it.
 fn a_learner_that_may_still_clear_is_not_admitted() -> bool {
-    let mut stage = Stage::new();
-    stage.learn(3, 2, &[0, 1, 3]);
-    stage.talk(&ALL);
-    stage.commit(Proposal::Admit { revision: stage.configuration.revision }, &[0, 1, 3]);
-    stage.learn(2, 1, &[0, 1, 3]);
-    stage.proposed.clear();
-    stage.talk(&ALL);
-    stage.proposed.is_empty()
+    let mut harness = Harness::new();
+    harness.learn(3, 2, &[0, 1, 3]);
+    harness.exchange(&ALL);
+    harness.commit(Proposal::Admit { revision: harness.configuration.revision }, &[0, 1, 3]);
+    harness.learn(2, 1, &[0, 1, 3]);
+    harness.proposed.clear();
+    harness.exchange(&ALL);
+    harness.proposed.is_empty()
 }
 
 /// The same, but the primary sees both changes at once, after the replica has cleared its store.
 fn a_learner_that_left_unnoticed_is_not_admitted() -> bool {
-    let mut stage = Stage::new();
-    stage.learn(3, 2, &ALL);
-    stage.talk(&ALL);
-    stage.commit(Proposal::Admit { revision: stage.configuration.revision }, &[1, 2, 3]);
-    stage.learn(2, 1, &ALL);
-    stage.proposed.clear();
-    stage.end_turns(&[0]);
-    stage.proposed.is_empty()
+    let mut harness = Harness::new();
+    harness.learn(3, 2, &ALL);
+    harness.exchange(&ALL);
+    harness.commit(Proposal::Admit { revision: harness.configuration.revision }, &[1, 2, 3]);
+    harness.learn(2, 1, &ALL);
+    harness.proposed.clear();
+    harness.end_turns(&[0]);
+    harness.proposed.is_empty()
 }
 
 /// Write 1:1 reaches only node 0, then 2:1 only another. Node 0 returns as primary and a read confirms
 /// 1:1. From then on 2:1 must lose, although its version is higher (Raft's figure 8).
 fn a_confirmed_write_beats_a_later_epoch() -> bool {
-    let mut stage = Stage::new();
-    stage.write(0, 1);
-    stage.elect(&[1, 2]);
-    let second = if stage.configuration.primary == Some(member(1)) { 1 } else { 2 };
+    let mut harness = Harness::new();
+    harness.write(0, 1);
+    harness.elect(&[1, 2]);
+    let second = if harness.configuration.primary == Some(member(1)) { 1 } else { 2 };
     let third = 3 - second;
     // `prepare` would reject this write, as no replica has joined the epoch. The order must hold
     // anyway.
-    let now_ms = stage.now_ms;
-    stage.step(second, |replica, out| {
+    let now_ms = harness.now_ms;
+    harness.step(second, |replica, out| {
         replica.follow(now_ms, (), out);
         out.push(Action::Answer(2, Outcome::Confirmed));
     });
-    stage.elect(&[0, third]);
-    stage.read(0, 7);
-    stage.talk(&[0, third]);
-    assert!(stage.confirmed.contains(&7));
-    stage.elect(&[second, third]);
-    stage.configuration.primary == Some(member(third))
+    harness.elect(&[0, third]);
+    harness.read(0, 7);
+    harness.exchange(&[0, third]);
+    assert!(harness.confirmed.contains(&7));
+    harness.elect(&[second, third]);
+    harness.configuration.primary == Some(member(third))
 }
 
 /// The primary's clock is as slow, and the replica's as fast, as the drift bound allows.
-fn a_lease_ends_before_the_promise() -> bool {
-    let (mut primary, mut copy) = (Leases::default(), Leases::default());
-    let promise = copy.promise(5000, member(0), 700);
+fn lease_expires_on_primary_before_grantor() -> bool {
+    let (mut primary, mut replica) = (Leases::default(), Leases::default());
+    let promise = replica.promise(5000, member(0), 700);
     // The grant arrives after a long delay.
     primary.take(900, 1, promise);
-    let kept_ms = copy.kept_until_ms(member(0)) - 5000;
+    let kept_ms = replica.kept_until_ms(member(0)) - 5000;
     let counted_ms = primary.lasts_until_ms(1) - 700;
     // One millisecond on the primary lasts 1.1 milliseconds on the replica.
     counted_ms * 11 / 10 <= kept_ms
@@ -237,9 +238,9 @@ fn a_lease_ends_before_the_promise() -> bool {
 
 /// The replica may have reported its position before it granted the lease.
 fn an_outdated_primary_gets_no_lease() -> bool {
-    let (mut primary, mut copy) = (Leases::default(), Leases::default());
-    copy.configure(2);
-    let promise = copy.promise(50, member(0), 10);
+    let (mut primary, mut replica) = (Leases::default(), Leases::default());
+    replica.configure(2);
+    let promise = replica.promise(50, member(0), 10);
     primary.take(20, 1, promise);
     primary.configure(1);
     let counted = primary.lasts_until_ms(1) > 0;
@@ -249,20 +250,20 @@ fn an_outdated_primary_gets_no_lease() -> bool {
 
 /// Replicas do not wait for the lease to expire when a primary hands over.
 fn a_primary_that_hands_over_has_no_lease() -> bool {
-    let mut stage = Stage::new();
-    let leased = |stage: &Stage| stage.replicas[0].leased_until_ms(|_| u64::MAX) > 0;
-    assert!(leased(&stage));
-    let revision = stage.configuration.revision;
-    stage.commit(Proposal::Move { revision, to: member(1) }, &ALL);
-    stage.talk(&ALL);
-    assert!(stage.proposed.contains(&Proposal::Seal { revision: revision + 1 }));
-    !leased(&stage)
+    let mut harness = Harness::new();
+    let leased = |harness: &Harness| harness.replicas[0].leased_until_ms(|_| u64::MAX) > 0;
+    assert!(leased(&harness));
+    let revision = harness.configuration.revision;
+    harness.commit(Proposal::Move { revision, to: member(1) }, &ALL);
+    harness.exchange(&ALL);
+    assert!(harness.proposed.contains(&Proposal::Seal { revision: revision + 1 }));
+    !leased(&harness)
 }
 
 #[test]
 fn rare_schedules_pass_and_detect_their_faults() {
     let scenarios: [(Scenario, &[Fault]); 9] = [
-        (a_lease_ends_before_the_promise, &[Fault::NoMargin, Fault::LateCount]),
+        (lease_expires_on_primary_before_grantor, &[Fault::NoMargin, Fault::LateCount]),
         (an_outdated_primary_gets_no_lease, &[Fault::OutdatedPromise]),
         (a_primary_that_hands_over_has_no_lease, &[Fault::KeptLease]),
         (a_replaced_primary_confirms_no_read, &[Fault::NoBarrier, Fault::JoinedBarrier]),
@@ -272,12 +273,12 @@ fn rare_schedules_pass_and_detect_their_faults() {
         (a_learner_that_left_unnoticed_is_not_admitted, &[Fault::SkippedRevision]),
         (a_confirmed_write_beats_a_later_epoch, &[Fault::StalePosition]),
     ];
-    for (index, (holds, faults)) in scenarios.into_iter().enumerate() {
+    for (index, (passes, faults)) in scenarios.into_iter().enumerate() {
         plant(None);
-        assert!(holds(), "scenario {index}");
+        assert!(passes(), "scenario {index}");
         for &fault in faults {
             plant(Some(fault));
-            assert!(!holds(), "scenario {index} does not detect {fault:?}");
+            assert!(!passes(), "scenario {index} does not detect {fault:?}");
         }
     }
     plant(None);
@@ -285,113 +286,114 @@ fn rare_schedules_pass_and_detect_their_faults() {
 
 /// Counts the messages sent in `turns` turns of 50 ms while all connections are alive. Only `nodes`
 /// run turns.
-fn messages_of(stage: &mut Stage, turns: usize, nodes: &[usize]) -> usize {
+fn messages_of(harness: &mut Harness, turns: usize, nodes: &[usize]) -> usize {
     let mut sent = 0;
     for _ in 0..turns {
-        let now_ms = stage.now_ms;
+        let now_ms = harness.now_ms;
         for (node, from) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
-            stage.replicas[node].heard(now_ms, member(from));
+            harness.replicas[node].heard(now_ms, member(from));
         }
-        stage.end_turns(nodes);
-        sent += stage.mail.len();
-        stage.deliver(&ALL);
-        stage.deliver(&ALL);
+        harness.end_turns(nodes);
+        sent += harness.messages.len();
+        harness.deliver(&ALL);
+        harness.deliver(&ALL);
     }
     sent
 }
 
 #[test]
 fn idle_primary_sends_few_heartbeats_and_accepts_writes() {
-    let mut stage = Stage::new();
-    assert!(stage.replicas.iter().all(Replica::is_quiet));
-    assert!(messages_of(&mut stage, 100, &ALL) <= 12, "two messages a second");
-    stage.write(0, 1);
-    assert!(!stage.replicas[0].is_quiet());
-    stage.talk(&ALL);
-    assert!(stage.confirmed.contains(&1) && stage.replicas[0].is_quiet());
+    let mut harness = Harness::new();
+    assert!(harness.replicas.iter().all(Replica::is_quiet));
+    assert!(messages_of(&mut harness, 100, &ALL) <= 12, "two messages a second");
+    harness.write(0, 1);
+    assert!(!harness.replicas[0].is_quiet());
+    harness.exchange(&ALL);
+    assert!(harness.confirmed.contains(&1) && harness.replicas[0].is_quiet());
 }
 
 /// The old primary's connections stay alive, but the replicas follow a new primary that it never
 /// learns of.
 #[test]
 fn deposed_primary_soon_rejects_writes() {
-    let mut stage = Stage::new();
-    stage.elect(&[1, 2]);
-    messages_of(&mut stage, 40, &[0]);
-    assert!(stage.replicas[0].is_primary());
-    assert_eq!(stage.replicas[0].prepare(stage.now_ms, Level::Quorum), Err(Refusal::NoQuorum));
-    messages_of(&mut stage, 40, &[0]);
-    assert_eq!(stage.replicas[0].prepare(stage.now_ms, Level::One), Err(Refusal::Isolated));
+    let mut harness = Harness::new();
+    harness.elect(&[1, 2]);
+    messages_of(&mut harness, 40, &[0]);
+    assert!(harness.replicas[0].is_primary());
+    assert_eq!(harness.replicas[0].prepare(harness.now_ms, Level::Quorum), Err(Refusal::NoQuorum));
+    messages_of(&mut harness, 40, &[0]);
+    assert_eq!(harness.replicas[0].prepare(harness.now_ms, Level::One), Err(Refusal::Isolated));
 }
 
 #[test]
 fn primary_tracks_replica_lag() {
-    let mut stage = Stage::new();
-    stage.write(0, 1);
-    stage.replicas[0].follow(stage.now_ms, (), &mut Vec::new());
-    let lags = |stage: &Stage| stage.replicas[0].lags().map(|(_, lag)| lag).collect::<Vec<_>>();
-    assert_eq!((lags(&stage), stage.replicas[0].position().seq()), (vec![Some(2), Some(2)], 2));
-    stage.replicas[0].wait_for_copies(2, 2, stage.now_ms + 900).expect("a primary");
-    stage.talk(&[0, 1]);
-    assert_eq!((lags(&stage), stage.replicas[0].copies_in_step()), (vec![Some(0), Some(2)], 1));
-    assert!(stage.confirmed.contains(&1) && !stage.confirmed.contains(&2));
-    stage.replicas[0].reconnected(member(2));
-    stage.talk(&ALL);
-    assert!(stage.confirmed.contains(&2));
+    let mut harness = Harness::new();
+    harness.write(0, 1);
+    harness.replicas[0].follow(harness.now_ms, (), &mut Vec::new());
+    let lags =
+        |harness: &Harness| harness.replicas[0].lags().map(|(_, lag)| lag).collect::<Vec<_>>();
+    assert_eq!((lags(&harness), harness.replicas[0].position().seq()), (vec![Some(2), Some(2)], 2));
+    harness.replicas[0].wait_for_copies(2, 2, harness.now_ms + 900).expect("a primary");
+    harness.exchange(&[0, 1]);
+    assert_eq!((lags(&harness), harness.replicas[0].copies_in_step()), (vec![Some(0), Some(2)], 1));
+    assert!(harness.confirmed.contains(&1) && !harness.confirmed.contains(&2));
+    harness.replicas[0].reconnected(member(2));
+    harness.exchange(&ALL);
+    assert!(harness.confirmed.contains(&2));
 }
 
-fn effects(mail: &[(usize, Member, Message<()>)]) -> usize {
+fn effects(messages: &[(usize, Member, Message<()>)]) -> usize {
     let effects_in = |message: &Message<()>| match message {
         Message::Append { effects, .. } => effects.len(),
         _ => 0,
     };
-    mail.iter().map(|(.., message)| effects_in(message)).sum()
+    messages.iter().map(|(.., message)| effects_in(message)).sum()
 }
 
 #[test]
 fn acknowledgement_completes_a_write_without_another_turn() {
-    let mut stage = Stage::new();
-    stage.write(0, 1);
-    assert!(stage.replicas[0].has_to_send());
-    stage.end_turns(&[0]);
-    stage.write(0, 2);
-    (0..2).for_each(|_| stage.deliver(&[0, 1]));
-    assert_eq!(stage.confirmed, [1]);
-    assert!(stage.replicas[0].has_to_send(), "the second write is unsent");
-    stage.end_turns(&[0]);
-    (0..2).for_each(|_| stage.deliver(&[0, 1]));
-    assert_eq!(stage.confirmed, [1, 2]);
-    assert!(stage.replicas.iter().all(|replica| !replica.has_to_send()));
+    let mut harness = Harness::new();
+    harness.write(0, 1);
+    assert!(harness.replicas[0].has_to_send());
+    harness.end_turns(&[0]);
+    harness.write(0, 2);
+    (0..2).for_each(|_| harness.deliver(&[0, 1]));
+    assert_eq!(harness.confirmed, [1]);
+    assert!(harness.replicas[0].has_to_send(), "the second write is unsent");
+    harness.end_turns(&[0]);
+    (0..2).for_each(|_| harness.deliver(&[0, 1]));
+    assert_eq!(harness.confirmed, [1, 2]);
+    assert!(harness.replicas.iter().all(|replica| !replica.has_to_send()));
 }
 
 #[test]
 fn queued_messages_are_not_retransmitted() {
-    let mut stage = Stage::new();
-    stage.write(0, 1);
-    stage.end_turns(&[0]);
-    stage.mail.clear();
+    let mut harness = Harness::new();
+    harness.write(0, 1);
+    harness.end_turns(&[0]);
+    harness.messages.clear();
     for is_sending in [true, false] {
         for _ in 0..6 {
-            let now_ms = stage.now_ms;
+            let now_ms = harness.now_ms;
             let to = [1, 2].into_iter().filter(|_| is_sending);
-            to.for_each(|to| stage.replicas[0].is_sending(now_ms, member(to)));
-            stage.end_turns(&[0]);
+            to.for_each(|to| harness.replicas[0].is_sending(now_ms, member(to)));
+            harness.end_turns(&[0]);
         }
-        assert_eq!(effects(&stage.mail) == 0, is_sending);
+        assert_eq!(effects(&harness.messages) == 0, is_sending);
     }
 }
 
 /// Retransmitting a large effect would only delay the original.
 #[test]
 fn large_effect_is_sent_once_and_awaited() {
-    let mut stage = Stage::new();
+    let mut harness = Harness::new();
     EFFECT_BYTES.set(5000);
-    stage.write(0, 1);
-    let under_way = std::mem::take(&mut stage.mail);
-    (0..60).for_each(|_| stage.end_turns(&[0]));
-    assert_eq!((effects(&under_way), effects(&stage.mail)), (2, 0));
-    stage.mail = under_way;
-    (0..2).for_each(|_| stage.deliver(&ALL));
-    stage.end_turns(&[0]);
-    assert!(stage.confirmed.contains(&1));
+    harness.write(0, 1);
+    let in_flight = std::mem::take(&mut harness.messages);
+    (0..60).for_each(|_| harness.end_turns(&[0]));
+    assert_eq!((effects(&in_flight), effects(&harness.messages)), (2, 0));
+    harness.messages = in_flight;
+    (0..2).for_each(|_| harness.deliver(&ALL));
+    harness.end_turns(&[0]);
+    assert!(harness.confirmed.contains(&1));
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::LazyLock;
 
-use velodrome_data::Moment;
+use velodrome_data::ExecContext;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -16,7 +16,7 @@ const ENTRIES_MAX: usize = 128;
 /// Maximum length of a key, channel or name in an entry, in bytes.
 pub const OBJECT_BYTES_MAX: usize = 256;
 /// Identical denials within this window are coalesced into one entry.
-const SAME_MS: u64 = 60_000;
+const COALESCE_WINDOW_MS: u64 = 60_000;
 /// Maximum denials that a shard reports per second, so that clients cannot flood the server log.
 const EVENTS_PER_S_MAX: u32 = 20;
 
@@ -54,7 +54,7 @@ pub struct DenialLog {
 struct Entry {
     id: u64,
     /// Node-wide sequence number: the latest denial has the highest.
-    order: u64,
+    sequence: u64,
     count: u64,
     reason: &'static str,
     context: &'static str,
@@ -72,12 +72,12 @@ impl DenialLog {
     }
 
     /// Writes the latest entries, each preceded by its node-wide sequence number.
-    pub fn write(&self, count_max: u64, moment: &Moment, out: &mut Encoder<'_>) {
+    pub fn write(&self, count_max: u64, ctx: &ExecContext, out: &mut Encoder<'_>) {
         let count = self.entries.len().min(usize::try_from(count_max).unwrap_or(usize::MAX));
         out.array(count);
         for entry in self.entries.iter().take(count) {
             out.array(2);
-            out.integer(entry.order as i64);
+            out.integer(entry.sequence as i64);
             out.map(10);
             out.bulk_str("count");
             out.integer(entry.count as i64);
@@ -90,39 +90,39 @@ impl DenialLog {
             out.bulk_str("username");
             out.bulk_str(&entry.user);
             out.bulk_str("age-seconds");
-            out.double(moment.now_ms.saturating_sub(entry.created_ms) as f64 / 1000.0);
+            out.double(ctx.now_ms.saturating_sub(entry.created_ms) as f64 / 1000.0);
             out.bulk_str("client-info");
             out.bulk_str(entry.client.trim_end());
             out.bulk_str("entry-id");
             out.integer(entry.id as i64);
             out.bulk_str("timestamp-created");
-            out.integer(moment.wall_of(entry.created_ms) as i64);
+            out.integer(ctx.wall_of(entry.created_ms) as i64);
             out.bulk_str("timestamp-last-updated");
-            out.integer(moment.wall_of(entry.updated_ms) as i64);
+            out.integer(ctx.wall_of(entry.updated_ms) as i64);
         }
     }
 
     /// Adds a denial. `sequence` is its node-wide sequence number; `client` describes the
     /// connection.
-    pub fn add(&mut self, denial: &Denial<'_>, order: u64, client: String, now_ms: u64) {
+    pub fn add(&mut self, denial: &Denial<'_>, sequence: u64, client: String, now_ms: u64) {
         let Denial { reason, context, object, user, .. } = *denial;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
         let user = &user[..user.floor_char_boundary(OBJECT_BYTES_MAX)];
-        let same = self.entries.iter().position(|entry| {
-            now_ms < entry.updated_ms + SAME_MS
+        let duplicate = self.entries.iter().position(|entry| {
+            now_ms < entry.updated_ms + COALESCE_WINDOW_MS
                 && (entry.reason, entry.context) == (reason, context)
                 && entry.object == object
                 && entry.user == user
         });
-        if let Some(mut entry) = same.and_then(|at| self.entries.remove(at)) {
-            (entry.order, entry.updated_ms, entry.client) = (order, now_ms, client);
+        if let Some(mut entry) = duplicate.and_then(|at| self.entries.remove(at)) {
+            (entry.sequence, entry.updated_ms, entry.client) = (sequence, now_ms, client);
             entry.count += 1;
             return self.entries.push_front(entry);
         }
         self.entries.truncate(ENTRIES_MAX - 1);
         self.entries.push_front(Entry {
-            id: order,
-            order,
+            id: sequence,
+            sequence,
             count: 1,
             reason,
             context,
@@ -146,7 +146,7 @@ impl DenialLog {
 }
 
 /// The index of the first argument that must be redacted.
-pub fn secret_from(spec: &Spec, args: Args<'_>) -> Option<usize> {
+pub fn first_secret_arg(spec: &Spec, args: Args<'_>) -> Option<usize> {
     match spec.full_name {
         "auth" | "mcauth" => Some(1),
         "config|set" => Some(2),

@@ -24,15 +24,17 @@ pub enum Role {
 }
 
 /// The read-only commands of the `@dangerous` category.
-const LOOKS: &str = "+info +role +lastsave +gauges +keytree +hotkeys +bigkeys +memory|map +client|list \
+const READ_ONLY_ADMIN_RULES: &str = "+info +role +lastsave +gauges +keytree +hotkeys +bigkeys +memory|map +client|list \
                      +slowlog|get +slowlog|len +latency -latency|reset";
 
 impl Role {
     /// The role's rules, in ACL SETUSER syntax.
     pub fn rules(self) -> String {
         match self {
-            Role::Read => format!("%R~* +@all -@write -@scripting -@dangerous {LOOKS}"),
-            Role::Write => format!("~* &* +@all -@dangerous {LOOKS}"),
+            Role::Read => {
+                format!("%R~* +@all -@write -@scripting -@dangerous {READ_ONLY_ADMIN_RULES}")
+            }
+            Role::Write => format!("~* &* +@all -@dangerous {READ_ONLY_ADMIN_RULES}"),
             Role::Admin => "~* &* +@all".to_owned(),
         }
     }
@@ -40,7 +42,7 @@ impl Role {
     /// The role closest to a user's permissions.
     pub fn of(user: &User) -> Role {
         match user {
-            user if user.may_everything() => Role::Admin,
+            user if user.is_unrestricted() => Role::Admin,
             user if user.may_run("set") => Role::Write,
             _ => Role::Read,
         }
@@ -63,8 +65,8 @@ pub fn new_key() -> Result<String, String> {
 }
 
 /// Whether this has the format of an API key. A chosen password with the same prefix does not.
-pub fn is_key(sent: &str) -> bool {
-    sent.strip_prefix(KEY_PREFIX).is_some_and(|digits| digits.len() == SECRET_DIGITS)
+pub fn is_key(credential: &str) -> bool {
+    credential.strip_prefix(KEY_PREFIX).is_some_and(|digits| digits.len() == SECRET_DIGITS)
 }
 
 #[cfg(test)]
@@ -80,9 +82,9 @@ mod tests {
         let [read, write, admin] =
             [read, write, admin].map(|role| User::parse("ann", &role.rules()).unwrap());
         for spec in every_command() {
-            let may = [&read, &write, &admin].map(|user| user.may_call(spec));
-            assert!(may.is_sorted() && may[2], "{}", spec.full_name);
-            assert!(!may[0] || !spec.flags.contains(WRITE), "{}", spec.full_name);
+            let allowed = [&read, &write, &admin].map(|user| user.may_call(spec));
+            assert!(allowed.is_sorted() && allowed[2], "{}", spec.full_name);
+            assert!(!allowed[0] || !spec.flags.contains(WRITE), "{}", spec.full_name);
         }
         for command in ["flushall", "mcflush", "config|get", "acl|list", "client|kill", "shutdown"]
         {

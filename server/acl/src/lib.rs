@@ -22,7 +22,7 @@ use self::audit::DenialLog;
 use self::users::Users;
 
 pub use keys::{Role, SECRET_DIGITS, is_key, new_key, new_secret};
-pub use rate::Rate;
+pub use rate::RateLimit;
 pub use sessions::Sessions;
 
 /// One shard's ACL state.

@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 use velodrome_config::{DATABASES_MAX, nearest};
 use velodrome_protocol::command::{
-    CATEGORIES, COMMANDS, Command, SPEC_COUNT, Spec, channels_of, commands_elsewhere, find,
-    find_full, flags, is_category_elsewhere, is_command_elsewhere, is_pattern,
+    CATEGORIES, COMMANDS, Command, SPEC_COUNT, Spec, channels_of, find, find_full, flags,
+    is_pattern, is_unsupported_category, is_unsupported_command, unsupported_commands,
 };
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
 
-use crate::Rate;
+use crate::RateLimit;
 
 /// Maximum combined length of a user's name and rules, in bytes.
 const USER_BYTES_MAX: usize = 16 << 10;
@@ -34,11 +34,11 @@ pub struct User {
     /// The username.
     pub name: Arc<str>,
     /// Whether the user may log in.
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// Whether any password is accepted (`nopass`).
-    pub is_open: bool,
+    pub is_nopass: bool,
     /// The rate limit shared by all its connections to this node.
-    pub rate: Option<Rate>,
+    pub rate: Option<RateLimit>,
     passwords: Vec<Hash>,
     commands: Commands,
     /// Key patterns. A pattern that covers all keys is the only entry.
@@ -106,8 +106,8 @@ impl User {
     pub fn new(name: &str) -> User {
         User {
             name: name.into(),
-            is_on: false,
-            is_open: false,
+            is_enabled: false,
+            is_nopass: false,
             rate: None,
             passwords: Vec::new(),
             commands: Commands::none(),
@@ -118,26 +118,26 @@ impl User {
     }
 
     /// A user with all permissions.
-    pub fn unlimited(name: &str, password: Option<&str>) -> User {
+    pub fn unrestricted(name: &str, password: Option<&str>) -> User {
         let mut user = User::new(name);
-        user.is_on = true;
+        user.is_enabled = true;
         user.set_password(password);
         for rule in ["allcommands", "allkeys", "allchannels"] {
-            user.change(rule).expect("these rules exist");
+            user.apply_rule(rule).expect("these rules exist");
         }
         user
     }
 
     /// Makes this the only password; `None` means `nopass`.
     pub fn set_password(&mut self, password: Option<&str>) {
-        self.is_open = password.is_none();
+        self.is_nopass = password.is_none();
         self.passwords = password.iter().map(|it| hash(it.as_bytes())).collect();
     }
 
     /// Parses a user from the output of [`User::rules`].
     pub fn parse(name: &str, rules: &str) -> Result<User, String> {
         let mut user = User::new(name);
-        user.change_all(rules.split_whitespace())?;
+        user.apply_rules(rules.split_whitespace())?;
         Ok(user)
     }
 
@@ -146,12 +146,13 @@ impl User {
     /// # Errors
     /// Names the invalid rule, with Redis's error text. The user is then partially modified and
     /// must be discarded.
-    pub fn change_all<'a>(&mut self, rules: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    pub fn apply_rules<'a>(&mut self, rules: impl Iterator<Item = &'a str>) -> Result<(), String> {
         for rule in rules {
-            self.change(rule).map_err(|why| {
-                let meant = suggestion(rule).filter(|_| why == UNKNOWN);
-                let hint = meant.map_or(String::new(), |meant| format!(". Did you mean {meant}?"));
-                format!("Error in ACL SETUSER modifier '{rule}': {why}{hint}")
+            self.apply_rule(rule).map_err(|reason| {
+                let suggested = suggestion(rule).filter(|_| reason == UNKNOWN);
+                let hint = suggested
+                    .map_or(String::new(), |suggested| format!(". Did you mean {suggested}?"));
+                format!("Error in ACL SETUSER modifier '{rule}': {reason}{hint}")
             })?;
         }
         if self.name.len() + self.rules().len() > USER_BYTES_MAX {
@@ -160,7 +161,7 @@ impl User {
         Ok(())
     }
 
-    fn change(&mut self, rule: &str) -> Result<(), &'static str> {
+    fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         const SYNTAX: &str = "Syntax error";
         let lower = rule.to_ascii_lowercase();
         if let Some(numbers) = lower.strip_prefix("db=") {
@@ -168,14 +169,15 @@ impl User {
         }
         if let Some(number) = lower.strip_prefix("rate=") {
             let expected = "Expected requests per second, as in rate=1000, or rate=0 for no limit";
-            self.rate = Rate::new(number.trim_end_matches("/s").parse().map_err(|_| expected)?);
+            self.rate =
+                RateLimit::new(number.trim_end_matches("/s").parse().map_err(|_| expected)?);
             return Ok(());
         }
         match &*lower {
-            "on" => self.is_on = true,
-            "off" => self.is_on = false,
+            "on" => self.is_enabled = true,
+            "off" => self.is_enabled = false,
             "nopass" => self.set_password(None),
-            "resetpass" => (self.is_open, self.passwords) = (false, Vec::new()),
+            "resetpass" => (self.is_nopass, self.passwords) = (false, Vec::new()),
             "allcommands" | "+@all" => self.commands = EVERY_COMMAND.clone(),
             "nocommands" | "-@all" => self.commands = Commands::none(),
             "allkeys" => self.keys = vec![KeyPattern::all()],
@@ -203,7 +205,7 @@ impl User {
                 ("#", digest) => self.add_password(parse_hash(digest)?),
                 ("<", password) => self.remove_password(hash(password.as_bytes()))?,
                 ("!", digest) => self.remove_password(parse_hash(digest)?)?,
-                ("+" | "-", _) => self.commands.change(rule)?,
+                ("+" | "-", _) => self.commands.apply_rule(rule)?,
                 ("~", pattern) => self.add_keys(pattern, true, true)?,
                 ("%", rest) => {
                     let (access, pattern) = rest.split_once('~').ok_or(SYNTAX)?;
@@ -223,7 +225,7 @@ impl User {
     }
 
     fn add_password(&mut self, password: Hash) {
-        self.is_open = false;
+        self.is_nopass = false;
         if !self.passwords.contains(&password) {
             self.passwords.push(password);
         }
@@ -238,7 +240,7 @@ impl User {
 
     fn add_keys(&mut self, pattern: &str, reads: bool, writes: bool) -> Result<(), &'static str> {
         let added = KeyPattern { pattern: pattern.to_owned(), reads, writes };
-        if self.may_all_keys() && !added.is_all() {
+        if self.allows_all_keys() && !added.is_all() {
             return Err(
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does \
                  not have any effect. Try 'resetkeys' to start with an empty list of patterns",
@@ -259,7 +261,7 @@ impl User {
     fn add_channels(&mut self, pattern: &str) -> Result<(), &'static str> {
         if pattern == ALL {
             self.channels = vec![ALL.to_owned()];
-        } else if self.may_all_channels() {
+        } else if self.allows_all_channels() {
             return Err(
                 "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
                  does not have any effect. Try 'resetchannels' to start with an empty list of channels",
@@ -289,7 +291,7 @@ impl User {
         };
         self.passwords().for_each(|password| add(&format!("#{password}")));
         // Redis can be configured to allow new users all channels, so the reset is explicit.
-        let reset = if self.may_all_channels() { "" } else { "resetchannels" };
+        let reset = if self.allows_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().unwrap_or_default();
         [&*self.keys_text(), reset, &*self.channels_text(), &*databases, &*self.commands_text()]
             .into_iter()
@@ -301,8 +303,8 @@ impl User {
 
     /// The user's flags, as ACL GETUSER lists them.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
-        let open = self.is_open.then_some("nopass");
-        std::iter::once(if self.is_on { "on" } else { "off" }).chain(open)
+        let nopass = self.is_nopass.then_some("nopass");
+        std::iter::once(if self.is_enabled { "on" } else { "off" }).chain(nopass)
     }
 
     /// The SHA-256 of each password, in hexadecimal digits.
@@ -346,17 +348,17 @@ impl User {
     pub fn has_password(&self, password: &Hash) -> bool {
         let known = self.passwords.iter();
         let found = known.fold(Choice::from(0), |found, known| found | known.ct_eq(password));
-        self.is_open || bool::from(found)
+        self.is_nopass || bool::from(found)
     }
 
     /// Whether every password that authenticates `other` also authenticates this user.
     pub fn has_passwords_of(&self, other: &User) -> bool {
-        self.is_open || !other.is_open && other.passwords.iter().all(|it| self.has_password(it))
+        self.is_nopass || !other.is_nopass && other.passwords.iter().all(|it| self.has_password(it))
     }
 
     /// Whether the user may run some form of a command.
     pub fn may_call(&self, spec: &Spec) -> bool {
-        self.commands.allow(spec)
+        self.commands.allows(spec)
     }
 
     /// Like `may_call`, by the command's full name.
@@ -365,23 +367,23 @@ impl User {
     }
 
     /// Whether the user has all permissions, so that checks can be skipped.
-    pub fn may_everything(&self) -> bool {
-        self.may_all_keys()
-            && self.may_all_channels()
-            && self.may_all_commands()
+    pub fn is_unrestricted(&self) -> bool {
+        self.allows_all_keys()
+            && self.allows_all_channels()
+            && self.allows_all_commands()
             && self.databases.is_none()
     }
 
     /// Whether no command is forbidden.
-    pub fn may_all_commands(&self) -> bool {
+    pub fn allows_all_commands(&self) -> bool {
         self.commands.allowed == EVERY_COMMAND.allowed
     }
 
-    fn may_all_keys(&self) -> bool {
+    fn allows_all_keys(&self) -> bool {
         self.keys.first().is_some_and(KeyPattern::is_all)
     }
 
-    fn may_all_channels(&self) -> bool {
+    fn allows_all_channels(&self) -> bool {
         self.channels.first().is_some_and(|first| first == ALL)
     }
 
@@ -391,18 +393,19 @@ impl User {
         if spec.flags.contains(flags::NO_AUTH) {
             return Ok(());
         }
-        if !self.commands.allow(spec) {
+        if !self.commands.allows(spec) {
             return Err(Denied::Command);
         }
-        if !self.may_all_keys() {
-            let denied = spec.keys_in(args).find(|(key, does)| !self.may_use(key, does));
+        if !self.allows_all_keys() {
+            let denied =
+                spec.keys_in(args).find(|(key, key_flags)| !self.allows_key(key, key_flags));
             if let Some((key, _)) = denied {
                 return Err(Denied::Key(key));
             }
         }
-        if !self.may_all_channels()
+        if !self.allows_all_channels()
             && let Some((channels, are_patterns)) = channels_of(spec, args)
-            && let Some(denied) = channels.iter().find(|it| !self.may_hear(it, are_patterns))
+            && let Some(denied) = channels.iter().find(|it| !self.allows_channel(it, are_patterns))
         {
             return Err(Denied::Channel(denied));
         }
@@ -416,16 +419,16 @@ impl User {
     }
 
     /// Whether the user may access this key in the way that the key specification's flags describe.
-    fn may_use(&self, key: &[u8], does: &[&str]) -> bool {
-        if does.contains(&"not_key") {
+    fn allows_key(&self, key: &[u8], key_flags: &[&str]) -> bool {
+        if key_flags.contains(&"not_key") {
             return true;
         }
         // A SORT pattern with a `*` can refer to any key, and one without refers to none.
-        if is_pattern(does) {
+        if is_pattern(key_flags) {
             return !key.contains(&b'*');
         }
-        let reads = does.contains(&"access");
-        let writes = does.iter().any(|flag| ["insert", "update", "delete"].contains(flag));
+        let reads = key_flags.contains(&"access");
+        let writes = key_flags.iter().any(|flag| ["insert", "update", "delete"].contains(flag));
         self.keys.iter().any(|known| {
             (known.reads || !reads)
                 && (known.writes || !writes)
@@ -435,8 +438,8 @@ impl User {
 
     /// Whether the user may subscribe or publish to this channel. A pattern must match an allowed
     /// pattern literally, unless all channels are allowed.
-    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.may_all_channels()
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.allows_all_channels()
             || self.channels.iter().any(|known| match is_pattern {
                 true => known.as_bytes() == channel,
                 false => glob::matches(known.as_bytes(), channel),
@@ -467,7 +470,7 @@ impl Commands {
     }
 
     #[inline]
-    fn allow(&self, spec: &Spec) -> bool {
+    fn allows(&self, spec: &Spec) -> bool {
         self.allowed[usize::from(spec.id) / 64] >> (spec.id % 64) & 1 == 1
     }
 
@@ -476,21 +479,21 @@ impl Commands {
         *word = if is_allowed { *word | bit } else { *word & !bit };
     }
 
-    fn change(&mut self, rule: &str) -> Result<(), &'static str> {
+    fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         let rule = rule.to_ascii_lowercase();
         let (is_allowed, name) = (rule.starts_with('+'), &rule[1..]);
         if let Some(category) = name.strip_prefix('@') {
-            if !CATEGORIES.contains(&category) && !is_category_elsewhere(category) {
+            if !CATEGORIES.contains(&category) && !is_unsupported_category(category) {
                 return Err(UNKNOWN);
             }
             let of_category = every_command().filter(|spec| spec.in_category(category));
             of_category.for_each(|spec| self.set(spec, is_allowed));
         } else if let Some(spec) = find_full(name.as_bytes()) {
-            let same = MEMCACHED.iter().find(|(redis, _)| *redis == name);
-            let same = same.and_then(|(_, memcached)| find(memcached.as_bytes()));
-            let meant = std::iter::once(spec).chain(spec.subcommands).chain(same);
-            meant.for_each(|spec| self.set(spec, is_allowed));
-        } else if !is_command_elsewhere(name) {
+            let equivalent = MEMCACHED.iter().find(|(redis, _)| *redis == name);
+            let equivalent = equivalent.and_then(|(_, memcached)| find(memcached.as_bytes()));
+            let affected = std::iter::once(spec).chain(spec.subcommands).chain(equivalent);
+            affected.for_each(|spec| self.set(spec, is_allowed));
+        } else if !is_unsupported_command(name) {
             let of_argument = name.split_once('|').and_then(|(name, _)| find(name.as_bytes()));
             return Err(match of_argument {
                 Some(spec) if spec.subcommands.is_empty() => {
@@ -526,18 +529,18 @@ fn databases_of(spec: &'static Spec, args: Args<'_>, current: u8) -> Vec<i64> {
 fn suggestion(rule: &str) -> Option<String> {
     let lower = rule.to_ascii_lowercase();
     let (sign, name) = lower.split_at_checked(1)?;
-    let meant = match name.strip_prefix('@') {
+    let suggested = match name.strip_prefix('@') {
         Some(category) => format!("@{}", nearest(category, CATEGORIES.iter().copied())?),
         None => {
-            let known = every_command().map(|spec| spec.full_name).chain(commands_elsewhere());
+            let known = every_command().map(|spec| spec.full_name).chain(unsupported_commands());
             nearest(name, known)?.to_owned()
         }
     };
-    Some(format!("{sign}{meant}"))
+    Some(format!("{sign}{suggested}"))
 }
 
 /// Whether a rule names a command or category that only other servers have.
-pub fn is_rule_elsewhere(rule: &str) -> bool {
+pub fn is_rule_unsupported(rule: &str) -> bool {
     let Some(name) = rule.strip_prefix(['+', '-']) else { return false };
     match name.strip_prefix('@') {
         Some(category) => !CATEGORIES.contains(&category) && category != "all",
@@ -645,7 +648,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_rule() {
-        for (rule, why) in [
+        for (rule, reason) in [
             ("foo", "Syntax error"),
             ("%~a", "Syntax error"),
             ("%X~a", "Syntax error"),
@@ -662,8 +665,8 @@ mod tests {
             ("<pw", "The password you are trying to remove from the user does not exist"),
             ("é", "Syntax error"),
         ] {
-            let error = user("~x").change_all([rule].into_iter()).unwrap_err();
-            let expected = format!("Error in ACL SETUSER modifier '{rule}': {why}");
+            let error = user("~x").apply_rules([rule].into_iter()).unwrap_err();
+            let expected = format!("Error in ACL SETUSER modifier '{rule}': {reason}");
             assert!(error.starts_with(&expected), "{error}");
         }
         for full in ["~* ~a", "~* %R~a", "&* &a"] {
@@ -711,7 +714,7 @@ mod tests {
         ] {
             assert_eq!(denied(&ann, request), expected, "{request}");
         }
-        assert!(!ann.may_everything() && user("~* &* +@all").may_everything());
+        assert!(!ann.is_unrestricted() && user("~* &* +@all").is_unrestricted());
         assert_eq!(denied(&user("on"), "GET k"), "command");
     }
 
@@ -744,7 +747,7 @@ mod tests {
     #[test]
     fn databases_are_checked() {
         let ann = user("~* &* +@all db=0,2");
-        assert!(!ann.may_everything());
+        assert!(!ann.is_unrestricted());
         for (request, expected) in [
             ("GET k", ""),
             ("SELECT 2", ""),
@@ -759,9 +762,9 @@ mod tests {
         ] {
             assert_eq!(denied(&ann, request), expected, "{request}");
         }
-        let elsewhere = user("~* &* +@all db=2");
+        let db2_only = user("~* &* +@all db=2");
         for request in ["GET k", "KEYS *", "DBSIZE", "EVAL x 1 k", "WATCH k"] {
-            assert_eq!(denied(&elsewhere, request), "database 0", "{request}");
+            assert_eq!(denied(&db2_only, request), "database 0", "{request}");
         }
     }
 

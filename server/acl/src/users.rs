@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use velodrome_protocol::command::AclCommand;
-use velodrome_protocol::resp::Done;
+use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::UserList;
 use velodrome_ring::limits::USERS_BYTES_MAX;
 
 use super::keys::is_key;
-use super::user::{DEFAULT, User, hash, is_rule_elsewhere, is_word};
+use super::user::{DEFAULT, User, hash, is_rule_unsupported, is_word};
 
 /// Maximum number of users.
 const USERS_MAX: usize = 1000;
@@ -91,7 +91,7 @@ impl Users {
     /// Only the default user, with all permissions.
     pub fn with_password(password: Option<&str>) -> Users {
         let mut users = Users { version: 0, revision: 0, users: BTreeMap::new() };
-        users.put(User::unlimited(DEFAULT, password));
+        users.put(User::unrestricted(DEFAULT, password));
         users
     }
 
@@ -118,7 +118,7 @@ impl Users {
 
     /// Builds the users from the cluster's list. A user whose rules this version cannot parse gets
     /// no permissions.
-    pub fn of_cluster(list: &UserList) -> Users {
+    pub fn from_cluster(list: &UserList) -> Users {
         let mut users = Users { version: 0, revision: list.revision, users: BTreeMap::new() };
         users.put(User::new(DEFAULT));
         for (name, rules) in &list.rules {
@@ -135,7 +135,7 @@ impl Users {
     }
 
     /// Whether this list is shared by the whole cluster.
-    pub fn are_of_cluster(&self) -> bool {
+    pub fn is_cluster_wide(&self) -> bool {
         self.revision != 0
     }
 
@@ -145,9 +145,9 @@ impl Users {
     pub fn to_cluster(&self) -> UserList {
         let rules = self.iter().map(|user| {
             let rules = user.rules();
-            let ours: Vec<&str> =
-                rules.split(' ').filter(|rule| !is_rule_elsewhere(rule)).collect();
-            (user.name.to_string(), ours.join(" "))
+            let supported: Vec<&str> =
+                rules.split(' ').filter(|rule| !is_rule_unsupported(rule)).collect();
+            (user.name.to_string(), supported.join(" "))
         });
         UserList { revision: self.revision + 1, rules: rules.collect() }
     }
@@ -163,8 +163,8 @@ impl Users {
     }
 
     /// The default user, if it needs no password.
-    pub fn anybody(&self) -> Option<&Arc<User>> {
-        Some(self.default_user()).filter(|user| user.is_open && user.is_on)
+    pub fn anonymous_user(&self) -> Option<&Arc<User>> {
+        Some(self.default_user()).filter(|user| user.is_nopass && user.is_enabled)
     }
 
     /// The users, ordered by name.
@@ -177,38 +177,39 @@ impl Users {
         // Hash first, so that timing does not reveal whether the user exists.
         let password = hash(password.as_ref());
         let user = self.get(name)?;
-        (user.has_password(&password) && user.is_on).then_some(user)
+        (user.has_password(&password) && user.is_enabled).then_some(user)
     }
 
     /// Authenticates an HTTP credential: an API key, `USER:PASSWORD`, or the default user's
     /// password. Some clients must send a username, so that password is accepted with any unknown
     /// name.
-    pub fn recognise(&self, sent: &str) -> Option<&Arc<User>> {
-        if is_key(sent) {
-            let key = hash(sent.as_bytes());
+    pub fn authenticate_http(&self, credential: &str) -> Option<&Arc<User>> {
+        if is_key(credential) {
+            let key = hash(credential.as_bytes());
             // Compare with every user, to avoid a timing side channel.
             let has_key =
-                |user: &&Arc<User>| user.has_password(&key) && !user.is_open && user.is_on;
+                |user: &&Arc<User>| user.has_password(&key) && !user.is_nopass && user.is_enabled;
             return self.iter().filter(has_key).last();
         }
-        let (name, password) = sent.split_once(':').unwrap_or((DEFAULT, sent));
+        let (name, password) = credential.split_once(':').unwrap_or((DEFAULT, credential));
         let name = self.get(name).map_or(DEFAULT, |user| &user.name);
         // A `nopass` user must not match arbitrary credentials.
-        let user = |name, sent| self.authenticate(name, sent).filter(|user| !user.is_open);
-        user(DEFAULT, sent).or_else(|| user(name, password))
+        let user =
+            |name, credential| self.authenticate(name, credential).filter(|user| !user.is_nopass);
+        user(DEFAULT, credential).or_else(|| user(name, password))
     }
 
     /// The current definition of an authenticated user, if its credentials are still valid.
-    pub fn renewed(&self, before: &User) -> Option<&Arc<User>> {
-        self.get(&before.name).filter(|user| user.is_on && user.has_passwords_of(before))
+    pub fn revalidate(&self, before: &User) -> Option<&Arc<User>> {
+        self.get(&before.name).filter(|user| user.is_enabled && user.has_passwords_of(before))
     }
 
     /// Applies an edit. `file` is the content of the ACL file.
     ///
     /// # Errors
     /// Describes what is invalid. The list is then partially modified and must be discarded.
-    pub fn edit(&mut self, edit: &Edit, file: &str) -> Result<Done, String> {
-        let mut done = Done::Ok;
+    pub fn edit(&mut self, edit: &Edit, file: &str) -> Result<SimpleReply, String> {
+        let mut done = SimpleReply::Ok;
         match edit {
             Edit::Set { name, rules } => self.set(name, rules.iter().map(String::as_str))?,
             Edit::Delete { names } if names.iter().any(|name| name == DEFAULT) => {
@@ -216,7 +217,7 @@ impl Users {
             }
             Edit::Delete { names } => {
                 let deleted = names.iter().filter_map(|name| self.users.remove(name.as_str()));
-                done = Done::Count(deleted.count() as i64);
+                done = SimpleReply::Count(deleted.count() as i64);
             }
             Edit::Load => self.replace(file)?,
             Edit::Save => {}
@@ -236,7 +237,7 @@ impl Users {
             return Err("Usernames can't contain spaces or null characters".to_owned());
         }
         let mut user = self.get(name).map_or_else(|| User::new(name), |user| User::clone(user));
-        user.change_all(rules)?;
+        user.apply_rules(rules)?;
         self.put(user);
         Ok(())
     }
@@ -288,11 +289,11 @@ impl LatestUsers {
     }
 
     /// Applies an edit on a standalone node.
-    pub fn edit(&self, edit: &Edit) -> Result<Done, String> {
+    pub fn edit(&self, edit: &Edit) -> Result<SimpleReply, String> {
         if *edit == Edit::Save {
             return self.save();
         }
-        let file = self.file_for(edit)?;
+        let file = self.read_file_for(edit)?;
         let mut latest = self.locked();
         let mut users = Users::clone(&latest);
         let done = users.edit(edit, &file)?;
@@ -301,7 +302,7 @@ impl LatestUsers {
     }
 
     /// The content of the ACL file, if the edit needs it.
-    pub fn file_for(&self, edit: &Edit) -> Result<String, String> {
+    pub fn read_file_for(&self, edit: &Edit) -> Result<String, String> {
         if *edit != Edit::Load {
             return Ok(String::new());
         }
@@ -310,7 +311,7 @@ impl LatestUsers {
     }
 
     /// Writes the ACL file atomically.
-    pub fn save(&self) -> Result<Done, String> {
+    pub fn save(&self) -> Result<SimpleReply, String> {
         let path = self.file.as_deref().ok_or(NO_FILE)?;
         let text: String = self.get().iter().map(|user| format!("{user}\n")).collect();
         let written = || {
@@ -320,7 +321,7 @@ impl LatestUsers {
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             std::fs::rename(&next, path)?;
-            io::Result::Ok(Done::Ok)
+            io::Result::Ok(SimpleReply::Ok)
         };
         written().map_err(|error| format!("{}: {error}", path.display()))
     }
@@ -334,11 +335,11 @@ impl LatestUsers {
     }
 
     /// Installs the cluster's user list, once it has one.
-    pub fn follow(&self, list: &UserList) {
+    pub fn apply_cluster_list(&self, list: &UserList) {
         let mut latest = self.locked();
         if list.revision != 0 && list.revision != latest.revision {
-            let users = Users::of_cluster(list);
-            if !latest.are_of_cluster()
+            let users = Users::from_cluster(list);
+            if !latest.is_cluster_wide()
                 && !users.default_user().has_passwords_of(latest.default_user())
             {
                 tracing::warn!(
@@ -351,7 +352,7 @@ impl LatestUsers {
     }
 
     /// The next node-wide sequence number for a denial.
-    pub fn next_denial(&self) -> u64 {
+    pub fn next_denial_sequence(&self) -> u64 {
         self.denials.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -397,7 +398,7 @@ mod tests {
         assert!(before.authenticate("ann", "no").is_none());
         assert!(before.authenticate("bob", "pw").is_none());
         let gone = Edit::Delete { names: vec!["ann".into(), "bob".into()] };
-        assert_eq!(latest.edit(&gone), Ok(Done::Count(1)));
+        assert_eq!(latest.edit(&gone), Ok(SimpleReply::Count(1)));
         assert!(latest.get().get("ann").is_none());
     }
 
@@ -412,7 +413,7 @@ mod tests {
         ] {
             users.edit(&set(name, &rules), "").unwrap();
         }
-        for (sent, name) in [
+        for (credential, name) in [
             (&*ann, Some("ann")),
             (&format!("ann:{ann}"), Some("ann")),
             (&format!("eve:{ann}"), None),
@@ -424,14 +425,18 @@ mod tests {
             ("nobody:secret", Some(DEFAULT)),
             ("open:any", None),
         ] {
-            assert_eq!(users.recognise(sent).map(|user| &*user.name), name, "{sent}");
+            assert_eq!(
+                users.authenticate_http(credential).map(|user| &*user.name),
+                name,
+                "{credential}"
+            );
         }
     }
 
     #[test]
     fn users_persist_in_the_acl_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.acl");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("users.acl");
         assert!(LatestUsers::load(None, Some(path.clone())).is_err(), "a missing file is an error");
         std::fs::write(&path, "# nobody yet\n\n").unwrap();
         let latest = LatestUsers::load(Some("secret"), Some(path.clone())).unwrap();
@@ -457,13 +462,16 @@ mod tests {
         one.edit(&set("ann", "on >pw ~a* +@read +vadd -@json")).unwrap();
         let list = one.get().to_cluster();
         assert!(list.rules["ann"].ends_with(" resetchannels -@all +@read"), "{list:?}");
-        other.follow(&list);
+        other.apply_cluster_list(&list);
         assert!(other.get().authenticate("ann", "pw").is_some());
         assert_eq!(other.get().to_cluster(), UserList { revision: list.revision + 1, ..list });
-        let of_the_future = [("bob".to_owned(), "on ~* +nope".to_owned())];
-        other.follow(&UserList { revision: 7, rules: of_the_future.into() });
-        assert!(!other.get().get("bob").unwrap().is_on, "a user with unknown rules is disabled");
-        other.follow(&UserList::default());
+        let from_newer_release = [("bob".to_owned(), "on ~* +nope".to_owned())];
+        other.apply_cluster_list(&UserList { revision: 7, rules: from_newer_release.into() });
+        assert!(
+            !other.get().get("bob").unwrap().is_enabled,
+            "a user with unknown rules is disabled"
+        );
+        other.apply_cluster_list(&UserList::default());
         assert!(other.get().get("bob").is_some(), "revision 0 is ignored");
     }
 }

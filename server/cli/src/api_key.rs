@@ -11,7 +11,7 @@ use velodrome_access::users::{Edit, Users};
 use velodrome_access::{Role, new_key};
 use velodrome_protocol::resp::Value;
 
-use crate::connection::Node;
+use crate::connection::NodeOptions;
 use crate::{Failure, finish};
 
 const AFTER_HELP: &str = "\
@@ -38,11 +38,11 @@ pub(crate) struct ApiKey {
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
 }
 
-pub(crate) fn run(wanted: &ApiKey) -> ExitCode {
-    finish("api-key", create(wanted))
+pub(crate) fn run(args: &ApiKey) -> ExitCode {
+    finish("api-key", create(args))
 }
 
 fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure> {
@@ -52,18 +52,18 @@ fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure>
         Some(path) => append(path, name, &rules)?,
         None => {
             let mut node = node.open()?;
-            if !node.read(&["ACL", "GETUSER", name], |user| Some(*user == Value::Null))? {
-                return Err(taken(name).into());
+            if !node.call_with(&["ACL", "GETUSER", name], |user| Some(*user == Value::Null))? {
+                return Err(user_exists_error(name).into());
             }
-            let words: Vec<&str> =
+            let command: Vec<&str> =
                 ["ACL", "SETUSER", name].into_iter().chain(rules.split(' ')).collect();
-            node.ask(&words)?;
+            node.call(&command)?;
         }
     }
     Ok(format!("{key}\n"))
 }
 
-fn taken(name: &str) -> String {
+fn user_exists_error(name: &str) -> String {
     format!("user '{name}' already exists: choose another name, or delete it first")
 }
 
@@ -76,7 +76,7 @@ fn append(path: &Path, name: &str, rules: &str) -> Result<(), String> {
     let mut users = Users::default();
     users.edit(&Edit::Load, &text)?;
     if users.get(name).is_some() {
-        return Err(taken(name));
+        return Err(user_exists_error(name));
     }
     let rules = rules.split(' ').map(str::to_owned).collect();
     users.edit(&Edit::Set { name: name.to_owned(), rules }, "")?;

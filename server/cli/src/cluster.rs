@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use velodrome_control::status::{Location, Place, Status};
+use velodrome_control::status::{Location, ReplicaLocation, Status};
 
-use crate::connection::Node;
+use crate::connection::NodeOptions;
 use crate::table::table;
-use crate::{Failure, judge};
+use crate::{Failure, finish_with_status};
 
 const AFTER_HELP: &str = "\
 Connect to any node of the cluster. If it requires a password, set VELODROME_REQUIREPASS or pass
@@ -23,16 +23,16 @@ node is unreachable.";
 )]
 pub(crate) struct Cluster {
     #[command(subcommand)]
-    task: Task,
+    task: Action,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Subcommand)]
-enum Task {
+enum Action {
     /// Show the nodes, their health, and rebalancing progress
     Status,
     /// Show the primary and the replicas of a key
@@ -55,34 +55,34 @@ enum Task {
 }
 
 pub(crate) fn run(cluster: &Cluster) -> ExitCode {
-    judge("cluster", carry_out(cluster))
+    finish_with_status("cluster", execute(cluster))
 }
 
 /// Returns the output, and whether to exit with success.
-fn carry_out(cluster: &Cluster) -> Result<(String, bool), Failure> {
+fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
     let Cluster { task, node, json } = cluster;
-    let words = match task {
-        Task::Status | Task::RestartCheck => vec!["CLUSTER", "STATUS"],
-        Task::Locate { key } => vec!["CLUSTER", "LOCATE", key],
-        Task::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
-        Task::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
-        Task::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
-        Task::Stay { node } => vec!["CLUSTER", "STAY", node],
-        Task::Forget { node } => vec!["CLUSTER", "FORGET", node],
+    let args = match task {
+        Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
+        Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
+        Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
+        Action::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
+        Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
+        Action::Stay { node } => vec!["CLUSTER", "STAY", node],
+        Action::Forget { node } => vec!["CLUSTER", "FORGET", node],
     };
-    let reply = node.open()?.ask(&words)?;
-    if let Task::RestartCheck = task {
-        let obstacle = obstacle(&serde_json::from_str(&reply)?);
-        let is_well = obstacle.is_none();
-        let text = obstacle.map_or("Any node may be restarted now.".to_owned(), |reason| {
+    let reply = node.open()?.call(&args)?;
+    if let Action::RestartCheck = task {
+        let restart_blocker = restart_blocker(&serde_json::from_str(&reply)?);
+        let is_ok = restart_blocker.is_none();
+        let text = restart_blocker.map_or("Any node may be restarted now.".to_owned(), |reason| {
             format!("Do not restart a node yet: {reason}.")
         });
-        return Ok((text + "\n", is_well));
+        return Ok((text + "\n", is_ok));
     }
     let text = match task {
-        Task::Status if !json => status(&serde_json::from_str(&reply)?),
-        Task::Locate { .. } if !json => location(&serde_json::from_str(&reply)?),
-        Task::Status | Task::Locate { .. } => format!("{reply}\n"),
+        Action::Status if !json => status(&serde_json::from_str(&reply)?),
+        Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?),
+        Action::Status | Action::Locate { .. } => format!("{reply}\n"),
         _ if *json => format!("{}\n", serde_json::json!({ "done": reply })),
         _ => format!("{reply}\n"),
     };
@@ -90,7 +90,7 @@ fn carry_out(cluster: &Cluster) -> Result<(String, bool), Failure> {
 }
 
 /// Returns why restarting a node now would risk a replica quorum or the Raft majority, if it would.
-fn obstacle(status: &Status) -> Option<String> {
+fn restart_blocker(status: &Status) -> Option<String> {
     let percent = |groups: usize| format!("{:.1} % of the keys", percent(groups, status.groups));
     if let Some(node) = status.nodes.iter().find(|node| node.state != "up") {
         return Some(format!("node {} is {}", node.name, node.state));
@@ -117,10 +117,10 @@ fn status(status: &Status) -> String {
             .map(str::to_owned),
     ];
     for node in &status.nodes {
-        let here = if node.name == status.this_node { " (this)" } else { "" };
+        let marker = if node.name == status.this_node { " (this)" } else { "" };
         let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
         rows.push([
-            format!("{}{here}", node.name),
+            format!("{}{marker}", node.name),
             node.state.clone(),
             node.cores.to_string(),
             percent(node.primaries),
@@ -156,16 +156,17 @@ fn percent(part: usize, whole: usize) -> f64 {
 }
 
 fn location(location: &Location) -> String {
-    let is_primary =
-        |place: &Place| location.primary.as_ref().is_some_and(|primary| primary.node == place.node);
+    let is_primary = |replica: &ReplicaLocation| {
+        location.primary.as_ref().is_some_and(|primary| primary.node == replica.node)
+    };
     let mut rows = vec![["node", "role", "state", "clients", "core"].map(str::to_owned)];
-    for place in &location.copies {
+    for replica in &location.copies {
         rows.push([
-            place.node.clone(),
-            if is_primary(place) { "primary" } else { "replica" }.to_owned(),
-            place.state.clone(),
-            place.client_address.clone(),
-            place.core.map_or("-".to_owned(), |core| core.to_string()),
+            replica.node.clone(),
+            if is_primary(replica) { "primary" } else { "replica" }.to_owned(),
+            replica.state.clone(),
+            replica.client_address.clone(),
+            replica.core.map_or("-".to_owned(), |core| core.to_string()),
         ]);
     }
     format!("{} is in slot {}.\n\n{}", location.key, location.slot, table(&rows, 0))
@@ -194,21 +195,21 @@ mod tests {
             cores: 4,
             ..NodeInfo::default()
         });
-        let answer = replies::status(&cluster, member.node, &replies::Council::default());
-        let text = status(&serde_json::from_str(&answer).unwrap());
+        let json_reply = replies::status(&cluster, member.node, &replies::RaftStatus::default());
+        let text = status(&serde_json::from_str(&json_reply).unwrap());
         let line =
             "n1 (this)  up     4      100.0 %     100.0 %    10.0.0.1:6379  10.0.0.1:7946  -\n";
         assert!(text.contains(line), "{text}");
         assert!(text.ends_with("All keys are served.\n"), "{text}");
-        let mut told: Status = serde_json::from_str(&answer).unwrap();
-        assert_eq!(obstacle(&told), None);
-        told.groups_misplaced = 128;
+        let mut decoded: Status = serde_json::from_str(&json_reply).unwrap();
+        assert_eq!(restart_blocker(&decoded), None);
+        decoded.groups_misplaced = 128;
         assert_eq!(
-            obstacle(&told).unwrap(),
+            restart_blocker(&decoded).unwrap(),
             "25.0 % of the keys are still being replicated or migrated"
         );
-        told.nodes[0].state = "down".into();
-        assert_eq!(obstacle(&told).unwrap(), "node n1 is down");
+        decoded.nodes[0].state = "down".into();
+        assert_eq!(restart_blocker(&decoded).unwrap(), "node n1 is down");
         let text = location(&serde_json::from_str(&replies::locate(&cluster, b"a")).unwrap());
         assert!(text.starts_with("a is in slot 15495.\n"), "{text}");
         assert!(text.contains("n1    primary  up     10.0.0.1:6379  3\n"), "{text}");

@@ -12,16 +12,16 @@ use velodrome_config::{Address, Config, TlsFiles};
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, own_client_config};
 
-use crate::{Failure, NOT_UNDERSTOOD};
+use crate::{EXIT_USAGE, Failure};
 
 /// Timeout for connecting, and for each read and write.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// The RESP port if `--connect` has none.
 const PORT_DEFAULT: u16 = 6379;
 
 /// Flags that select the node and authenticate to it.
 #[derive(Args, Clone)]
-pub(crate) struct Node {
+pub(crate) struct NodeOptions {
     /// Node to connect to [default: from the node's environment variables and config file, else
     /// 127.0.0.1:6379]
     #[arg(long, value_name = "HOST:PORT", global = true)]
@@ -36,12 +36,12 @@ pub(crate) struct Node {
     #[arg(long, global = true)]
     tls: bool,
     #[command(flatten)]
-    pub(crate) trust: Trust,
+    pub(crate) trust: TlsOptions,
 }
 
 /// TLS flags: trusted CAs and the client certificate.
 #[derive(Args, Clone)]
-pub(crate) struct Trust {
+pub(crate) struct TlsOptions {
     /// TLS: CA certificates to trust, in PEM format
     #[arg(long, value_name = "FILE", global = true)]
     cacert: Option<PathBuf>,
@@ -61,14 +61,18 @@ pub(crate) trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-impl Trust {
+impl TlsOptions {
     /// Wraps a connection to `HOST:PORT` in TLS.
-    pub(crate) fn encrypt(&self, address: &str, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
+    pub(crate) fn wrap_stream(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> io::Result<Box<dyn Stream>> {
         let config = match (&self.cacert, &self.own) {
             (Some(authorities), _) => {
                 client_config(authorities, self.cert.as_deref().zip(self.key.as_deref()))
             }
-            (None, Some(own)) => own_client_config(own),
+            (None, Some(node_files)) => own_client_config(node_files),
             (None, None) => Err("TLS needs --cacert FILE".to_owned()),
         };
         let config = config.map_err(io::Error::other)?;
@@ -80,25 +84,32 @@ impl Trust {
     }
 }
 
-impl Node {
+impl NodeOptions {
     /// Connects and authenticates.
     pub(crate) fn open(&self) -> Result<Connection, Failure> {
-        let misused = |text: String| Failure { code: NOT_UNDERSTOOD, text };
-        let own = self.connect.is_none().then(Config::of_environment);
+        let usage_error = |text: String| Failure { code: EXIT_USAGE, text };
+        let node_config = self.connect.is_none().then(Config::from_environment);
         let address = self.address()?;
         let password = match &self.password_file {
             Some(path) => {
                 let text = std::fs::read_to_string(path);
-                let text = text.map_err(|error| misused(format!("{}: {error}", path.display())))?;
+                let text =
+                    text.map_err(|error| usage_error(format!("{}: {error}", path.display())))?;
                 Some(text.trim_end_matches(['\r', '\n']).to_owned())
             }
-            None => own.as_ref().and_then(|own| own.requirepass.clone()).or_else(password),
+            None => node_config
+                .as_ref()
+                .and_then(|node_config| node_config.requirepass.clone())
+                .or_else(password),
         };
-        let is_encrypted = self.tls || own.as_ref().is_some_and(has_only_tls);
-        let trust = Trust { own: own.map(|own| own.tls), ..self.trust.clone() };
+        let is_encrypted = self.tls || node_config.as_ref().is_some_and(has_only_tls);
+        let trust = TlsOptions {
+            own: node_config.map(|node_config| node_config.tls),
+            ..self.trust.clone()
+        };
         let mut connection = Connection::open(&address, is_encrypted.then_some(&trust))?;
         if let Some(password) = password {
-            connection.ask(&["AUTH", &self.user, &password])?;
+            connection.call(&["AUTH", &self.user, &password])?;
         }
         Ok(connection)
     }
@@ -106,23 +117,23 @@ impl Node {
     /// The node's address with its port.
     pub(crate) fn address(&self) -> Result<String, Failure> {
         let Some(text) = &self.connect else {
-            let own = Config::of_environment();
-            let is_encrypted = has_only_tls(&own) || self.tls && own.tls_port != 0;
-            let port = if is_encrypted { own.tls_port } else { own.resp_port };
-            return Ok(own_address(&own, if port == 0 { PORT_DEFAULT } else { port }));
+            let node_config = Config::from_environment();
+            let is_encrypted = has_only_tls(&node_config) || self.tls && node_config.tls_port != 0;
+            let port = if is_encrypted { node_config.tls_port } else { node_config.resp_port };
+            return Ok(local_address(&node_config, if port == 0 { PORT_DEFAULT } else { port }));
         };
-        read_address(text, PORT_DEFAULT)
+        parse_address(text, PORT_DEFAULT)
     }
 }
 
-fn has_only_tls(own: &Config) -> bool {
-    own.resp_port == 0 && own.tls_port != 0
+fn has_only_tls(node_config: &Config) -> bool {
+    node_config.resp_port == 0 && node_config.tls_port != 0
 }
 
 /// The address at which a node with this configuration is reachable from its own host.
-pub(crate) fn own_address(own: &Config, port: u16) -> String {
-    let is_near = |ip: &&IpAddr| ip.is_loopback() || ip.is_unspecified();
-    let ip = match own.bind.iter().find(is_near).or(own.bind.first()) {
+pub(crate) fn local_address(node_config: &Config, port: u16) -> String {
+    let is_local = |ip: &&IpAddr| ip.is_loopback() || ip.is_unspecified();
+    let ip = match node_config.bind.iter().find(is_local).or(node_config.bind.first()) {
         Some(IpAddr::V6(ip)) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         Some(ip) if !ip.is_unspecified() => *ip,
         _ => Ipv4Addr::LOCALHOST.into(),
@@ -132,23 +143,25 @@ pub(crate) fn own_address(own: &Config, port: u16) -> String {
 
 /// Parses `--connect`. Brackets around IPv6 addresses are optional, because older nodes print them
 /// without.
-pub(crate) fn read_address(text: &str, port_default: u16) -> Result<String, Failure> {
-    let refused =
-        |why: String| Failure { code: NOT_UNDERSTOOD, text: format!("--connect: '{text}' {why}") };
+pub(crate) fn parse_address(text: &str, port_default: u16) -> Result<String, Failure> {
+    let invalid = |reason: String| Failure {
+        code: EXIT_USAGE,
+        text: format!("--connect: '{text}' {reason}"),
+    };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(refused(format!(
+        return Err(invalid(format!(
             "is only a port: expected HOST:PORT, such as 127.0.0.1:{text}"
         )));
     }
-    let is_six = |host: &str| host.parse::<Ipv6Addr>().is_ok();
+    let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
     let bracketed = match text.rsplit_once(':') {
-        Some((host, port)) if is_six(host) && port.parse::<u16>().is_ok() => {
+        Some((host, port)) if is_ipv6(host) && port.parse::<u16>().is_ok() => {
             format!("[{host}]:{port}")
         }
-        _ if is_six(text) => format!("[{text}]"),
+        _ if is_ipv6(text) => format!("[{text}]"),
         _ => text.to_owned(),
     };
-    let address = Address::parse(&bracketed).ok_or_else(|| refused("is not HOST:PORT".into()))?;
+    let address = Address::parse(&bracketed).ok_or_else(|| invalid("is not HOST:PORT".into()))?;
     Ok(address.with_port(port_default))
 }
 
@@ -166,52 +179,50 @@ pub(crate) struct Connection {
 }
 
 /// The prefix of ACL permission errors.
-pub(crate) const NO_RIGHT: &str = "NOPERM ";
+pub(crate) const NOPERM_PREFIX: &str = "NOPERM ";
 
 /// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum RequestError {
     /// The node replied with this error.
-    Refused(String),
+    Rejected(String),
     /// The node at this address is unreachable or does not speak RESP.
-    Broken { address: String, error: io::Error },
+    Io { address: String, error: io::Error },
 }
 
 impl From<RequestError> for Failure {
     fn from(failure: RequestError) -> Self {
-        const PASSWORD: &str = "set VELODROME_REQUIREPASS or pass --password-file";
+        const PASSWORD_HINT: &str = "set VELODROME_REQUIREPASS or pass --password-file";
         let (code, text) = match failure {
-            RequestError::Broken { address, error }
-                if error.kind() == io::ErrorKind::UnexpectedEof =>
-            {
+            RequestError::Io { address, error } if error.kind() == io::ErrorKind::UnexpectedEof => {
                 (
-                    NOT_UNDERSTOOD,
+                    EXIT_USAGE,
                     format!(
                         "{address} closed the connection: if that is a TLS port, pass --tls --cacert FILE"
                     ),
                 )
             }
-            RequestError::Broken { address, error } => (
-                NOT_UNDERSTOOD,
+            RequestError::Io { address, error } => (
+                EXIT_USAGE,
                 format!(
                     "no node answers at {address} ({error}): specify one with --connect HOST:PORT"
                 ),
             ),
-            RequestError::Refused(text) if text.starts_with("NOAUTH") => {
-                (1, format!("the node requires a password: {PASSWORD}"))
+            RequestError::Rejected(text) if text.starts_with("NOAUTH") => {
+                (1, format!("the node requires a password: {PASSWORD_HINT}"))
             }
-            RequestError::Refused(text) if text.starts_with("WRONGPASS") => {
-                (1, format!("invalid user name or password: {PASSWORD}"))
+            RequestError::Rejected(text) if text.starts_with("WRONGPASS") => {
+                (1, format!("invalid user name or password: {PASSWORD_HINT}"))
             }
-            RequestError::Refused(text) if text.starts_with(NO_RIGHT) => (
+            RequestError::Rejected(text) if text.starts_with(NOPERM_PREFIX) => (
                 1,
                 format!(
                     "{}: an admin can grant the permission with ACL SETUSER, or create a \
                      read-only key with velodrome api-key NAME --role read",
-                    &text[NO_RIGHT.len()..]
+                    &text[NOPERM_PREFIX.len()..]
                 ),
             ),
-            RequestError::Refused(text) => {
+            RequestError::Rejected(text) => {
                 (1, text.strip_prefix("ERR ").unwrap_or(&text).to_owned())
             }
         };
@@ -221,14 +232,14 @@ impl From<RequestError> for Failure {
 
 impl Connection {
     /// Connects to `HOST:PORT`, over TLS if TLS options are given.
-    pub(crate) fn open(address: &str, trust: Option<&Trust>) -> Result<Self, RequestError> {
-        let broken = |error| RequestError::Broken { address: address.to_owned(), error };
-        let stream = connected(address).map_err(broken)?;
+    pub(crate) fn open(address: &str, trust: Option<&TlsOptions>) -> Result<Self, RequestError> {
+        let io_error = |error| RequestError::Io { address: address.to_owned(), error };
+        let stream = connect_tcp(address).map_err(io_error)?;
         let peer = stream.peer_addr();
         let is_local = peer.is_ok_and(|address| address.ip().to_canonical().is_loopback());
         let stream = match trust {
             None => Box::new(stream),
-            Some(trust) => trust.encrypt(address, stream).map_err(broken)?,
+            Some(trust) => trust.wrap_stream(address, stream).map_err(io_error)?,
         };
         let (address, received) = (address.to_owned(), Vec::new());
         Ok(Self { address, is_local, stream, received })
@@ -240,22 +251,22 @@ impl Connection {
     }
 
     /// Sends a request and returns the text of the reply.
-    pub(crate) fn ask(&mut self, words: &[&str]) -> Result<String, RequestError> {
-        self.read(words, |reply| reply.as_bytes().map(text_of))
+    pub(crate) fn call(&mut self, args: &[&str]) -> Result<String, RequestError> {
+        self.call_with(args, |reply| reply.as_bytes().map(lossy_string))
     }
 
     /// Sends a request and converts the reply with the callback, which returns `None` for an unexpected
     /// reply.
-    pub(crate) fn read<T>(
+    pub(crate) fn call_with<T>(
         &mut self,
-        words: &[&str],
-        read: impl FnOnce(&Value<'_>) -> Option<T>,
+        args: &[&str],
+        parse: impl FnOnce(&Value<'_>) -> Option<T>,
     ) -> Result<T, RequestError> {
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        let args: Vec<&[u8]> = args.iter().map(|word| word.as_bytes()).collect();
         let mut request = Vec::new();
-        encode_command(&mut request, &words);
+        encode_command(&mut request, &args);
         self.send(&request)?;
-        self.receive(read)
+        self.receive(parse)
     }
 
     /// Sends requests. Call [`Connection::receive`] once for each of them.
@@ -263,55 +274,55 @@ impl Connection {
         self.stream
             .write_all(requests)
             .and_then(|()| self.stream.flush())
-            .map_err(|error| self.broken(error))
+            .map_err(|error| self.io_error(error))
     }
 
     /// Waits for the next reply.
     pub(crate) fn receive<T>(
         &mut self,
-        read: impl FnOnce(&Value<'_>) -> Option<T>,
+        parse: impl FnOnce(&Value<'_>) -> Option<T>,
     ) -> Result<T, RequestError> {
-        self.next_reply(read).unwrap_or_else(|error| Err(self.broken(error)))
+        self.next_reply(parse).unwrap_or_else(|error| Err(self.io_error(error)))
     }
 
-    fn broken(&self, error: io::Error) -> RequestError {
-        RequestError::Broken { address: self.address.clone(), error }
+    fn io_error(&self, error: io::Error) -> RequestError {
+        RequestError::Io { address: self.address.clone(), error }
     }
 
     fn next_reply<T>(
         &mut self,
-        read: impl FnOnce(&Value<'_>) -> Option<T>,
+        parse: impl FnOnce(&Value<'_>) -> Option<T>,
     ) -> io::Result<Result<T, RequestError>> {
         let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text.to_owned());
         let mut parser = ReplyParser::new();
-        let mut piece = [0; 16 << 10];
+        let mut chunk = [0; 16 << 10];
         loop {
             let reply =
                 parser.next(&self.received).map_err(|_| invalid("the reply is not valid RESP"))?;
             if let Some((len, value)) = reply {
-                let answer = match &value {
-                    Value::Error(error) => Err(RequestError::Refused(text_of(error))),
-                    other => Ok(read(other).ok_or_else(|| invalid("unexpected reply"))?),
+                let reply = match &value {
+                    Value::Error(error) => Err(RequestError::Rejected(lossy_string(error))),
+                    other => Ok(parse(other).ok_or_else(|| invalid("unexpected reply"))?),
                 };
                 self.received.drain(..len);
-                return Ok(answer);
+                return Ok(reply);
             }
-            match self.stream.read(&mut piece)? {
+            match self.stream.read(&mut chunk)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                len => self.received.extend_from_slice(&piece[..len]),
+                len => self.received.extend_from_slice(&chunk[..len]),
             }
         }
     }
 }
 
 /// Connects to `HOST:PORT`.
-pub(crate) fn connected(address: &str) -> io::Result<TcpStream> {
+pub(crate) fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let mut failed = io::Error::from(io::ErrorKind::NotFound);
     for address in address.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, PATIENCE) {
+        match TcpStream::connect_timeout(&address, IO_TIMEOUT) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(IO_TIMEOUT))?;
+                stream.set_write_timeout(Some(IO_TIMEOUT))?;
                 return Ok(stream);
             }
             Err(error) => failed = error,
@@ -321,7 +332,7 @@ pub(crate) fn connected(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Decodes bytes as UTF-8, lossily.
-pub(crate) fn text_of(bytes: &[u8]) -> String {
+pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
@@ -338,11 +349,11 @@ mod tests {
             ("::1:7000", "[::1]:7000"),
             ("::1", "[::1]:6379"),
         ] {
-            assert_eq!(read_address(text, PORT_DEFAULT).unwrap(), address, "{text}");
+            assert_eq!(parse_address(text, PORT_DEFAULT).unwrap(), address, "{text}");
         }
         for text in ["33000", "", "a:b", "http://a"] {
-            let refusal = read_address(text, PORT_DEFAULT).unwrap_err();
-            assert!(refusal.code == 2 && refusal.text.contains(text), "{refusal:?}");
+            let rejection = parse_address(text, PORT_DEFAULT).unwrap_err();
+            assert!(rejection.code == 2 && rejection.text.contains(text), "{rejection:?}");
         }
     }
 
@@ -356,7 +367,7 @@ mod tests {
             ("10.0.0.1", "10.0.0.1:1"),
         ] {
             let bind = velodrome_config::parse_bind(bind).unwrap();
-            assert_eq!(own_address(&Config { bind, ..Config::default() }, 1), address);
+            assert_eq!(local_address(&Config { bind, ..Config::default() }, 1), address);
         }
     }
 }

@@ -13,9 +13,9 @@ use velodrome_monitoring::sizes::SizingReport;
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
 
-use crate::connection::{Connection, NO_RIGHT, Node, RequestError, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
 use crate::table::{bytes, has_colour, number};
-use crate::{Failure, NOT_UNDERSTOOD, judge, tune};
+use crate::{EXIT_USAGE, Failure, finish_with_status, tune};
 
 /// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
@@ -44,12 +44,12 @@ pub(crate) struct Doctor {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Harm {
+enum Severity {
     /// Clients get errors, or will soon.
     Severe,
     /// Degrades performance or safety.
@@ -60,45 +60,45 @@ enum Harm {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
-    harm: Harm,
+    harm: Severity,
     what: String,
     cure: String,
 }
 
 pub(crate) fn run(doctor: &Doctor) -> ExitCode {
-    let tell = if doctor.json { json } else { report };
-    let examined = examine(&doctor.node);
-    let told = examined.map(|(found, unasked)| (tell(&found, &unasked), found.is_empty()));
-    judge("doctor", told.map_err(|stop| Failure { code: NOT_UNDERSTOOD, ..stop }))
+    let render = if doctor.json { json } else { report };
+    let examined = run_checks(&doctor.node);
+    let output = examined.map(|(found, denied)| (render(&found, &denied), found.is_empty()));
+    finish_with_status("doctor", output.map_err(|failure| Failure { code: EXIT_USAGE, ..failure }))
 }
 
 /// Returns the findings, and the commands that the user lacks permission to run.
-fn examine(node: &Node) -> Result<(Vec<Finding>, Vec<&'static str>), Failure> {
+fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), Failure> {
     let mut connection = node.open()?;
-    let patient = Patient::ask(&mut connection)?;
-    let mut findings = diagnose(&patient);
+    let node_info = NodeInfo::query(&mut connection)?;
+    let mut findings = diagnose(&node_info);
     if connection.is_local {
         findings.extend(host()?);
     }
     findings.sort_by_key(|finding| finding.harm);
-    Ok((findings, patient.unasked))
+    Ok((findings, node_info.denied))
 }
 
 /// Returns the important tuning findings for this host.
 fn host() -> Result<Vec<Finding>, Failure> {
-    let findings = tune::findings_here().map_err(|text| Failure { code: NOT_UNDERSTOOD, text })?;
+    let findings = tune::local_findings().map_err(|text| Failure { code: EXIT_USAGE, text })?;
     let important = findings.into_iter().filter(|finding| finding.verdict == Verdict::Important);
-    let told = important.map(|finding| {
-        let tuning::Finding { check, found, wanted, why, fix, .. } = finding;
-        let what = format!("This host: {check} is {found}, recommended is {wanted}: {why}.");
-        Finding { harm: Harm::Serious, what, cure: fix }
+    let output = important.map(|finding| {
+        let tuning::Finding { check, found, wanted, why: reason, fix, .. } = finding;
+        let what = format!("This host: {check} is {found}, recommended is {wanted}: {reason}.");
+        Finding { harm: Severity::Serious, what, cure: fix }
     });
-    Ok(told.collect())
+    Ok(output.collect())
 }
 
 /// The state queried from a node.
 #[derive(Default)]
-struct Patient {
+struct NodeInfo {
     info: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
     /// `None` if the CLUSTER command is unavailable.
@@ -111,48 +111,48 @@ struct Patient {
     /// `None` if the node does not support MEMORY FORECAST, as in earlier releases.
     sizes: Option<SizingReport>,
     /// Commands that the user lacks permission to run.
-    unasked: Vec<&'static str>,
+    denied: Vec<&'static str>,
 }
 
-impl Patient {
-    fn ask(connection: &mut Connection) -> Result<Self, Failure> {
-        let info = connection.ask(&["INFO"])?;
+impl NodeInfo {
+    fn query(connection: &mut Connection) -> Result<Self, Failure> {
+        let info = connection.call(&["INFO"])?;
         let fields = info.lines().filter_map(|line| line.split_once(':'));
         let info: BTreeMap<String, String> =
             fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut unasked = Vec::new();
-        let settings = connection.read(&["CONFIG", "GET", "*"], |reply| {
-            let Value::Array(words) = reply else { return None };
-            let text = |value: &Value<'_>| value.as_bytes().map(text_of);
-            words.chunks_exact(2).map(|pair| Some((text(&pair[0])?, text(&pair[1])?))).collect()
+        let mut denied = Vec::new();
+        let settings = connection.call_with(&["CONFIG", "GET", "*"], |reply| {
+            let Value::Array(args) = reply else { return None };
+            let text = |value: &Value<'_>| value.as_bytes().map(lossy_string);
+            args.chunks_exact(2).map(|pair| Some((text(&pair[0])?, text(&pair[1])?))).collect()
         });
-        let settings = permitted(settings, "CONFIG GET", &mut unasked)?;
+        let settings = permitted(settings, "CONFIG GET", &mut denied)?;
         let mut is_waiting = false;
-        let cluster = match connection.ask(&["CLUSTER", "STATUS"]) {
+        let cluster = match connection.call(&["CLUSTER", "STATUS"]) {
             Ok(status) => Some(serde_json::from_str(&status)?),
-            Err(RequestError::Refused(why)) if !why.starts_with(NO_RIGHT) => {
-                is_waiting = why.ends_with(WAITING);
+            Err(RequestError::Rejected(reason)) if !reason.starts_with(NOPERM_PREFIX) => {
+                is_waiting = reason.ends_with(WAITING);
                 None
             }
-            refused => permitted(refused.map(|_| None), "CLUSTER STATUS", &mut unasked)?.flatten(),
+            rejected => permitted(rejected.map(|_| None), "CLUSTER STATUS", &mut denied)?.flatten(),
         };
-        let commands = connection.ask(&["LATENCY", "COMMANDS"]);
-        let commands = permitted(commands, "LATENCY COMMANDS", &mut unasked)?;
-        let memory = connection.ask(&["MEMORY", "DOCTOR"]);
+        let commands = connection.call(&["LATENCY", "COMMANDS"]);
+        let commands = permitted(commands, "LATENCY COMMANDS", &mut denied)?;
+        let memory = connection.call(&["MEMORY", "DOCTOR"]);
         Ok(Self {
-            settings: settings.unwrap_or_else(|| usual_settings(&info)),
+            settings: settings.unwrap_or_else(|| assumed_settings(&info)),
             info,
             cluster,
             is_waiting,
             commands: commands.map_or(Ok(Vec::new()), |text| serde_json::from_str(&text))?,
-            memory: permitted(memory, "MEMORY DOCTOR", &mut unasked)?.unwrap_or_default(),
-            sizes: connection.read(&["MEMORY", "FORECAST"], SizingReport::of_reply).ok(),
-            unasked,
+            memory: permitted(memory, "MEMORY DOCTOR", &mut denied)?.unwrap_or_default(),
+            sizes: connection.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply).ok(),
+            denied,
         })
     }
 
     /// A numeric INFO field; 0 if it is missing.
-    fn figure(&self, name: &str) -> u64 {
+    fn info_number(&self, name: &str) -> u64 {
         self.info.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
@@ -163,13 +163,13 @@ impl Patient {
 
 /// Turns a permission error into `None` and records the denied command.
 fn permitted<T>(
-    answer: Result<T, RequestError>,
+    reply: Result<T, RequestError>,
     command: &'static str,
-    unasked: &mut Vec<&'static str>,
+    denied: &mut Vec<&'static str>,
 ) -> Result<Option<T>, RequestError> {
-    match answer {
-        Err(RequestError::Refused(why)) if why.starts_with(NO_RIGHT) => {
-            unasked.push(command);
+    match reply {
+        Err(RequestError::Rejected(reason)) if reason.starts_with(NOPERM_PREFIX) => {
+            denied.push(command);
             Ok(None)
         }
         other => other.map(Some),
@@ -177,7 +177,7 @@ fn permitted<T>(
 }
 
 /// Assumed settings for when CONFIG GET is denied: the defaults, overridden by what INFO reports.
-fn usual_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn assumed_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let defaults = redis_names::get(&Config::default(), &mut |_| true);
     let mut settings: BTreeMap<String, String> =
         defaults.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
@@ -186,83 +186,83 @@ fn usual_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String> {
 }
 
 /// Runs all node checks.
-fn diagnose(patient: &Patient) -> Vec<Finding> {
+fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
     let checks = [
-        unjoined,
+        not_joined,
         unserved,
         nodes_down,
         certificate,
-        full,
+        memory_full,
         clients,
         exposed,
         misplaced,
         fallback,
         hit_ratio,
         slow,
-        waiting,
+        queueing,
     ];
-    let mut findings: Vec<Finding> = checks.iter().filter_map(|check| check(patient)).collect();
-    let lines = patient.memory.lines().filter_map(|line| line.strip_prefix("* "));
-    findings.extend(lines.map(|line| finding(Harm::Slight, line, "")));
+    let mut findings: Vec<Finding> = checks.iter().filter_map(|check| check(node_info)).collect();
+    let lines = node_info.memory.lines().filter_map(|line| line.strip_prefix("* "));
+    findings.extend(lines.map(|line| finding(Severity::Slight, line, "")));
     findings
 }
 
-fn finding(harm: Harm, what: impl Into<String>, cure: impl Into<String>) -> Finding {
-    Finding { harm, what: what.into(), cure: cure.into() }
+fn finding(harm: Severity, what: impl Into<String>, fix_hint: impl Into<String>) -> Finding {
+    Finding { harm, what: what.into(), cure: fix_hint.into() }
 }
 
-fn unjoined(patient: &Patient) -> Option<Finding> {
-    patient.is_waiting.then(|| {
+fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
+    node_info.is_waiting.then(|| {
         finding(
-            Harm::Severe,
+            Severity::Severe,
             "The node has not joined its cluster and serves no keys.",
             "The server log shows which peers it is waiting for, and why. Check --peers or --join.",
         )
     })
 }
 
-fn unserved(patient: &Patient) -> Option<Finding> {
-    let cluster = patient.cluster.as_ref().filter(|cluster| cluster.groups_unserved > 0)?;
+fn unserved(node_info: &NodeInfo) -> Option<Finding> {
+    let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_unserved > 0)?;
     let percent = cluster.groups_unserved as f64 * 100.0 / cluster.groups as f64;
     Some(finding(
-        Harm::Severe,
+        Severity::Severe,
         format!("{percent:.1} % of the keys have no primary: requests for them wait, then fail."),
         "Start the nodes that are down: serving a key requires a majority of its replicas.",
     ))
 }
 
-fn nodes_down(patient: &Patient) -> Option<Finding> {
-    let nodes = patient.cluster.iter().flat_map(|cluster| &cluster.nodes);
+fn nodes_down(node_info: &NodeInfo) -> Option<Finding> {
+    let nodes = node_info.cluster.iter().flat_map(|cluster| &cluster.nodes);
     let down: Vec<&str> =
         nodes.filter(|node| node.state == "down").map(|node| node.name.as_str()).collect();
     let first = down.first()?;
     Some(finding(
-        Harm::Severe,
+        Severity::Severe,
         format!("Down: {}. The next failure may make keys unavailable.", down.join(", ")),
         format!("Restart it, or run velodrome cluster forget {first} if it will not come back."),
     ))
 }
 
-fn certificate(patient: &Patient) -> Option<Finding> {
-    let expires_s: u64 = patient.info.get("tls_certificate_expires")?.parse().ok()?;
-    let now_s = patient.figure("server_time_usec") / 1_000_000;
+fn certificate(node_info: &NodeInfo) -> Option<Finding> {
+    let expires_s: u64 = node_info.info.get("tls_certificate_expires")?.parse().ok()?;
+    let now_s = node_info.info_number("server_time_usec") / 1_000_000;
     let days = expires_s.saturating_sub(now_s) / 86_400;
     let (harm, what) = match expires_s > now_s {
         true if days >= CERTIFICATE_DAYS_MIN => return None,
-        true => (Harm::Serious, format!("The TLS certificate expires in {days} days.")),
-        false => (Harm::Severe, "The TLS certificate has expired: clients reject it.".into()),
+        true => (Severity::Serious, format!("The TLS certificate expires in {days} days.")),
+        false => (Severity::Severe, "The TLS certificate has expired: clients reject it.".into()),
     };
     Some(finding(harm, what, "Replace the certificate files: the node reloads them automatically."))
 }
 
-fn full(patient: &Patient) -> Option<Finding> {
-    let limit = patient.figure("maxmemory");
-    let clients = patient.figure("mem_not_counted_for_evict");
-    let used = patient.figure("used_memory").saturating_sub(clients);
-    let refuses = patient.setting("maxmemory-policy") == "noeviction";
-    (refuses && limit > 0 && used * 100 >= limit * NEAR_PERCENT).then(|| {
+fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
+    let limit = node_info.info_number("maxmemory");
+    let clients = node_info.info_number("mem_not_counted_for_evict");
+    let used = node_info.info_number("used_memory").saturating_sub(clients);
+    let is_noeviction = node_info.setting("maxmemory-policy") == "noeviction";
+    (is_noeviction && limit > 0 && used * 100 >= limit * NEAR_PERCENT).then(|| {
         finding(
-            Harm::Severe,
+            Severity::Severe,
             format!(
                 "{} of {} are used and eviction is disabled: writes will be rejected.",
                 bytes(used),
@@ -273,30 +273,31 @@ fn full(patient: &Patient) -> Option<Finding> {
     })
 }
 
-fn clients(patient: &Patient) -> Option<Finding> {
-    let (now, most) = (patient.figure("connected_clients"), patient.figure("maxclients"));
-    (most > 0 && now * 100 >= most * NEAR_PERCENT).then(|| {
+fn clients(node_info: &NodeInfo) -> Option<Finding> {
+    let (now, max) =
+        (node_info.info_number("connected_clients"), node_info.info_number("maxclients"));
+    (max > 0 && now * 100 >= max * NEAR_PERCENT).then(|| {
         finding(
-            Harm::Severe,
+            Severity::Severe,
             format!(
                 "{} of {} connections are in use: new ones will be rejected.",
                 number(now),
-                number(most)
+                number(max)
             ),
             "Raise maxclients with CONFIG SET, or find connection leaks with velodrome top.",
         )
     })
 }
 
-fn exposed(patient: &Patient) -> Option<Finding> {
-    let addresses = patient.setting("bind").split([' ', ',']).filter(|word| !word.is_empty());
+fn exposed(node_info: &NodeInfo) -> Option<Finding> {
+    let addresses = node_info.setting("bind").split([' ', ',']).filter(|word| !word.is_empty());
     let is_open = |address: &str| !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let open: Vec<&str> = addresses.filter(|address| is_open(address)).collect();
     let has_password =
-        ["requirepass", "aclfile"].iter().any(|name| !patient.setting(name).is_empty());
+        ["requirepass", "aclfile"].iter().any(|name| !node_info.setting(name).is_empty());
     (!open.is_empty() && !has_password).then(|| {
         finding(
-            Harm::Serious,
+            Severity::Serious,
             format!(
                 "No password: any client that reaches {} can read and delete all data.",
                 open.join(", ")
@@ -306,60 +307,60 @@ fn exposed(patient: &Patient) -> Option<Finding> {
     })
 }
 
-fn misplaced(patient: &Patient) -> Option<Finding> {
-    let cluster = patient.cluster.as_ref().filter(|cluster| cluster.groups_misplaced > 0)?;
+fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
+    let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_misplaced > 0)?;
     let percent = cluster.groups_misplaced as f64 * 100.0 / cluster.groups as f64;
     Some(finding(
-        Harm::Serious,
+        Severity::Serious,
         format!("{percent:.1} % of the keys are under-replicated or waiting to be migrated."),
         "This resolves itself while all nodes are up: velodrome cluster status shows the progress.",
     ))
 }
 
-fn fallback(patient: &Patient) -> Option<Finding> {
-    let why = patient.info.get("multiplexing_fallback")?;
+fn fallback(node_info: &NodeInfo) -> Option<Finding> {
+    let reason = node_info.info.get("multiplexing_fallback")?;
     Some(finding(
-        Harm::Serious,
-        format!("The node uses epoll, which is slower than io_uring: {why}."),
+        Severity::Serious,
+        format!("The node uses epoll, which is slower than io_uring: {reason}."),
         "velodrome tune check shows how to enable io_uring.",
     ))
 }
 
-fn hit_ratio(patient: &Patient) -> Option<Finding> {
-    let hits = patient.figure("keyspace_hits");
-    let reads = hits + patient.figure("keyspace_misses");
-    let wanted: f64 = patient.setting("alert-hit-ratio").parse().unwrap_or(0.0);
+fn hit_ratio(node_info: &NodeInfo) -> Option<Finding> {
+    let hits = node_info.info_number("keyspace_hits");
+    let reads = hits + node_info.info_number("keyspace_misses");
+    let threshold: f64 = node_info.setting("alert-hit-ratio").parse().unwrap_or(0.0);
     let ratio = hits as f64 / reads.max(1) as f64;
-    (reads >= CALLS_MIN && ratio < wanted).then(|| {
-        let cure = match (patient.figure("evicted_keys"), &patient.sizes) {
+    (reads >= CALLS_MIN && ratio < threshold).then(|| {
+        let fix_hint = match (node_info.info_number("evicted_keys"), &node_info.sizes) {
             (0, _) => {
                 "Nothing was evicted: check that clients write keys after a miss, and check their TTLs."
             }
             (_, Some(sizes)) => &format!("{} See velodrome top --sizes.", sizes.advice),
             (_, None) => "Keys were evicted: raise maxmemory with CONFIG SET to keep more.",
         };
-        finding(Harm::Slight, format!("The hit ratio is only {:.1} %.", ratio * 100.0), cure)
+        finding(Severity::Slight, format!("The hit ratio is only {:.1} %.", ratio * 100.0), fix_hint)
     })
 }
 
 /// The p99 alert threshold in microseconds; `None` if the alert is disabled.
-fn latency_us_max(patient: &Patient) -> Option<u64> {
-    let ms: f64 = patient.setting("alert-p99-ms").parse().ok()?;
+fn latency_us_max(node_info: &NodeInfo) -> Option<u64> {
+    let ms: f64 = node_info.setting("alert-p99-ms").parse().ok()?;
     (ms > 0.0).then_some((ms * 1000.0) as u64)
 }
 
-fn slow(patient: &Patient) -> Option<Finding> {
-    let us_max = latency_us_max(patient)?;
+fn slow(node_info: &NodeInfo) -> Option<Finding> {
+    let us_max = latency_us_max(node_info)?;
     let is_slow = |command: &&CommandLatency| command.executed.is_some_and(|it| it.p99_us > us_max);
     // These collect metrics from every shard, so their latency is that of the busiest shard.
-    let only_asks = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
-    let slow: Vec<String> = (patient.commands.iter().filter(is_slow))
-        .filter(|command| !only_asks(&command.name))
+    let is_fan_out = |name: &str| ["info", "gauges", "hotkeys", "memory|forecast"].contains(&name);
+    let slow: Vec<String> = (node_info.commands.iter().filter(is_slow))
+        .filter(|command| !is_fan_out(&command.name))
         .map(|command| command.name.replace('|', " ").to_uppercase())
         .collect();
     (!slow.is_empty()).then(|| {
         finding(
-            Harm::Serious,
+            Severity::Serious,
             format!("Slow commands block the other clients of their shard: {}.", slow.join(", ")),
             "SLOWLOG GET shows their arguments. Use SCAN instead of KEYS.",
         )
@@ -367,18 +368,19 @@ fn slow(patient: &Patient) -> Option<Finding> {
 }
 
 /// Finds commands whose latency is mostly queueing rather than execution.
-fn waiting(patient: &Patient) -> Option<Finding> {
-    let us_max = latency_us_max(patient)?;
-    let waits = |command: &&CommandLatency| {
+fn queueing(node_info: &NodeInfo) -> Option<Finding> {
+    let us_max = latency_us_max(node_info)?;
+    let is_queued = |command: &&CommandLatency| {
         let (total, executed) = (command.total, command.executed);
         command.calls >= CALLS_MIN
             && total.is_some_and(|it| it.p99_us > us_max)
             && executed.is_some_and(|it| it.p99_us <= us_max)
     };
-    let command = patient.commands.iter().filter(waits).max_by_key(|command| command.calls)?;
+    let command =
+        node_info.commands.iter().filter(is_queued).max_by_key(|command| command.calls)?;
     let p99_us = command.total.map_or(0, |total| total.p99_us);
     Some(finding(
-        Harm::Serious,
+        Severity::Serious,
         format!(
             "{} has a p99 latency of {} ms, nearly all of it queueing time.",
             command.name.to_uppercase(),
@@ -388,35 +390,35 @@ fn waiting(patient: &Patient) -> Option<Finding> {
     ))
 }
 
-fn json(findings: &[Finding], unasked: &[&str]) -> String {
-    let told = serde_json::json!({ "findings": findings, "unasked": unasked });
-    let text = serde_json::to_string_pretty(&told);
+fn json(findings: &[Finding], denied: &[&str]) -> String {
+    let output = serde_json::json!({ "findings": findings, "unasked": denied });
+    let text = serde_json::to_string_pretty(&output);
     format!("{}\n", text.expect("findings are serialisable"))
 }
 
-fn report(findings: &[Finding], unasked: &[&str]) -> String {
+fn report(findings: &[Finding], denied: &[&str]) -> String {
     let has_colour = has_colour();
     let mut text = String::new();
-    for Finding { harm, what, cure } in findings {
+    for Finding { harm, what, cure: fix_hint } in findings {
         let (word, colour) = match harm {
-            Harm::Severe => ("SEVERE", 31),
-            Harm::Serious => ("serious", 33),
-            Harm::Slight => ("slight", 2),
+            Severity::Severe => ("SEVERE", 31),
+            Severity::Serious => ("serious", 33),
+            Severity::Slight => ("slight", 2),
         };
         let word = format!("{word:INDENT$}");
         text.push_str(&if has_colour { format!("\x1b[{colour}m{word}\x1b[0m") } else { word });
         let what = tuning::wrap(what, WIDTH - INDENT).join(&format!("\n{:INDENT$}", ""));
         text.push_str(&format!("{what}\n"));
-        if !cure.is_empty() {
+        if !fix_hint.is_empty() {
             // Not wrapped: the user may want to paste it into a shell.
-            text.push_str(&format!("{:INDENT$}-> {cure}\n", ""));
+            text.push_str(&format!("{:INDENT$}-> {fix_hint}\n", ""));
         }
     }
     if findings.is_empty() {
         text.push_str("Nothing is wrong.\n");
     }
-    if !unasked.is_empty() {
-        let commands = unasked.join(", ");
+    if !denied.is_empty() {
+        let commands = denied.join(", ");
         text.push_str(&format!(
             "Some checks were skipped: this user has no permission to run {commands}.\n"
         ));
@@ -428,25 +430,26 @@ fn report(findings: &[Finding], unasked: &[&str]) -> String {
 mod tests {
     use super::*;
 
-    fn patient(info: &[(&str, &str)], settings: &[(&str, &str)]) -> Patient {
+    fn node_info(info: &[(&str, &str)], settings: &[(&str, &str)]) -> NodeInfo {
         let map = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
         };
-        Patient { info: map(info), settings: map(settings), ..Patient::default() }
+        NodeInfo { info: map(info), settings: map(settings), ..NodeInfo::default() }
     }
 
     #[test]
     fn each_problem_is_detected_independently() {
-        let full =
+        let memory_full =
             [("maxmemory", "1000"), ("used_memory", "990"), ("mem_not_counted_for_evict", "20")];
         let busy = [("connected_clients", "95"), ("maxclients", "100")];
         let missed = [("keyspace_hits", "500"), ("keyspace_misses", "700")];
         let epoll = [("multiplexing_fallback", "refused")];
-        let date = |ends| [("server_time_usec", "86400000000"), ("tls_certificate_expires", ends)];
+        let date =
+            |expires| [("server_time_usec", "86400000000"), ("tls_certificate_expires", expires)];
         type Pairs<'a> = &'a [(&'a str, &'a str)];
         let cases: [(Pairs<'_>, Pairs<'_>, &str); 12] = [
-            (&full, &[("maxmemory-policy", "noeviction")], "970 B of 1.0 KiB"),
-            (&full, &[("maxmemory-policy", "allkeys-lru")], ""),
+            (&memory_full, &[("maxmemory-policy", "noeviction")], "970 B of 1.0 KiB"),
+            (&memory_full, &[("maxmemory-policy", "allkeys-lru")], ""),
             (&busy, &[], "95 of 100 connections"),
             (&[], &[("bind", "127.0.0.1 ::1")], ""),
             (&[], &[("bind", "127.0.0.1,10.0.0.1")], "any client that reaches 10.0.0.1"),
@@ -459,7 +462,7 @@ mod tests {
             (&date("9999999"), &[], ""),
         ];
         for (info, settings, expected) in cases {
-            let found = diagnose(&patient(info, settings));
+            let found = diagnose(&node_info(info, settings));
             match expected {
                 "" => assert_eq!(found, []),
                 part => assert!(found.len() == 1 && found[0].what.contains(part), "{found:?}"),
@@ -469,7 +472,7 @@ mod tests {
 
     #[test]
     fn slow_execution_is_distinguished_from_queueing() {
-        let mut patient = patient(&[], &[("alert-p99-ms", "5")]);
+        let mut node_info = node_info(&[], &[("alert-p99-ms", "5")]);
         let latency = |us| format!(r#"{{"p50Us":1,"p95Us":1,"p99Us":{us},"p999Us":{us}}}"#);
         let command = |name, total, executed| {
             let (total, executed) = (latency(total), latency(executed));
@@ -479,37 +482,37 @@ mod tests {
             );
             serde_json::from_str(&text).expect("a command")
         };
-        patient.commands = vec![
+        node_info.commands = vec![
             command("keys", 9000, 9000),
             command("get", 7000, 10),
             command("info", 9000, 9000),
         ];
-        let found = diagnose(&patient);
+        let found = diagnose(&node_info);
         assert!(found.len() == 2 && found[0].what.ends_with("KEYS."), "{found:?}");
         assert!(found[1].what.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
     }
 
     #[test]
     fn memory_doctor_lines_become_findings() {
-        let mut patient = patient(&[], &[]);
-        patient.memory = "Nothing about this node's memory deserves attention.\n".into();
-        assert_eq!(diagnose(&patient), []);
-        patient.memory = "* One.\n* Two.\n".into();
-        assert_eq!(diagnose(&patient).len(), 2);
-        assert!(report(&diagnose(&patient), &[]).ends_with("slight    Two.\n"));
+        let mut node_info = node_info(&[], &[]);
+        node_info.memory = "Nothing about this node's memory deserves attention.\n".into();
+        assert_eq!(diagnose(&node_info), []);
+        node_info.memory = "* One.\n* Two.\n".into();
+        assert_eq!(diagnose(&node_info).len(), 2);
+        assert!(report(&diagnose(&node_info), &[]).ends_with("slight    Two.\n"));
     }
 
     #[test]
     fn checks_without_permission_are_skipped() {
-        let mut unasked = Vec::new();
-        let refused = || Err(RequestError::Refused("NOPERM this user has no permissions".into()));
-        assert_eq!(permitted::<()>(refused(), "CONFIG GET", &mut unasked).unwrap(), None);
-        assert_eq!(permitted(Ok(1), "INFO", &mut unasked).unwrap(), Some(1));
-        assert!(report(&[], &unasked).contains("Nothing is wrong.\nSome checks were skipped"));
-        let full =
+        let mut denied = Vec::new();
+        let rejected = || Err(RequestError::Rejected("NOPERM this user has no permissions".into()));
+        assert_eq!(permitted::<()>(rejected(), "CONFIG GET", &mut denied).unwrap(), None);
+        assert_eq!(permitted(Ok(1), "INFO", &mut denied).unwrap(), Some(1));
+        assert!(report(&[], &denied).contains("Nothing is wrong.\nSome checks were skipped"));
+        let memory_full =
             [("maxmemory", "1000"), ("used_memory", "990"), ("maxmemory_policy", "noeviction")];
-        let mut patient = patient(&full, &[]);
-        patient.settings = usual_settings(&patient.info);
-        assert_eq!(diagnose(&patient).len(), 1);
+        let mut node_info = node_info(&memory_full, &[]);
+        node_info.settings = assumed_settings(&node_info.info);
+        assert_eq!(diagnose(&node_info).len(), 1);
     }
 }

@@ -9,12 +9,12 @@ use serde::Serialize;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, Node, RequestError, text_of};
-use crate::table::{bar, bytes, duration, number, shown, table};
+use crate::connection::{Connection, NodeOptions, RequestError, lossy_string};
+use crate::table::{bar, bytes, duration, number, sanitise, table};
 use crate::{Failure, finish};
 
 /// The COUNT argument of KEYTREE. Only the largest of the returned entries are shown.
-const NAMES_ASKED: &str = "10000";
+const KEYTREE_COUNT: &str = "10000";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -55,18 +55,18 @@ pub(crate) struct Keys {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
 }
 
 pub(crate) fn run(keys: &Keys) -> ExitCode {
-    finish("keys", carry_out(keys))
+    finish("keys", execute(keys))
 }
 
-fn carry_out(keys: &Keys) -> Result<String, Failure> {
+fn execute(keys: &Keys) -> Result<String, Failure> {
     let mut connection = keys.node.open()?;
     let bars = io::stdout().is_terminal();
     if let Some(prefix) = &keys.tree {
-        let level = Level::ask(&mut connection, prefix, &keys.separator)?;
+        let level = TreeLevel::query(&mut connection, prefix, &keys.separator)?;
         return if keys.json { json(&level) } else { Ok(level.table(keys.count as usize, bars)) };
     }
     if keys.hot {
@@ -109,7 +109,7 @@ fn big_keys(connection: &mut Connection, count: u32) -> Result<Vec<BigKey>, Requ
 }
 
 fn name_of(value: &Value<'_>) -> Option<String> {
-    value.as_bytes().map(text_of)
+    value.as_bytes().map(lossy_string)
 }
 
 fn rows<T>(
@@ -118,7 +118,7 @@ fn rows<T>(
     count: u32,
     read: impl Fn(&Value<'_>) -> Option<T>,
 ) -> Result<Vec<T>, RequestError> {
-    connection.read(&[command, "COUNT", &count.to_string()], |reply| {
+    connection.call_with(&[command, "COUNT", &count.to_string()], |reply| {
         let Value::Array(rows) = reply else { return None };
         rows.iter().map(&read).collect()
     })
@@ -131,8 +131,8 @@ fn hot_table(keys: &[HotKey], bars: bool) -> String {
     let mut rows = vec![["ops/min", "share", "db", "key", ""].map(str::to_owned)];
     rows.extend(keys.iter().map(|key| {
         let share = format!("{:.1} %", key.share * 100.0);
-        let drawn = if bars { bar(key.share) } else { String::new() };
-        [number(key.accesses), share, key.db.to_string(), shown(&key.key), drawn]
+        let bar_text = if bars { bar(key.share) } else { String::new() };
+        [number(key.accesses), share, key.db.to_string(), sanitise(&key.key), bar_text]
     }));
     table(&rows, 3)
 }
@@ -142,43 +142,43 @@ fn big_table(keys: &[BigKey], bars: bool) -> String {
     let mut rows = vec![["memory", "db", "key", ""].map(str::to_owned)];
     rows.extend(keys.iter().map(|key| {
         let share = key.bytes as f64 / largest.bytes.max(1) as f64;
-        let drawn = if bars { bar(share) } else { String::new() };
-        [bytes(key.bytes), key.db.to_string(), shown(&key.key), drawn]
+        let bar_text = if bars { bar(share) } else { String::new() };
+        [bytes(key.bytes), key.db.to_string(), sanitise(&key.key), bar_text]
     }));
     table(&rows, 2)
 }
 
 /// One level of the prefix tree: the reply to KEYTREE.
 #[derive(Debug, Serialize)]
-struct Level {
+struct TreeLevel {
     prefix: String,
     separator: String,
-    folders: Vec<Named>,
+    folders: Vec<TreeEntry>,
     /// Keys with no further separator after the prefix.
-    keys: Vec<Named>,
+    keys: Vec<TreeEntry>,
     /// Totals of the prefixes and keys that the node did not list individually.
-    omitted: Sum,
+    omitted: KeyTotals,
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Named {
+struct TreeEntry {
     name: String,
     #[serde(flatten)]
-    sum: Sum,
+    sum: KeyTotals,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Sum {
+struct KeyTotals {
     keys: u64,
     bytes: u64,
     expiring: u64,
     next_expiry_ms: Option<u64>,
 }
 
-impl Sum {
-    fn of(figures: &[Value<'_>]) -> Option<Self> {
-        let [keys, bytes, expiring, next] = figures else { return None };
+impl KeyTotals {
+    fn of(fields: &[Value<'_>]) -> Option<Self> {
+        let [keys, bytes, expiring, next] = fields else { return None };
         let (keys, bytes) = (keys.as_count()?, bytes.as_count()?);
         Some(Self { keys, bytes, expiring: expiring.as_count()?, next_expiry_ms: next.as_count() })
     }
@@ -191,17 +191,17 @@ impl Sum {
     }
 }
 
-impl Level {
-    fn ask(
+impl TreeLevel {
+    fn query(
         connection: &mut Connection,
         prefix: &str,
         separator: &str,
     ) -> Result<Self, RequestError> {
-        let words = ["KEYTREE", "PREFIX", prefix, "SEPARATOR", separator, "COUNT", NAMES_ASKED];
-        connection.read(&words, |reply| {
+        let args = ["KEYTREE", "PREFIX", prefix, "SEPARATOR", separator, "COUNT", KEYTREE_COUNT];
+        connection.call_with(&args, |reply| {
             let [folders, keys, more, rest] = reply.items() else { return None };
-            let mut omitted = Sum::of(more.items())?;
-            omitted.add(&Sum::of(rest.items())?);
+            let mut omitted = KeyTotals::of(more.items())?;
+            omitted.add(&KeyTotals::of(rest.items())?);
             let (prefix, separator) = (prefix.to_owned(), separator.to_owned());
             Some(Self { prefix, separator, folders: named(folders)?, keys: named(keys)?, omitted })
         })
@@ -209,8 +209,8 @@ impl Level {
 
     /// Formats the largest entries as a table.
     fn table(&self, count: usize, bars: bool) -> String {
-        let mut all: Vec<Named> = self.keys.clone();
-        all.extend(self.folders.iter().map(|folder| Named {
+        let mut all: Vec<TreeEntry> = self.keys.clone();
+        all.extend(self.folders.iter().map(|folder| TreeEntry {
             name: format!("{}{}", folder.name, self.separator),
             sum: folder.sum.clone(),
         }));
@@ -220,14 +220,14 @@ impl Level {
         if total.keys == 0 {
             return match self.prefix.as_str() {
                 "" => "There are no keys.\n".into(),
-                prefix => format!("No key begins with {}\n", shown(prefix)),
+                prefix => format!("No key begins with {}\n", sanitise(prefix)),
             };
         }
         let mut others = self.omitted.clone();
         all.iter().skip(count).for_each(|named| others.add(&named.sum));
         let mut rows =
             vec![["memory", "share", "keys", "expiring", "next in", "name", ""].map(str::to_owned)];
-        let row = |name: String, sum: &Sum| {
+        let row = |name: String, sum: &KeyTotals| {
             let share = sum.bytes as f64 / total.bytes.max(1) as f64;
             [
                 bytes(sum.bytes),
@@ -239,8 +239,8 @@ impl Level {
                 if bars { bar(share) } else { String::new() },
             ]
         };
-        for Named { name, sum } in all.iter().take(count) {
-            rows.push(row(shown(&format!("{}{name}", self.prefix)), sum));
+        for TreeEntry { name, sum } in all.iter().take(count) {
+            rows.push(row(sanitise(&format!("{}{name}", self.prefix)), sum));
         }
         if others.keys > 0 {
             rows.push(row("all others".into(), &others));
@@ -250,10 +250,10 @@ impl Level {
     }
 }
 
-fn named(list: &Value<'_>) -> Option<Vec<Named>> {
+fn named(list: &Value<'_>) -> Option<Vec<TreeEntry>> {
     let read = |entry: &Value<'_>| {
-        let [name, figures @ ..] = entry.items() else { return None };
-        Some(Named { name: name_of(name)?, sum: Sum::of(figures)? })
+        let [name, fields @ ..] = entry.items() else { return None };
+        Some(TreeEntry { name: name_of(name)?, sum: KeyTotals::of(fields)? })
     };
     list.items().iter().map(read).collect()
 }
@@ -266,15 +266,15 @@ mod tests {
     fn the_largest_entries_are_listed_and_the_rest_aggregated() {
         let named = |name: &str, keys, bytes| {
             let next_expiry_ms = (keys > 2).then_some(90_000);
-            let sum = Sum { keys, bytes, expiring: keys / 2, next_expiry_ms };
-            Named { name: name.into(), sum }
+            let sum = KeyTotals { keys, bytes, expiring: keys / 2, next_expiry_ms };
+            TreeEntry { name: name.into(), sum }
         };
-        let level = Level {
+        let level = TreeLevel {
             prefix: "user:".into(),
             separator: ":".into(),
             folders: vec![named("1", 2, 1000), named("2", 4, 3000)],
             keys: vec![named("x", 1, 2000)],
-            omitted: Sum { keys: 3, bytes: 2000, ..Sum::default() },
+            omitted: KeyTotals { keys: 3, bytes: 2000, ..KeyTotals::default() },
         };
         let expected = " memory    share  keys  expiring  next in  name
 2.9 KiB   37.5 %     4         2     90 s  user:2:

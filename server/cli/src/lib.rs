@@ -21,40 +21,40 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use velodrome_process::failure::Failure;
 
 /// The exit code for invalid arguments and for an unreachable node.
-const NOT_UNDERSTOOD: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 /// The variable in which `velodrome local` passes its PID to the nodes, which must not outlive it.
-const PARENT: &str = "VELODROME_LOCAL_PARENT";
+const PARENT_PID_VAR: &str = "VELODROME_LOCAL_PARENT";
 
 /// Runs the sub-command named by the first argument after the program name. Returns `None` if that is
 /// not a sub-command, in which case the caller starts a node.
 #[must_use]
-pub fn run_if_asked(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+pub fn run_subcommand(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
     let name = args.first()?.to_str()?.to_owned();
     // The program name shown in help and error messages.
     args[0] = format!("velodrome {name}").into();
     match name.as_str() {
-        "api-key" => Some(parsed(&args, api_key::run)),
-        "cluster" => Some(parsed(&args, cluster::run)),
-        "data" => Some(parsed(&args, data::run)),
-        "doctor" => Some(parsed(&args, doctor::run)),
-        "keys" => Some(parsed(&args, keys::run)),
-        "local" => Some(parsed(&args, local::run)),
-        "ready" => Some(parsed(&args, ready::run)),
-        "top" => Some(parsed(&args, top::run)),
-        "tune" => Some(parsed(&args, tune::run)),
+        "api-key" => Some(parse_and_run(&args, api_key::run)),
+        "cluster" => Some(parse_and_run(&args, cluster::run)),
+        "data" => Some(parse_and_run(&args, data::run)),
+        "doctor" => Some(parse_and_run(&args, doctor::run)),
+        "keys" => Some(parse_and_run(&args, keys::run)),
+        "local" => Some(parse_and_run(&args, local::run)),
+        "ready" => Some(parse_and_run(&args, ready::run)),
+        "top" => Some(parse_and_run(&args, top::run)),
+        "tune" => Some(parse_and_run(&args, tune::run)),
         _ => None,
     }
 }
 
-fn parsed<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
+fn parse_and_run<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
     let command = A::command().max_term_width(100).disable_help_subcommand(true);
     let matches = command.try_get_matches_from(args);
     match matches.and_then(|matches| A::from_arg_matches(&matches)) {
         Ok(args) => run(&args),
         Err(error) => {
             // `--help` goes to standard output and is not an error.
-            let code = if error.use_stderr() { NOT_UNDERSTOOD } else { 0 };
+            let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
             let _ = error.print();
             code.into()
         }
@@ -62,8 +62,9 @@ fn parsed<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
 }
 
 /// If `velodrome local` started this process, arranges for it to terminate when that parent exits.
-pub fn end_with_parent() {
-    let parent = std::env::var(PARENT).ok().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
+pub fn exit_with_parent() {
+    let parent =
+        std::env::var(PARENT_PID_VAR).ok().and_then(|pid| Pid::from_raw(pid.parse().ok()?));
     if let Some(parent) = parent {
         let bound = set_parent_process_death_signal(Some(Signal::TERM));
         if bound.is_err() || getppid() != Some(parent) {
@@ -74,15 +75,15 @@ pub fn end_with_parent() {
 
 /// Prints a sub-command's output or error, and returns the exit code.
 fn finish(name: &str, outcome: Result<String, Failure>) -> ExitCode {
-    judge(name, outcome.map(|text| (text, true)))
+    finish_with_status(name, outcome.map(|text| (text, true)))
 }
 
 /// Like `finish`, but exits with 1 if the flag that accompanies the output is false.
-fn judge(name: &str, outcome: Result<(String, bool), Failure>) -> ExitCode {
+fn finish_with_status(name: &str, outcome: Result<(String, bool), Failure>) -> ExitCode {
     match outcome {
-        Ok((text, is_well)) => {
+        Ok((text, is_ok)) => {
             print(&text);
-            u8::from(!is_well).into()
+            u8::from(!is_ok).into()
         }
         Err(Failure { code, text }) => {
             eprintln!("velodrome {name}: {text}");

@@ -16,16 +16,16 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use velodrome_tuning::Host;
 
-use crate::connection::{Connection, RequestError, connected, password};
-use crate::{Failure, PARENT, finish, print};
+use crate::connection::{Connection, RequestError, connect_tcp, password};
+use crate::{Failure, PARENT_PID_VAR, finish, print};
 
 const NODES_MAX: i64 = 16;
 /// How long the nodes may take to form a cluster.
-const START_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the nodes may take to stop before they are killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while the nodes start or stop.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of the server log to print when a node fails.
 const LOG_LINES_SHOWN: usize = 5;
 
@@ -50,7 +50,7 @@ struct Node {
     name: String,
     port: u16,
     http: u16,
-    log: PathBuf,
+    log_path: PathBuf,
     /// `None` once the process has exited.
     process: Option<Child>,
 }
@@ -59,39 +59,39 @@ struct Node {
 struct Nodes(Vec<Node>);
 
 pub(crate) fn run(local: &Local) -> ExitCode {
-    finish("local", carry_out(local).map(|()| String::new()).map_err(Failure::from))
+    finish("local", execute(local).map(|()| String::new()).map_err(Failure::from))
 }
 
-fn carry_out(local: &Local) -> Result<(), String> {
+fn execute(local: &Local) -> Result<(), String> {
     let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD]);
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
-    let folder = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
-    fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
+    fs::create_dir(&log_dir).map_err(|error| format!("{}: {error}", log_dir.display()))?;
     let mut nodes = Nodes(Vec::new());
-    start(local, &folder, &mut nodes)?;
-    let until = Instant::now() + START_MAX;
+    start(local, &log_dir, &mut nodes)?;
+    let deadline = Instant::now() + START_TIMEOUT;
     while !nodes.are_ready() {
-        if let Some(failed) = nodes.ended().first() {
+        if let Some(failed) = nodes.reap_exited().first() {
             return Err(failed.clone());
         }
         if signals.pending().any(|signal| signal != SIGCHLD) {
             drop(nodes);
-            let _ = fs::remove_dir_all(&folder);
+            let _ = fs::remove_dir_all(&log_dir);
             return Ok(());
         }
-        if Instant::now() > until {
-            let (folder, after_s) = (folder.display(), START_MAX.as_secs());
+        if Instant::now() > deadline {
+            let (log_dir, after_s) = (log_dir.display(), START_TIMEOUT.as_secs());
             return Err(format!(
-                "the cluster did not form within {after_s} s: see the server logs in {folder}"
+                "the cluster did not form within {after_s} s: see the server logs in {log_dir}"
             ));
         }
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    print(&nodes.welcome(&folder));
-    let mut all_well = true;
+    print(&nodes.banner(&log_dir));
+    let mut all_ok = true;
     while signals.wait().all(|signal| signal == SIGCHLD) {
-        for failed in nodes.ended() {
-            all_well = false;
+        for failed in nodes.reap_exited() {
+            all_ok = false;
             eprintln!("{failed}");
         }
         if nodes.0.iter().all(|node| node.process.is_none()) {
@@ -99,15 +99,15 @@ fn carry_out(local: &Local) -> Result<(), String> {
         }
     }
     drop(nodes);
-    if all_well {
-        let _ = fs::remove_dir_all(&folder);
+    if all_ok {
+        let _ = fs::remove_dir_all(&log_dir);
     } else {
-        eprintln!("The logs are still in {}", folder.display());
+        eprintln!("The logs are still in {}", log_dir.display());
     }
     Ok(())
 }
 
-fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> {
+fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String> {
     let count = usize::from(local.nodes);
     let program = std::env::current_exe()
         .map_err(|error| format!("cannot locate this executable: {error}"))?;
@@ -120,7 +120,7 @@ fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> 
     let cpus: Vec<usize> = Host::read_here().allowed().iter().collect();
     for index in 0..count {
         let name = format!("node-{}", index + 1);
-        let log = folder.join(format!("{name}.log"));
+        let log = log_dir.join(format!("{name}.log"));
         let failed = |error| format!("{}: {error}", log.display());
         let output = File::create(&log).map_err(failed)?;
         let errors = output.try_clone().map_err(failed)?;
@@ -134,18 +134,18 @@ fn start(local: &Local, folder: &Path, nodes: &mut Nodes) -> Result<(), String> 
             ("RESP_PORT", clients[index].to_string()),
             ("HTTP_PORT", http[index].to_string()),
             ("MEMCACHED_PORT", memcached[index].to_string()),
-            ("CORES", own_cpus(&cpus, index, count)),
+            ("CORES", cpus_for_node(&cpus, index, count)),
             ("MAX_MEMORY", "256mb".to_owned()),
             ("LOG_FORMAT", "pretty".to_owned()),
         ];
         command.envs(settings.map(|(name, value)| (format!("VELODROME_{name}"), value)));
-        command.env(PARENT, std::process::id().to_string()).args(&local.flags);
+        command.env(PARENT_PID_VAR, std::process::id().to_string()).args(&local.flags);
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
         // In its own process group, a node misses Ctrl-C; this process then stops it gracefully.
         let process = command.process_group(0).spawn();
         let process = process.map_err(|error| format!("{}: {error}", program.display()))?;
         let (port, http) = (clients[index], http[index]);
-        nodes.0.push(Node { name, port, http, log, process: Some(process) });
+        nodes.0.push(Node { name, port, http, log_path: log, process: Some(process) });
     }
     Ok(())
 }
@@ -168,30 +168,30 @@ fn free_ports(first: u16, count: usize) -> Result<Vec<u16>, String> {
 
 /// A node's CPU list, such as `0,1`: an equal share, or one shared CPU if there are more nodes than
 /// CPUs.
-fn own_cpus(cpus: &[usize], index: usize, count: usize) -> String {
+fn cpus_for_node(cpus: &[usize], index: usize, count: usize) -> String {
     if cpus.is_empty() {
         return "auto".into();
     }
-    let part = match cpus.len() / count {
+    let share = match cpus.len() / count {
         0 => &cpus[index % cpus.len()..][..1],
-        part => &cpus[index * part..][..part],
+        share => &cpus[index * share..][..share],
     };
-    part.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+    share.iter().map(usize::to_string).collect::<Vec<_>>().join(",")
 }
 
 impl Node {
     fn info(&self) -> Result<String, RequestError> {
         let mut connection = Connection::open(&format!("127.0.0.1:{}", self.port), None)?;
         if let Some(password) = password() {
-            connection.ask(&["AUTH", &password])?;
+            connection.call(&["AUTH", &password])?;
         }
-        connection.ask(&["CLUSTER", "INFO"])
+        connection.call(&["CLUSTER", "INFO"])
     }
 
     /// A line with the dashboard URL; empty if the flags disabled HTTP.
     fn dashboard(&self) -> String {
         let address = format!("127.0.0.1:{}", self.http);
-        connected(&address).map_or(String::new(), |_| format!("  http://{address}/\n"))
+        connect_tcp(&address).map_or(String::new(), |_| format!("  http://{address}/\n"))
     }
 }
 
@@ -202,29 +202,29 @@ impl Nodes {
         self.0.iter().all(|node| match node.info() {
             Ok(info) => info.contains("cluster_state:ok") && info.contains(&known),
             // The user's flags set a password, so treat any reply as ready.
-            Err(RequestError::Refused(text)) => text.starts_with("NOAUTH"),
-            Err(RequestError::Broken { .. }) => false,
+            Err(RequestError::Rejected(text)) => text.starts_with("NOAUTH"),
+            Err(RequestError::Io { .. }) => false,
         })
     }
 
     /// Returns a message for each node that has exited since the last call.
-    fn ended(&mut self) -> Vec<String> {
-        let mut texts = Vec::new();
+    fn reap_exited(&mut self) -> Vec<String> {
+        let mut messages = Vec::new();
         for node in &mut self.0 {
             let status = node.process.as_mut().and_then(|process| process.try_wait().ok()?);
             if let Some(status) = status {
                 node.process = None;
-                let log = fs::read_to_string(&node.log).unwrap_or_default();
+                let log = fs::read_to_string(&node.log_path).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-                let (name, path) = (&node.name, node.log.display());
-                texts.push(format!("{name} exited ({status}):\n{}\n{path}", last.join("\n")));
+                let (name, path) = (&node.name, node.log_path.display());
+                messages.push(format!("{name} exited ({status}):\n{}\n{path}", last.join("\n")));
             }
         }
-        texts
+        messages
     }
 
-    fn welcome(&self, folder: &Path) -> String {
+    fn banner(&self, log_dir: &Path) -> String {
         let port = self.0[0].port;
         let nodes: Vec<_> =
             self.0.iter().map(|node| format!("  {}  127.0.0.1:{}", node.name, node.port)).collect();
@@ -245,12 +245,12 @@ Python:
 Node.js, with ioredis:
   const r = new Redis.Cluster([{{ host: \"127.0.0.1\", port: {port} }}])
 
-Logs: {folder}
+Logs: {directory}
 Ctrl-C ends all nodes.
 ",
             nodes = nodes.join("\n"),
             dashboard = self.0[0].dashboard(),
-            folder = folder.display(),
+            directory = log_dir.display(),
         )
     }
 }
@@ -263,14 +263,14 @@ impl Drop for Nodes {
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
-        let until = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for process in self.0.iter_mut().filter_map(|node| node.process.as_mut()) {
             while matches!(process.try_wait(), Ok(None)) {
-                if Instant::now() > until {
+                if Instant::now() > deadline {
                     let _ = process.kill();
                     let _ = process.wait();
                 }
-                std::thread::sleep(LOOK_PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn cpus_are_divided_among_nodes() {
         let parts = |cpus: &[usize], count| {
-            (0..count).map(|index| own_cpus(cpus, index, count)).collect::<Vec<_>>().join(" ")
+            (0..count).map(|index| cpus_for_node(cpus, index, count)).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(parts(&[0, 1, 2, 3, 6, 7], 3), "0,1 2,3 6,7");
         assert_eq!(parts(&[4, 5], 3), "4 5 4");

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use velodrome_config::Config;
 
-use crate::connection::{Trust, connected, own_address, read_address};
-use crate::{Failure, NOT_UNDERSTOOD, finish};
+use crate::connection::{TlsOptions, connect_tcp, local_address, parse_address};
+use crate::{EXIT_USAGE, Failure, finish};
 
 /// The HTTP port if `--connect` has none.
 const PORT_DEFAULT: u16 = 8080;
@@ -26,54 +26,56 @@ pub(crate) struct Ready {
     #[arg(long)]
     tls: bool,
     #[command(flatten)]
-    trust: Trust,
+    trust: TlsOptions,
 }
 
 pub(crate) fn run(ready: &Ready) -> ExitCode {
-    finish("ready", carry_out(ready))
+    finish("ready", execute(ready))
 }
 
-fn carry_out(ready: &Ready) -> Result<String, Failure> {
+fn execute(ready: &Ready) -> Result<String, Failure> {
     let mut trust = ready.trust.clone();
     let (address, is_encrypted) = match &ready.connect {
-        Some(text) => (read_address(text, PORT_DEFAULT)?, ready.tls),
+        Some(text) => (parse_address(text, PORT_DEFAULT)?, ready.tls),
         None => {
-            let own = Config::of_environment();
-            let is_encrypted = own.has_only_https() || ready.tls && own.http_tls_port != 0;
-            let port = if is_encrypted { own.http_tls_port } else { own.http_port };
+            let node_config = Config::from_environment();
+            let is_encrypted =
+                node_config.has_only_https() || ready.tls && node_config.http_tls_port != 0;
+            let port = if is_encrypted { node_config.http_tls_port } else { node_config.http_port };
             if port == 0 {
                 let text =
                     "VELODROME_HTTP_PORT is 0, but the readiness check needs HTTP".to_owned();
-                return Err(Failure { code: NOT_UNDERSTOOD, text });
+                return Err(Failure { code: EXIT_USAGE, text });
             }
-            let address = own_address(&own, port);
-            trust.own = Some(own.tls);
+            let address = local_address(&node_config, port);
+            trust.own = Some(node_config.tls);
             (address, is_encrypted || ready.tls)
         }
     };
-    let silent = |error: io::Error| {
+    let unreachable_error = |error: io::Error| {
         let text = format!(
             "cannot reach a node over HTTP at {address} ({error}): specify one with --connect"
         );
-        Failure { code: NOT_UNDERSTOOD, text }
+        Failure { code: EXIT_USAGE, text }
     };
-    let answer = ask(&address, is_encrypted.then_some(&trust)).map_err(silent)?;
-    if answer.starts_with("HTTP/1.1 200 ") {
+    let response =
+        get_ready(&address, is_encrypted.then_some(&trust)).map_err(unreachable_error)?;
+    if response.starts_with("HTTP/1.1 200 ") {
         return Ok("ready\n".to_owned());
     }
-    let (_, problem) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    let (_, problem) = response.split_once("\r\n\r\n").unwrap_or_default();
     let problem: serde_json::Value = serde_json::from_str(problem)?;
     Err(Failure { code: 1, text: problem["detail"].as_str().unwrap_or("not ready").to_owned() })
 }
 
-fn ask(address: &str, trust: Option<&Trust>) -> io::Result<String> {
-    let stream = connected(address)?;
+fn get_ready(address: &str, trust: Option<&TlsOptions>) -> io::Result<String> {
+    let stream = connect_tcp(address)?;
     let mut stream = match trust {
         None => Box::new(stream),
-        Some(trust) => trust.encrypt(address, stream)?,
+        Some(trust) => trust.wrap_stream(address, stream)?,
     };
     write!(stream, "GET /ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }

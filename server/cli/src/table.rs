@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 
 /// Maximum characters of untrusted text in a table cell.
-const SHOWN_LEN_MAX: usize = 80;
+const CELL_LEN_MAX: usize = 80;
 /// Width of a full bar.
 const BAR_WIDTH: f64 = 20.0;
 
@@ -79,13 +79,13 @@ pub(crate) fn duration(ms: u64) -> String {
 }
 
 /// Makes a key or other untrusted text safe to print: replaces control characters and truncates it.
-pub(crate) fn shown(text: &str) -> String {
-    let visible = |letter: char| if letter.is_control() { '?' } else { letter };
-    let mut shown: String = text.chars().take(SHOWN_LEN_MAX).map(visible).collect();
-    if text.chars().nth(SHOWN_LEN_MAX).is_some() {
-        shown.push('…');
+pub(crate) fn sanitise(text: &str) -> String {
+    let visible = |ch: char| if ch.is_control() { '?' } else { ch };
+    let mut sanitise: String = text.chars().take(CELL_LEN_MAX).map(visible).collect();
+    if text.chars().nth(CELL_LEN_MAX).is_some() {
+        sanitise.push('…');
     }
-    shown
+    sanitise
 }
 
 #[cfg(test)]
@@ -107,8 +107,8 @@ mod tests {
         assert_eq!([0, 999, 1000, 1_234_567].map(number), ["0", "999", "1,000", "1,234,567"]);
         let times = [0, 999, 1999, 90_000, 7_200_000, 200_000_000].map(duration);
         assert_eq!(times, ["0 s", "999 ms", "1 s", "90 s", "2 h", "2 d"]);
-        assert_eq!(shown("a\x1b[31m\nb"), "a?[31m?b");
-        assert_eq!(shown(&"ä".repeat(90)), format!("{}…", "ä".repeat(80)));
+        assert_eq!(sanitise("a\x1b[31m\nb"), "a?[31m?b");
+        assert_eq!(sanitise(&"ä".repeat(90)), format!("{}…", "ä".repeat(80)));
     }
 
     #[test]

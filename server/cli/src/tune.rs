@@ -10,7 +10,7 @@ use velodrome_net::{Driver, DriverConfig, DriverKind};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Outcome, Verdict};
 
 use crate::table::has_colour;
-use crate::{Failure, judge};
+use crate::{Failure, finish_with_status};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -29,11 +29,11 @@ Exit codes: 0 on success, 1 if an important check or a change fails, 2 if the ar
 )]
 pub(crate) struct Tune {
     #[command(subcommand)]
-    task: Task,
+    task: Action,
 }
 
 #[derive(Subcommand)]
-enum Task {
+enum Action {
     /// Print current and recommended settings, with the reason and the command for each change
     Check {
         #[command(flatten)]
@@ -103,26 +103,30 @@ impl Change {
 }
 
 pub(crate) fn run(tune: &Tune) -> ExitCode {
-    judge("tune", carry_out(&tune.task).map_err(Failure::from))
+    finish_with_status("tune", execute(&tune.task).map_err(Failure::from))
 }
 
 /// Returns the output, and whether to exit with success.
-fn carry_out(task: &Task) -> Result<(String, bool), String> {
+fn execute(task: &Action) -> Result<(String, bool), String> {
     match task {
-        Task::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
-        Task::Apply { change } => {
+        Action::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
+        Action::Apply { change } => {
             let (root, state) = (&change.view.at.root, change.state());
             let findings = findings(&change.view.at)?;
             let outcomes = tuning::apply(root, &state, &findings, change.dry_run)?;
-            Ok(told(change, &outcomes, "nothing to set: all safe settings are already applied\n"))
+            Ok(format_outcomes(
+                change,
+                &outcomes,
+                "nothing to set: all safe settings are already applied\n",
+            ))
         }
-        Task::Undo { change } => {
+        Action::Undo { change } => {
             at(&change.view.at)?;
             let outcomes = tuning::undo(&change.view.at.root, &change.state(), change.dry_run)?;
-            Ok(told(change, &outcomes, "nothing to undo\n"))
+            Ok(format_outcomes(change, &outcomes, "nothing to undo\n"))
         }
-        Task::Systemd { view, output } => systemd(&findings(view)?, output.as_deref()),
-        Task::Sysctl { view } => Ok((tuning::sysctl_file(&findings(view)?), true)),
+        Action::Systemd { view, output } => systemd(&findings(view)?, output.as_deref()),
+        Action::Sysctl { view } => Ok((tuning::sysctl_file(&findings(view)?), true)),
     }
 }
 
@@ -134,14 +138,14 @@ fn at(root: &Root) -> Result<&Path, String> {
 }
 
 /// Checks the host that this process runs on.
-pub(crate) fn findings_here() -> Result<Vec<Finding>, String> {
+pub(crate) fn local_findings() -> Result<Vec<Finding>, String> {
     findings(&Root { root: PathBuf::from("/") })
 }
 
 fn findings(root: &Root) -> Result<Vec<Finding>, String> {
     let root = at(root)?;
-    let here = root == Path::new("/");
-    Ok(tuning::findings(root, if here { probe() } else { IoUring::NotTried }))
+    let is_this_host = root == Path::new("/");
+    Ok(tuning::findings(root, if is_this_host { probe() } else { IoUring::NotTried }))
 }
 
 /// Tests io_uring by creating the driver that a shard would use.
@@ -154,39 +158,39 @@ fn probe() -> IoUring {
 }
 
 fn check(view: &View, explain: bool, findings: &[Finding]) -> (String, bool) {
-    let good = findings.iter().all(|finding| finding.verdict != Verdict::Important);
+    let is_ok = findings.iter().all(|finding| finding.verdict != Verdict::Important);
     if view.json {
-        return (tuning::json(findings), good);
+        return (tuning::json(findings), is_ok);
     }
-    (tuning::table(findings, has_colour(), explain), good)
+    (tuning::table(findings, has_colour(), explain), is_ok)
 }
 
-fn told(change: &Change, outcomes: &[Outcome], nothing: &str) -> (String, bool) {
-    let good = !outcomes.iter().any(Outcome::is_failed);
+fn format_outcomes(change: &Change, outcomes: &[Outcome], empty_message: &str) -> (String, bool) {
+    let is_ok = !outcomes.iter().any(Outcome::is_failed);
     let text = match (change.view.json, outcomes.is_empty()) {
         (true, _) => tuning::outcomes_json(outcomes),
-        (false, true) => nothing.to_owned(),
+        (false, true) => empty_message.to_owned(),
         (false, false) => tuning::outcomes_table(outcomes),
     };
-    (text, good)
+    (text, is_ok)
 }
 
 fn systemd(findings: &[Finding], output: Option<&Path>) -> Result<(String, bool), String> {
     let binary = std::env::current_exe()
         .map_err(|error| format!("cannot locate this executable: {error}"))?;
     let files = tuning::systemd_files(findings, &binary.to_string_lossy());
-    let mut told = String::new();
+    let mut report = String::new();
     for (name, text) in files {
         match output {
-            None => told.push_str(&format!("# --- {name}\n{text}\n")),
-            Some(folder) => {
-                let path = folder.join(name);
-                std::fs::create_dir_all(folder)
+            None => report.push_str(&format!("# --- {name}\n{text}\n")),
+            Some(dir) => {
+                let path = dir.join(name);
+                std::fs::create_dir_all(dir)
                     .and_then(|()| std::fs::write(&path, text))
                     .map_err(|error| format!("{}: {error}", path.display()))?;
-                told.push_str(&format!("{}\n", path.display()));
+                report.push_str(&format!("{}\n", path.display()));
             }
         }
     }
-    Ok((told, true))
+    Ok((report, true))
 }

@@ -11,42 +11,42 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::bits::BAD_OFFSET;
 use crate::get::read;
-use crate::patch::change;
-use crate::{Listener, Moment, object, refuse};
+use crate::patch::with_default_ttl;
+use crate::{CommandEffects, ExecContext, object, write_engine_error};
 
 /// Rewriting this many unchanged bytes is cheaper than a separate write.
 const GAP_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     fields: &BitFields<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let written = fields.iter().filter(|field| field.action != BitAction::Get);
-    let wanted_len = written.map(|field| last_byte(&field) + 1).max().unwrap_or(0);
-    if wanted_len > engine.limits().value_len_max {
+    let required_len = written.map(|field| last_byte(&field) + 1).max().unwrap_or(0);
+    if required_len > engine.limits().value_len_max {
         return out.error(BAD_OFFSET);
     }
-    let item = read(engine, key, moment);
+    let item = read(engine, key, ctx);
     let bytes = item.map(|item| item.value.as_bytes()).unwrap_or_default();
-    let mut draft = Draft { bytes: &bytes, changed: BTreeMap::new() };
-    let answers: Vec<Option<i64>> = fields.iter().map(|field| draft.run(&field)).collect();
-    if wanted_len > bytes.len() {
-        draft.changed.entry(wanted_len - 1).or_insert(0);
+    let mut overlay = Overlay { bytes: &bytes, changed: BTreeMap::new() };
+    let results: Vec<Option<i64>> = fields.iter().map(|field| overlay.run(&field)).collect();
+    if required_len > bytes.len() {
+        overlay.changed.entry(required_len - 1).or_insert(0);
     }
-    let tag = object::tag_of_patched(wanted_len.max(bytes.len()));
+    let tag = object::tag_of_patched(required_len.max(bytes.len()));
     // Write the last patch first: it extends the value for the others.
-    for (at, part) in draft.parts().into_iter().rev() {
-        let set = |engine: &mut Engine<_>| engine.set_range(key, at, &part, tag, moment.now_ms);
-        if let Err(refused) = change(engine, key, moment, set) {
-            return refuse(engine, &refused, out);
+    for (at, patch) in overlay.patches().into_iter().rev() {
+        let set = |engine: &mut Engine<_>| engine.set_range(key, at, &patch, tag, ctx.now_ms);
+        if let Err(error) = with_default_ttl(engine, key, ctx, set) {
+            return write_engine_error(engine, &error, out);
         }
     }
-    out.array(answers.len());
-    for answer in answers {
-        match answer {
+    out.array(results.len());
+    for result in results {
+        match result {
             Some(number) => out.integer(number),
             None => out.null(),
         }
@@ -58,15 +58,15 @@ fn last_byte(field: &BitField) -> usize {
 }
 
 /// A value and its changed bytes.
-struct Draft<'a> {
+struct Overlay<'a> {
     bytes: &'a [u8],
     changed: BTreeMap<usize, u8>,
 }
 
-impl Draft<'_> {
+impl Overlay<'_> {
     fn byte(&self, at: usize) -> u8 {
-        let kept = || self.bytes.get(at).copied().unwrap_or(0);
-        self.changed.get(&at).copied().unwrap_or_else(kept)
+        let original = || self.bytes.get(at).copied().unwrap_or(0);
+        self.changed.get(&at).copied().unwrap_or_else(original)
     }
 
     /// Runs one operation and returns its result.
@@ -85,21 +85,21 @@ impl Draft<'_> {
     }
 
     /// The bytes that contain a field, as one number, and how many of their bits follow the field.
-    fn around(&self, field: &BitField) -> (u128, u32) {
+    fn covering_bytes(&self, field: &BitField) -> (u128, u32) {
         let (first, last) = (field.offset as usize / 8, last_byte(field));
         let bytes = (first..=last).fold(0, |all, at| all << 8 | u128::from(self.byte(at)));
         (bytes, ((last + 1) * 8 - field.offset as usize) as u32 - field.width)
     }
 
     fn number(&self, field: &BitField) -> i128 {
-        let (bytes, behind) = self.around(field);
-        wrapped((bytes >> behind) as i128, field)
+        let (bytes, trailing_bits) = self.covering_bytes(field);
+        wrapped((bytes >> trailing_bits) as i128, field)
     }
 
     fn write(&mut self, field: &BitField, number: i128) {
-        let (old, behind) = self.around(field);
-        let mask = ((1 << field.width) - 1) << behind;
-        let new = old & !mask | (number as u128) << behind & mask;
+        let (old, trailing_bits) = self.covering_bytes(field);
+        let mask = ((1 << field.width) - 1) << trailing_bits;
+        let new = old & !mask | (number as u128) << trailing_bits & mask;
         let (first, last) = (field.offset as usize / 8, last_byte(field));
         for (at, byte) in (first..=last).rev().zip(new.to_le_bytes()) {
             if self.byte(at) != byte || at >= self.bytes.len() {
@@ -109,19 +109,19 @@ impl Draft<'_> {
     }
 
     /// The patches to write and their offsets, in ascending order.
-    fn parts(self) -> Vec<(usize, Vec<u8>)> {
-        let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
+    fn patches(self) -> Vec<(usize, Vec<u8>)> {
+        let mut patches: Vec<(usize, Vec<u8>)> = Vec::new();
         for (at, byte) in self.changed {
-            match parts.last_mut() {
-                Some((start, part)) if at - (*start + part.len()) <= GAP_BYTES_MAX => {
-                    let gap = *start + part.len()..at;
-                    part.extend(gap.map(|at| self.bytes.get(at).copied().unwrap_or(0)));
-                    part.push(byte);
+            match patches.last_mut() {
+                Some((start, patch)) if at - (*start + patch.len()) <= GAP_BYTES_MAX => {
+                    let gap = *start + patch.len()..at;
+                    patch.extend(gap.map(|at| self.bytes.get(at).copied().unwrap_or(0)));
+                    patch.push(byte);
                 }
-                _ => parts.push((at, vec![byte])),
+                _ => patches.push((at, vec![byte])),
             }
         }
-        parts
+        patches
     }
 }
 
@@ -148,7 +148,7 @@ fn wrapped(number: i128, field: &BitField) -> i128 {
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn numbers_are_read_and_written() {
@@ -189,9 +189,9 @@ mod tests {
 
     #[test]
     fn distant_fields_are_written_separately() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let far = 900_000 * 8;
-        conversation.check(&[
+        client.check(&[
             (&format!("BITFIELD k SET u8 {far} 65 SET u8 0 66 SET u8 80 67"), "*3 :0 :0 :0"),
             ("STRLEN k", ":900001"),
             ("GETRANGE k 0 10", "$11 B\0\0\0\0\0\0\0\0\0C"),

@@ -10,48 +10,48 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{BitOp, BitRange, BitUnit, Keys};
 use velodrome_protocol::resp::Encoder;
 
-use crate::get::{between, bounds, read};
-use crate::patch::change;
-use crate::transfer::{Carried, hashed};
-use crate::{Listener, Mentions, Moment, collections, object, refuse};
+use crate::get::{bounds, clamp_range, read};
+use crate::patch::with_default_ttl;
+use crate::transfer::{ItemTransfer, hash_key};
+use crate::{CommandEffects, ExecContext, KeyCounts, collections, object, write_engine_error};
 
 /// The reply when a bit is beyond the longest possible value.
 pub(crate) const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 pub(crate) fn get(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     offset: u64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let item = read(engine, key, moment);
+    let item = read(engine, key, ctx);
     let byte = item.and_then(|item| item.value.as_bytes().get((offset / 8) as usize).copied());
     out.integer((byte.unwrap_or(0) & mask(offset) != 0).into());
 }
 
 pub(crate) fn set(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     offset: u64,
     on: bool,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let at = (offset / 8) as usize;
     if at >= engine.limits().value_len_max {
         return out.error(BAD_OFFSET);
     }
-    let item = engine.peek(key, moment.now_ms);
+    let item = engine.peek(key, ctx.now_ms);
     let old = item.and_then(|item| item.value.as_bytes().get(at).copied());
     let others = old.unwrap_or(0) & !mask(offset);
     let new = if on { others | mask(offset) } else { others };
     if old != Some(new) {
         let len = item.map_or(0, |item| item.value.len()).max(at + 1);
         let tag = object::tag_of_patched(len);
-        let set = |engine: &mut Engine<_>| engine.set_range(key, at, &[new], tag, moment.now_ms);
-        if let Err(refused) = change(engine, key, moment, set) {
-            return refuse(engine, &refused, out);
+        let set = |engine: &mut Engine<_>| engine.set_range(key, at, &[new], tag, ctx.now_ms);
+        if let Err(error) = with_default_ttl(engine, key, ctx, set) {
+            return write_engine_error(engine, &error, out);
         }
     }
     out.integer((old.unwrap_or(0) & mask(offset) != 0).into());
@@ -63,13 +63,13 @@ fn mask(offset: u64) -> u8 {
 }
 
 pub(crate) fn count(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     range: Option<BitRange>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(item) = read(engine, key, moment) else { return out.integer(0) };
+    let Some(item) = read(engine, key, ctx) else { return out.integer(0) };
     let bytes = item.value.as_bytes();
     let bits = match range {
         None => 0..bytes.len() * 8,
@@ -82,13 +82,13 @@ pub(crate) fn count(
 fn bits_of(
     range: BitRange,
     len: usize,
-    cut: impl FnOnce(i64, i64, usize) -> Range<usize>,
+    clamp: impl FnOnce(i64, i64, usize) -> Range<usize>,
 ) -> Range<usize> {
     let end = range.end.unwrap_or(-1);
     match range.unit {
-        BitUnit::Bit => cut(range.start, end, len * 8),
+        BitUnit::Bit => clamp(range.start, end, len * 8),
         BitUnit::Byte => {
-            let bytes = cut(range.start, end, len);
+            let bytes = clamp(range.start, end, len);
             bytes.start * 8..bytes.end * 8
         }
     }
@@ -106,23 +106,23 @@ fn ones(bytes: &[u8], bits: Range<usize>) -> u64 {
         ones.sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
     // Bits of the first and the last byte that are outside the range.
     let before = bytes[first] & !(0xff >> (bits.start % 8));
-    let behind = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
-    ones - u64::from(before.count_ones() + behind.count_ones())
+    let after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
+    ones - u64::from(before.count_ones() + after.count_ones())
 }
 
 /// BITPOS. Bits after the end of a value count as clear, unless the range has an explicit end.
 pub(crate) fn find(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     on: bool,
     range: Option<BitRange>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(item) = read(engine, key, moment) else { return out.integer(if on { -1 } else { 0 }) };
+    let Some(item) = read(engine, key, ctx) else { return out.integer(if on { -1 } else { 0 }) };
     let bytes = item.value.as_bytes();
     let whole = BitRange { start: 0, end: None, unit: BitUnit::Byte };
-    let bits = bits_of(range.unwrap_or(whole), bytes.len(), between);
+    let bits = bits_of(range.unwrap_or(whole), bytes.len(), clamp_range);
     let open = range.is_none_or(|range| range.end.is_none());
     out.integer(match first(&bytes, bits.clone(), on) {
         Some(at) => at as i64,
@@ -146,71 +146,76 @@ fn first(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
         }
         let rest = &bytes[byte + 1..bits.end.div_ceil(8)];
         let (strides, _) = rest.as_chunks::<STRIDE>();
-        let passed = strides.iter().take_while(|stride| **stride == [none; STRIDE]).count();
-        at = (byte + 1 + passed * STRIDE) * 8;
+        let skipped = strides.iter().take_while(|stride| **stride == [none; STRIDE]).count();
+        at = (byte + 1 + skipped * STRIDE) * 8;
     }
     None
 }
 
 /// BITOP when all keys are on this shard.
-pub(crate) fn operate(
-    engine: &mut Engine<impl Listener>,
+pub(crate) fn bit_op(
+    engine: &mut Engine<impl CommandEffects>,
     op: BitOp,
     keys: &Keys<'_>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let mut joined = Joined::new(op);
+    let mut result = BitOpResult::new(op);
     for source in bit_sources(op, keys) {
-        match read(engine, &hashed(engine, db, source), moment) {
+        match read(engine, &hash_key(engine, db, source), ctx) {
             Some(item) if Kind::is_any(item.tag) => return collections::wrong_type(out),
-            Some(item) => joined.add(&item.value.as_bytes()),
-            None => joined.add(b""),
+            Some(item) => result.add(&item.value.as_bytes()),
+            None => result.add(b""),
         }
     }
-    let to = hashed(engine, db, keys.key(0));
-    let Some(made) = joined.finish(moment) else {
-        engine.delete(&to, moment.now_ms);
+    let to = hash_key(engine, db, keys.key(0));
+    let Some(value) = result.finish(ctx) else {
+        engine.delete(&to, ctx.now_ms);
         return out.integer(0);
     };
-    let len = made.value().len();
-    match made.put(engine, &to, moment.now_ms) {
+    let len = value.value().len();
+    match value.put(engine, &to, ctx.now_ms) {
         Ok(()) => out.integer(len as i64),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 /// The keys that BITOP must read. Repeating one changes nothing, except that XOR cancels pairs.
 #[must_use]
 pub fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
-    let mentions = Mentions::of(keys.iter().skip(1).map(|(key, _)| key));
+    let key_counts = KeyCounts::of(keys.iter().skip(1).map(|(key, _)| key));
     // A key that cancels itself still counts for the length of the result.
     let times = |count: usize| if op == BitOp::Xor && count.is_multiple_of(2) { 2 } else { 1 };
-    let distinct = mentions.distinct().iter();
+    let distinct = key_counts.distinct().iter();
     distinct.flat_map(|(key, count)| std::iter::repeat_n(*key, times(*count))).collect()
 }
 
 /// Computes BITOP over `count` values, of which only `sources` exist; `None` if the result is
 /// empty.
-pub fn join(op: BitOp, sources: &[Carried], count: usize, moment: &Moment) -> Option<Carried> {
-    let mut joined = Joined::new(op);
-    sources.iter().for_each(|source| joined.add(source.value()));
+pub fn combine(
+    op: BitOp,
+    sources: &[ItemTransfer],
+    count: usize,
+    ctx: &ExecContext,
+) -> Option<ItemTransfer> {
+    let mut result = BitOpResult::new(op);
+    sources.iter().for_each(|source| result.add(source.value()));
     if sources.len() < count {
-        joined.add(b"");
+        result.add(b"");
     }
-    joined.finish(moment)
+    result.finish(ctx)
 }
 
 /// The result of BITOP so far. Bits beyond the end of a value count as clear.
-struct Joined {
+struct BitOpResult {
     op: BitOp,
     bytes: Vec<u8>,
     /// Length of the shortest value so far; `None` before the first.
     shortest_len: Option<usize>,
 }
 
-impl Joined {
+impl BitOpResult {
     fn new(op: BitOp) -> Self {
         Self { op, bytes: Vec::new(), shortest_len: None }
     }
@@ -227,18 +232,18 @@ impl Joined {
         self.shortest_len = Some(self.shortest_len.unwrap_or(usize::MAX).min(value.len()));
     }
 
-    fn finish(mut self, moment: &Moment) -> Option<Carried> {
+    fn finish(mut self, ctx: &ExecContext) -> Option<ItemTransfer> {
         if self.op == BitOp::And {
             self.bytes[self.shortest_len?..].fill(0);
         }
-        (!self.bytes.is_empty()).then(|| Carried::made(self.bytes, moment))
+        (!self.bytes.is_empty()).then(|| ItemTransfer::new_string(self.bytes, ctx))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn single_bits() {
@@ -302,22 +307,22 @@ mod tests {
     fn ranges_are_exact() {
         let bytes: Vec<u8> = (0..200_u32).map(|n| if n < 150 { 0 } else { n as u8 }).collect();
         let set = |at: &usize| bytes[at / 8] & mask(*at as u64) != 0;
-        let turned: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
+        let inverted: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
         for start in (0..1600).step_by(37) {
             for end in (start..=1600).step_by(13) {
                 let found = (start..end).find(|at| set(at));
                 assert_eq!(ones(&bytes, start..end), (start..end).filter(set).count() as u64);
                 assert_eq!(first(&bytes, start..end, true), found);
-                assert_eq!(first(&turned, start..end, false), found);
+                assert_eq!(first(&inverted, start..end, false), found);
             }
         }
     }
 
     #[test]
     fn bitop_combines_strings() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let long = "a".repeat(300_000);
-        conversation.check(&[
+        client.check(&[
             ("BITOP AND d a b", ":0"),
             ("SET a foobar", "+OK"),
             ("SET b abc EX 10", "+OK"),

@@ -34,7 +34,7 @@ pub struct ResultLimit {
 impl ResultLimit {
     /// The limit for a node with this `--max-memory` and `--client-memory-max`.
     #[must_use]
-    pub fn of_node(memory_bytes: u64, client_memory_bytes: u64) -> Self {
+    pub fn for_node(memory_bytes: u64, client_memory_bytes: u64) -> Self {
         let bytes = (memory_bytes / 2).max(client_memory_bytes);
         Self { bytes: bytes.clamp(RESULT_BYTES_MIN.into(), RESULT_BYTES_MAX.into()) as u32 }
     }
@@ -46,7 +46,7 @@ impl ResultLimit {
     }
 
     /// The budget of a value that is to be stored, which may fill the node.
-    pub(crate) fn budget_of_value(self) -> Budget {
+    pub(crate) fn value_budget(self) -> Budget {
         Budget::new(2 * self.bytes)
     }
 }
@@ -120,17 +120,17 @@ impl fmt::Display for OverBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conversation::Conversation;
+    use crate::test_client::TestClient;
 
     const OVER: &str = "-ERR the reply or an intermediate result would exceed 8388608 bytes: ask \
                         for less at a time, or raise maxmemory";
 
     /// A client with the smallest limit, and a long element in a key of each type.
-    fn conversation() -> Conversation {
-        let mut conversation = Conversation::new();
-        conversation.moment.result_limit = ResultLimit::of_node(0, 0);
+    fn client() -> TestClient {
+        let mut client = TestClient::new();
+        client.ctx.result_limit = ResultLimit::for_node(0, 0);
         let long = "x".repeat(100_000);
-        conversation.check(&[
+        client.check(&[
             (&format!("SET v {long}"), "+OK"),
             (&format!("SET w1 {long}"), "+OK"),
             (&format!("SADD s {long}"), ":1"),
@@ -140,20 +140,20 @@ mod tests {
             ("XGROUP CREATE x g 0", "+OK"),
             (&format!("RPUSH l{}", " 1".repeat(100)), ":100"),
         ]);
-        conversation
+        client
     }
 
     #[test]
     fn the_limit_scales_with_node_memory() {
         let mib = |memory: u64, clients: u64| {
-            ResultLimit::of_node(memory << 20, clients << 20).bytes >> 20
+            ResultLimit::for_node(memory << 20, clients << 20).bytes >> 20
         };
         assert_eq!([mib(2, 1), mib(64, 64), mib(256, 64), mib(1 << 20, 64)], [8, 64, 128, 512]);
     }
 
     #[test]
     fn amplifying_requests_are_rejected() {
-        let mut conversation = conversation();
+        let mut client = client();
         for request in [
             "SRANDMEMBER s -9007199254740991".into(),
             "SRANDMEMBER s -100".into(),
@@ -177,9 +177,9 @@ mod tests {
             format!("SORT l{}", " GET none".repeat(10_000)),
             format!("SORT l BY *{}", "x".repeat(100_000)),
         ] {
-            conversation.check(&[(&request, OVER)]);
+            client.check(&[(&request, OVER)]);
         }
-        conversation.check(&[
+        client.check(&[
             ("HTTL h FIELDS 1 f", "*1 :-1"),
             ("STRLEN v", ":100000"),
             ("XINFO CONSUMERS x g", "*0"),
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn requests_within_the_budget_succeed() {
-        let mut conversation = conversation();
+        let mut client = client();
         for (request, start) in [
             ("SRANDMEMBER s -80", "*80 $100000 x"),
             ("SRANDMEMBER s 9007199254740991", "*1 $100000 x"),
@@ -197,21 +197,21 @@ mod tests {
             ("ZRANDMEMBER z -80 WITHSCORES", "*160 $100000 x"),
             ("SORT l LIMIT 0 80 GET w*", "*80 $100000 x"),
         ] {
-            assert!(conversation.say(request).starts_with(start), "{request}");
+            assert!(client.send(request).starts_with(start), "{request}");
         }
     }
 
     #[test]
     fn a_key_beyond_the_limit_is_read_whole() {
-        let mut conversation = conversation();
+        let mut client = client();
         let long = "x".repeat(100_000);
         for n in 0..100 {
-            conversation.check(&[(&format!("SADD s {n}{long}"), ":1")]);
+            client.check(&[(&format!("SADD s {n}{long}"), ":1")]);
         }
         for request in
             ["SMEMBERS s", "SRANDMEMBER s 101", "SUNION s s", "SORT s ALPHA GET #", "SPOP s 101"]
         {
-            assert!(conversation.say(request).starts_with("*101 "), "{request}");
+            assert!(client.send(request).starts_with("*101 "), "{request}");
         }
     }
 }

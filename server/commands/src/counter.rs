@@ -3,77 +3,81 @@
 //! These commands keep the key's TTL. On an error the value is unchanged.
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Deadline, Engine, Key, Refused, Write};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::resp::Encoder;
 
 use crate::collections;
-use crate::decimal::{self, NoSum};
+use crate::decimal::{self, SumError};
 use crate::limits::FLOAT_LEN_BYTES_MAX;
-use crate::patch::change;
-use crate::{Listener, Moment, object, refuse};
+use crate::patch::with_default_ttl;
+use crate::{CommandEffects, ExecContext, object, write_engine_error};
 
 #[inline]
 pub(crate) fn add(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     delta: i64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let increment = |engine: &mut Engine<_>| engine.increment(key, delta, moment.now_ms);
-    match change(engine, key, moment, increment) {
+    let increment = |engine: &mut Engine<_>| engine.increment(key, delta, ctx.now_ms);
+    match with_default_ttl(engine, key, ctx, increment) {
         Ok(sum) => out.integer(sum),
-        Err(refused) => refuse_sum(engine, key, &refused, moment, out),
+        Err(error) => write_increment_error(engine, key, &error, ctx, out),
     }
 }
 
 /// A collection never parses as a number, so the type is checked only on this error path.
 #[cold]
-fn refuse_sum(
-    engine: &Engine<impl Listener>,
+fn write_increment_error(
+    engine: &Engine<impl CommandEffects>,
     key: &Key<'_>,
-    refused: &Refused,
-    moment: &Moment,
+    error: &EngineError,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match engine.peek(key, moment.now_ms) {
+    match engine.peek(key, ctx.now_ms) {
         Some(item) if Kind::is_any(item.tag) => collections::wrong_type(out),
-        _ => refuse(engine, refused, out),
+        _ => write_engine_error(engine, error, out),
     }
 }
 
 pub(crate) fn add_float(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     delta: &[u8],
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let now_ms = moment.now_ms;
-    let (sum, deadline) = match engine.peek(key, now_ms) {
+    let now_ms = ctx.now_ms;
+    let (sum, item_expiry) = match engine.peek(key, now_ms) {
         // Such a long value cannot be a number, so it is not decompressed.
         Some(item) if item.value.len() > FLOAT_LEN_BYTES_MAX => {
-            (Err(NoSum::NotANumber), Deadline::Keep)
+            (Err(SumError::NotANumber), ExpiryUpdate::Keep)
         }
-        Some(item) => (decimal::sum(&item.value.as_bytes(), delta), Deadline::Keep),
-        None => (decimal::sum(b"0", delta), moment.default_deadline()),
+        Some(item) => (decimal::sum(&item.value.as_bytes(), delta), ExpiryUpdate::Keep),
+        None => (decimal::sum(b"0", delta), ctx.default_expiry()),
     };
     let sum = match sum {
         Ok(sum) => sum,
-        Err(NoSum::NotANumber) => return out.error("ERR value is not a valid float"),
-        Err(NoSum::Infinite) => return out.error("ERR increment would produce NaN or Infinity"),
+        Err(SumError::NotANumber) => return out.error("ERR value is not a valid float"),
+        Err(SumError::Infinite) => return out.error("ERR increment would produce NaN or Infinity"),
     };
-    let write = Write { deadline, tag: object::tag_of_sum(&sum), ..Write::plain(sum.as_bytes()) };
+    let write = Write {
+        expiry: item_expiry,
+        tag: object::tag_of_sum(&sum),
+        ..Write::plain(sum.as_bytes())
+    };
     match engine.set(key, write, now_ms) {
         Ok(_) => out.bulk_str(&sum),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::FLOAT_LEN_BYTES_MAX;
-    use crate::conversation::check;
+    use crate::test_client::check;
 
     #[test]
     fn integers_are_incremented() {

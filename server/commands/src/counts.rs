@@ -40,9 +40,9 @@ events! {
 
 /// How often each event happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts([u64; Event::NAMES.len()]);
+pub struct MemcachedStats([u64; Event::NAMES.len()]);
 
-impl Counts {
+impl MemcachedStats {
     /// Counts an event.
     #[inline]
     pub fn add(&mut self, event: Event) {
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn counts_of_shards_are_summed() {
-        let mut counts = Counts::default();
+        let mut counts = MemcachedStats::default();
         counts.add(Event::GetHit);
         counts.add(Event::AuthError);
         let mut sum = counts;

@@ -17,7 +17,7 @@ const EXPONENT_MAX: i64 = 1 << 16;
 
 /// Why an addition failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoSum {
+pub(crate) enum SumError {
     /// An operand is not a number.
     NotANumber,
     /// An operand or the sum is infinite.
@@ -25,18 +25,18 @@ pub(crate) enum NoSum {
 }
 
 /// Adds two numbers given as text.
-pub(crate) fn sum(left: &[u8], right: &[u8]) -> Result<String, NoSum> {
+pub(crate) fn sum(left: &[u8], right: &[u8]) -> Result<String, SumError> {
     let (left, right) = (parse(left)?, parse(right)?);
-    let (Some(left), Some(right)) = (left, right) else { return Err(NoSum::Infinite) };
+    let (Some(left), Some(right)) = (left, right) else { return Err(SumError::Infinite) };
     let sum = left + right;
     if whole_digits(&sum) > WHOLE_DIGITS_MAX {
-        return Err(NoSum::Infinite);
+        return Err(SumError::Infinite);
     }
     Ok(sum.normalized().to_plain_string())
 }
 
 /// Reads a number as `strtold` does; `None` if it is infinite.
-fn parse(text: &[u8]) -> Result<Option<BigDecimal>, NoSum> {
+fn parse(text: &[u8]) -> Result<Option<BigDecimal>, SumError> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
@@ -50,10 +50,10 @@ fn parse(text: &[u8]) -> Result<Option<BigDecimal>, NoSum> {
         [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits),
         digits => decimal(digits),
     };
-    let number = number.ok_or(NoSum::NotANumber)?;
+    let number = number.ok_or(SumError::NotANumber)?;
     // Checked before rounding, which would write out all zeros of a long number.
     let number = match whole_digits(&number) {
-        digits if digits > WHOLE_DIGITS_MAX => return Err(NoSum::NotANumber),
+        digits if digits > WHOLE_DIGITS_MAX => return Err(SumError::NotANumber),
         digits if digits < -DECIMAL_PLACES => BigDecimal::zero(),
         _ => number.with_scale_round(DECIMAL_PLACES, RoundingMode::HalfUp),
     };
@@ -67,14 +67,14 @@ fn whole_digits(number: &BigDecimal) -> i64 {
 
 /// Reads a decimal number such as `12.5e3`.
 fn decimal(text: &[u8]) -> Option<BigDecimal> {
-    let (digits, places, exponent) = parts(text, b"eE", 10)?;
-    Some(BigDecimal::new(digits, places - exponent))
+    let (digits, fraction_digits, exponent) = split_number(text, b"eE", 10)?;
+    Some(BigDecimal::new(digits, fraction_digits - exponent))
 }
 
 /// Reads a hexadecimal number such as `1f.8p3`.
 fn hexadecimal(text: &[u8]) -> Option<BigDecimal> {
-    let (digits, places, exponent) = parts(text, b"pP", 16)?;
-    let shift = exponent - 4 * places;
+    let (digits, fraction_digits, exponent) = split_number(text, b"pP", 16)?;
+    let shift = exponent - 4 * fraction_digits;
     let power = u32::try_from(shift.abs().min(EXPONENT_MAX)).ok()?;
     // 2^-n = 5^n / 10^n.
     Some(match shift {
@@ -85,19 +85,19 @@ fn hexadecimal(text: &[u8]) -> Option<BigDecimal> {
 
 /// Splits a number into its digits without the point, how many of them follow the point, and the
 /// exponent after one of `marks`.
-fn parts(text: &[u8], marks: &[u8], radix: u32) -> Option<(BigInt, i64, i64)> {
+fn split_number(text: &[u8], marks: &[u8], radix: u32) -> Option<(BigInt, i64, i64)> {
     let (digits, exponent) = match text.iter().position(|byte| marks.contains(byte)) {
         Some(at) => (&text[..at], exponent(&text[at + 1..])?),
         None => (text, 0),
     };
-    let (whole, part) = match digits.iter().position(|byte| *byte == b'.') {
+    let (whole, fraction) = match digits.iter().position(|byte| *byte == b'.') {
         Some(at) => (&digits[..at], &digits[at + 1..]),
         None => (digits, &digits[digits.len()..]),
     };
-    let digits = [whole, part].concat();
-    let sound = digits.iter().all(|byte| char::from(*byte).is_digit(radix));
-    let number = BigInt::parse_bytes(&digits, radix).filter(|_| sound)?;
-    Some((number, part.len() as i64, exponent))
+    let digits = [whole, fraction].concat();
+    let is_valid = digits.iter().all(|byte| char::from(*byte).is_digit(radix));
+    let number = BigInt::parse_bytes(&digits, radix).filter(|_| is_valid)?;
+    Some((number, fraction.len() as i64, exponent))
 }
 
 fn exponent(text: &[u8]) -> Option<i64> {
@@ -168,15 +168,16 @@ mod tests {
     #[test]
     fn invalid_or_too_large_operands_are_errors() {
         let long = "1".repeat(FLOAT_LEN_BYTES_MAX + 1);
-        let wrong = "|-|+|.|e5|1e|1e+|1e5.|--1|1 | 1|1,5|nan|infinit|0x|0x.|0xg|0x1p|1e5000|1e-5x";
-        for text in wrong.split('|').chain([&*long, "0x1p16500", "1p5", "\u{663}"]) {
-            assert_eq!(sum(text.as_bytes(), b"inf"), Err(NoSum::NotANumber), "{text}");
+        let invalid =
+            "|-|+|.|e5|1e|1e+|1e5.|--1|1 | 1|1,5|nan|infinit|0x|0x.|0xg|0x1p|1e5000|1e-5x";
+        for text in invalid.split('|').chain([&*long, "0x1p16500", "1p5", "\u{663}"]) {
+            assert_eq!(sum(text.as_bytes(), b"inf"), Err(SumError::NotANumber), "{text}");
         }
         for text in ["inf", "-INF", "+Infinity"] {
-            assert_eq!(sum(b"1", text.as_bytes()), Err(NoSum::Infinite), "{text}");
+            assert_eq!(sum(b"1", text.as_bytes()), Err(SumError::Infinite), "{text}");
         }
         let largest = "9".repeat(WHOLE_DIGITS_MAX as usize);
-        assert_eq!(sum(largest.as_bytes(), b"1"), Err(NoSum::Infinite));
+        assert_eq!(sum(largest.as_bytes(), b"1"), Err(SumError::Infinite));
     }
 
     #[test]

@@ -5,28 +5,30 @@
 use std::sync::Arc;
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Engine, Item, Key, Refused, ValueRef};
+use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
 use velodrome_protocol::command::Expiry;
 use velodrome_protocol::resp::Encoder;
 
-use crate::collections::{self, Found};
-use crate::deadline::left_ms;
-use crate::set::version_text;
-use crate::{Listener, Moment, Tail, clamped, invalid_expire, refuse};
+use crate::collections::{self, CollectionRef};
+use crate::expire::remaining_ms;
+use crate::set::write_version;
+use crate::{
+    CommandEffects, ExecContext, ZeroCopyValue, clamp_expiry, invalid_expire, write_engine_error,
+};
 
 /// Looks up a key for a client's read.
 #[inline]
 pub(crate) fn read<'e>(
-    engine: &'e mut Engine<impl Listener>,
+    engine: &'e mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Option<Item<'e>> {
-    if moment.no_touch { engine.peek(key, moment.now_ms) } else { engine.get(key, moment.now_ms) }
+    if ctx.no_touch { engine.peek(key, ctx.now_ms) } else { engine.get(key, ctx.now_ms) }
 }
 
 /// Writes a value. A large one is returned instead, to be sent without copying.
 #[inline(always)]
-pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> {
+pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<ZeroCopyValue> {
     match value {
         ValueRef::Inline(bytes) => {
             out.bulk(bytes);
@@ -35,10 +37,10 @@ pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> 
         ValueRef::Large(large) => {
             out.bulk_header(large.len());
             out.bulk_end();
-            Some(Tail { value: Arc::clone(large), after: 2 })
+            Some(ZeroCopyValue { value: Arc::clone(large), trailing_len: 2 })
         }
-        ValueRef::Packed(_) | ValueRef::Collection(_) => {
-            copied(value, out);
+        ValueRef::Compressed(_) | ValueRef::Collection(_) => {
+            write_copied(value, out);
             None
         }
     }
@@ -46,7 +48,7 @@ pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> 
 
 /// Writes a value into the reply, even a large one.
 #[inline]
-pub(crate) fn copied(value: ValueRef<'_>, out: &mut Encoder<'_>) {
+pub(crate) fn write_copied(value: ValueRef<'_>, out: &mut Encoder<'_>) {
     match value {
         ValueRef::Inline(bytes) => out.bulk(bytes),
         other => out.bulk_with(other.len(), |bytes| other.append_to(bytes)),
@@ -55,12 +57,12 @@ pub(crate) fn copied(value: ValueRef<'_>, out: &mut Encoder<'_>) {
 
 #[inline]
 pub(crate) fn get(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    match read(engine, key, moment) {
+) -> Option<ZeroCopyValue> {
+    match read(engine, key, ctx) {
         Some(item) if Kind::is_any(item.tag) => {
             collections::wrong_type(out);
             None
@@ -75,12 +77,12 @@ pub(crate) fn get(
 
 /// MGET of one key after its array header. A key of another type counts as missing.
 pub(crate) fn get_if_string(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    match read(engine, key, moment).filter(|item| !Kind::is_any(item.tag)) {
+) -> Option<ZeroCopyValue> {
+    match read(engine, key, ctx).filter(|item| !Kind::is_any(item.tag)) {
         Some(item) => value(item.value, out),
         None => {
             out.null();
@@ -92,99 +94,101 @@ pub(crate) fn get_if_string(
 /// GETITEM: version, TTL in milliseconds (-1 for none), client flags and value, which for a hash is
 /// a map. The value comes last, because a large one is sent without copying.
 pub(crate) fn get_item(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    let Some(item) = read(engine, key, moment) else {
+) -> Option<ZeroCopyValue> {
+    let Some(item) = read(engine, key, ctx) else {
         out.null_array();
         return None;
     };
     out.array(4);
-    version_text(item.version, out);
-    out.integer(left_ms(item.deadline_ms, moment.now_ms));
+    write_version(item.version, out);
+    out.integer(remaining_ms(item.expires_at_ms, ctx.now_ms));
     let Some(kind) = Kind::of(item.tag) else {
         out.integer(item.client_flags.into());
         return value(item.value, out);
     };
-    if let Ok(found) = Found::of(Some(item), kind, 0).map(|found| found.at(moment)) {
-        let flags = match found.view().next_deadline_ms() {
-            Some(_) => collections::FIELDS_EXPIRE,
+    if let Ok(found) = CollectionRef::of(Some(item), kind, 0).map(|found| found.at(ctx)) {
+        let flags = match found.view().next_expiry_ms() {
+            Some(_) => collections::EXPIRING_HASH_FLAGS,
             None => collections::flags_of(kind),
         };
         out.integer(flags.into());
-        collections::all(&found.view(), out);
+        collections::write_all_rows(&found.view(), out);
     }
     None
 }
 
 pub(crate) fn get_del(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    let tail = get(engine, key, moment, out);
-    engine.delete(key, moment.now_ms);
+) -> Option<ZeroCopyValue> {
+    let tail = get(engine, key, ctx, out);
+    engine.delete(key, ctx.now_ms);
     tail
 }
 
 /// GETEX changes the TTL before it writes the value, because the change can fail.
 pub(crate) fn get_ex(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     expiry: Option<Expiry>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    if engine.peek(key, moment.now_ms).is_none() {
-        return get(engine, key, moment, out);
+) -> Option<ZeroCopyValue> {
+    if engine.peek(key, ctx.now_ms).is_none() {
+        return get(engine, key, ctx, out);
     }
     let Some(expiry) = expiry else {
-        refuse(engine, &Refused::NotAnInteger, out);
+        write_engine_error(engine, &EngineError::NotAnInteger, out);
         return None;
     };
-    let deadline_ms = match moment.deadline_of(expiry) {
-        Ok(deadline_ms) if expiry.is_positive() => deadline_ms,
+    let expires_at_ms = match ctx.expiry_time(expiry) {
+        Ok(expires_at_ms) if expiry.is_positive() => expires_at_ms,
         _ => {
             invalid_expire("getex", out);
             return None;
         }
     };
-    let redated = match deadline_ms {
-        Some(deadline_ms) if moment.is_past(deadline_ms) => {
-            return get_del(engine, key, moment, out);
+    let updated = match expires_at_ms {
+        Some(expires_at_ms) if ctx.is_past(expires_at_ms) => {
+            return get_del(engine, key, ctx, out);
         }
-        Some(deadline_ms) => engine.redate(key, Some(clamped(deadline_ms as u64)), moment.now_ms),
-        None if expiry == Expiry::Persist => engine.redate(key, None, moment.now_ms),
+        Some(expires_at_ms) => {
+            engine.set_expiry(key, Some(clamp_expiry(expires_at_ms as u64)), ctx.now_ms)
+        }
+        None if expiry == Expiry::Persist => engine.set_expiry(key, None, ctx.now_ms),
         None => Ok(true),
     };
-    if let Err(refused) = redated {
-        refuse(engine, &refused, out);
+    if let Err(error) = updated {
+        write_engine_error(engine, &error, out);
         return None;
     }
-    get(engine, key, moment, out)
+    get(engine, key, ctx, out)
 }
 
 pub(crate) fn len(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    out.integer(read(engine, key, moment).map_or(0, |item| item.value.len() as i64));
+    out.integer(read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
 }
 
 pub(crate) fn range(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     start: i64,
     end: i64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(item) = read(engine, key, moment) else { return out.bulk(b"") };
+    let Some(item) = read(engine, key, ctx) else { return out.bulk(b"") };
     let range = bounds(start, end, item.value.len());
     if range.is_empty() {
         return out.bulk(b"");
@@ -197,11 +201,11 @@ pub(crate) fn bounds(start: i64, end: i64, len: usize) -> std::ops::Range<usize>
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
-    between(start, end, len)
+    clamp_range(start, end, len)
 }
 
 /// Like `bounds`, for BITPOS, which clamps an end before the first byte to the first byte.
-pub(crate) fn between(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
+pub(crate) fn clamp_range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
     let len = len as i64;
     if len == 0 {
         return 0..0;
@@ -214,7 +218,7 @@ pub(crate) fn between(start: i64, end: i64, len: usize) -> std::ops::Range<usize
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conversation::check;
+    use crate::test_client::check;
 
     #[test]
     fn values_are_read() {

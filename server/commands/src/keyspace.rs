@@ -9,15 +9,15 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
 
 use crate::limits::SCAN_ITEMS_MAX;
-use crate::{Listener, Moment, object, ranking};
+use crate::{CommandEffects, ExecContext, object, ranking};
 
 /// Runs this shard's part of a command on data that names no key. Returns false and writes nothing
 /// if the command is of another kind.
 pub fn on_shard(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &Command<'_>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> bool {
     match command {
@@ -30,14 +30,14 @@ pub fn on_shard(
             engine.flush(None);
             out.ok();
         }
-        Command::RandomKey => random_key(engine, db, moment, out),
-        Command::HotKeys { .. } => ranking::hot_keys(engine, moment.now_ms, out),
-        Command::BigKeys { count } => ranking::big_keys(engine, *count, moment.now_ms, out),
+        Command::RandomKey => random_key(engine, db, ctx, out),
+        Command::HotKeys { .. } => ranking::hot_keys(engine, ctx.now_ms, out),
+        Command::BigKeys { count } => ranking::big_keys(engine, *count, ctx.now_ms, out),
         Command::Cluster(ClusterCommand::CountKeysInSlot { slot }) => {
             out.integer(engine.slot_len(*slot) as i64);
         }
         Command::Cluster(ClusterCommand::GetKeysInSlot { slot, count }) => {
-            slot_keys(engine, *slot, *count, moment, out);
+            slot_keys(engine, *slot, *count, ctx, out);
         }
         _ => return false,
     }
@@ -46,12 +46,17 @@ pub fn on_shard(
 
 /// Writes a random key with a random ticket, by which the node picks among the shards' keys, or
 /// null.
-fn random_key(engine: &mut Engine<impl Listener>, db: u8, moment: &Moment, out: &mut Encoder<'_>) {
-    let lot = engine.lot(db);
-    match engine.random_key(db, moment.now_ms) {
+fn random_key(
+    engine: &mut Engine<impl CommandEffects>,
+    db: u8,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) {
+    let ticket = engine.sampling_key(db);
+    match engine.random_key(db, ctx.now_ms) {
         Some(key) => {
             out.array(2);
-            out.integer(lot as i64);
+            out.integer(ticket as i64);
             out.bulk(key);
         }
         None => out.null(),
@@ -60,10 +65,10 @@ fn random_key(engine: &mut Engine<impl Listener>, db: u8, moment: &Moment, out: 
 
 /// Writes up to `count` keys of a slot.
 fn slot_keys(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     slot: u16,
     count: u64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let count_max = count.min(engine.slot_len(slot)) as usize;
@@ -71,7 +76,7 @@ fn slot_keys(
     if count_max == 0 {
         return out.array(0);
     }
-    engine.slot_keys(0, slot, count_max, moment.now_ms, &mut |key| keys.push(key.into()));
+    engine.slot_keys(0, slot, count_max, ctx.now_ms, &mut |key| keys.push(key.into()));
     out.array(keys.len());
     keys.iter().for_each(|key| out.bulk(key));
 }
@@ -84,40 +89,40 @@ pub struct Page {
     /// The keys that passed the filters.
     pub keys: Vec<Vec<u8>>,
     /// How many items the step visited, including those filtered out.
-    pub looked_at: usize,
+    pub scanned: usize,
 }
 
 /// Scans about `scan.count` items of this shard from `cursor` on; `scan.cursor` is ignored.
 pub fn scan_page(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     scan: &Scan<'_>,
     cursor: Cursor,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Page {
     let count = scan.count.clamp(1, SCAN_ITEMS_MAX as u64) as usize;
-    let wanted = |key: &[u8], item: &Item<'_>| {
+    let matches_filters = |key: &[u8], item: &Item<'_>| {
         let of_type = |name: &[u8]| name.eq_ignore_ascii_case(object::type_of(item).as_bytes());
         scan.type_name.is_none_or(of_type)
             && scan.pattern.is_none_or(|pattern| glob::matches(pattern, key))
     };
-    let mut page = Page { next: Some(cursor), keys: Vec::new(), looked_at: 0 };
-    while page.looked_at < count
+    let mut page = Page { next: Some(cursor), keys: Vec::new(), scanned: 0 };
+    while page.scanned < count
         && let Some(from) = page.next
     {
-        let step = (count - page.looked_at).min(ENGINE_STEP_ITEMS_MAX);
-        let (keys, looked_at) = (&mut page.keys, &mut page.looked_at);
-        let before = *looked_at;
-        page.next = engine.scan(db, from, step, moment.now_ms, &mut |key, item, _| {
-            *looked_at += 1;
-            if wanted(key, item) {
+        let step = (count - page.scanned).min(ENGINE_STEP_ITEMS_MAX);
+        let (keys, scanned) = (&mut page.keys, &mut page.scanned);
+        let before = *scanned;
+        page.next = engine.scan(db, from, step, ctx.now_ms, &mut |key, item, _| {
+            *scanned += 1;
+            if matches_filters(key, item) {
                 keys.push(key.into());
             }
         });
-        if *looked_at == before {
+        if *scanned == before {
             // A step that finds nothing counts as well. Otherwise a scan over empty slots would not
             // end.
-            *looked_at += 1;
+            *scanned += 1;
         }
     }
     page
@@ -128,20 +133,20 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::conversation::Conversation;
+    use crate::test_client::TestClient;
 
     #[test]
     fn dbsize_randomkey_slot_keys_and_flush() {
-        let mut conversation = Conversation::new();
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.check(&[
             ("DBSIZE", ":0"),
             ("RANDOMKEY", "$-1"),
             ("SET k v", "+OK"),
             ("DBSIZE", ":1"),
         ]);
-        let drawn = conversation.say("RANDOMKEY");
+        let drawn = client.send("RANDOMKEY");
         assert!(drawn.starts_with("*2 :") && drawn.ends_with(" $1 k"), "{drawn}");
-        conversation.check(&[
+        client.check(&[
             ("CLUSTER COUNTKEYSINSLOT 7629", ":1"),
             ("CLUSTER GETKEYSINSLOT 7629 10", "*1 $1 k"),
             ("CLUSTER GETKEYSINSLOT 7629 0", "*0"),
@@ -154,24 +159,24 @@ mod tests {
 
     #[test]
     fn databases_are_isolated() {
-        let mut conversation = Conversation::new();
-        conversation.check(&[("SET k 0", "+OK")]);
-        conversation.db = 3;
-        conversation.check(&[("GET k", "$-1"), ("SET k 3", "+OK"), ("FLUSHDB", "+OK")]);
-        conversation.check(&[("SET k 3", "+OK")]);
-        conversation.db = 0;
-        conversation.check(&[("GET k", "$1 0"), ("FLUSHALL ASYNC", "+OK"), ("DBSIZE", ":0")]);
-        conversation.db = 3;
-        conversation.check(&[("DBSIZE", ":0")]);
+        let mut client = TestClient::new();
+        client.check(&[("SET k 0", "+OK")]);
+        client.db = 3;
+        client.check(&[("GET k", "$-1"), ("SET k 3", "+OK"), ("FLUSHDB", "+OK")]);
+        client.check(&[("SET k 3", "+OK")]);
+        client.db = 0;
+        client.check(&[("GET k", "$1 0"), ("FLUSHALL ASYNC", "+OK"), ("DBSIZE", ":0")]);
+        client.db = 3;
+        client.check(&[("DBSIZE", ":0")]);
     }
 
-    fn scan_all(conversation: &mut Conversation, scan: &Scan<'_>) -> (BTreeSet<Vec<u8>>, usize) {
+    fn scan_all(client: &mut TestClient, scan: &Scan<'_>) -> (BTreeSet<Vec<u8>>, usize) {
         let (mut found, mut pages) = (BTreeSet::new(), 0);
         let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
-            let moment = conversation.moment;
-            let page = scan_page(&mut conversation.engine, scan, cursor, 0, &moment);
-            assert!(page.looked_at <= SCAN_ITEMS_MAX + ENGINE_STEP_ITEMS_MAX);
+            let ctx = client.ctx;
+            let page = scan_page(&mut client.engine, scan, cursor, 0, &ctx);
+            assert!(page.scanned <= SCAN_ITEMS_MAX + ENGINE_STEP_ITEMS_MAX);
             for key in page.keys.iter() {
                 assert!(found.insert(key.to_vec()), "a key was returned twice");
             }
@@ -182,19 +187,19 @@ mod tests {
 
     #[test]
     fn pages_return_every_key_once_and_apply_filters() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         for number in 0..3_000 {
-            conversation.check(&[(&format!("SET key:{number} v"), "+OK")]);
+            client.check(&[(&format!("SET key:{number} v"), "+OK")]);
         }
         let scan =
             |pattern, count, type_name| Scan { cursor: 0, pattern, count, type_name, slot: None };
-        let (found, pages) = scan_all(&mut conversation, &scan(None, u64::MAX, None));
+        let (found, pages) = scan_all(&mut client, &scan(None, u64::MAX, None));
         assert_eq!(found.len(), 3_000);
         assert!(pages >= 2, "a page is bounded");
-        let (found, _) = scan_all(&mut conversation, &scan(Some(b"key:1?"), 10, Some(b"String")));
+        let (found, _) = scan_all(&mut client, &scan(Some(b"key:1?"), 10, Some(b"String")));
         assert_eq!(found.len(), 10);
-        conversation.check(&[("HSET h a 1", ":1")]);
-        let (found, _) = scan_all(&mut conversation, &scan(None, 100, Some(b"hash")));
+        client.check(&[("HSET h a 1", ":1")]);
+        let (found, _) = scan_all(&mut client, &scan(None, 100, Some(b"hash")));
         assert!(found.iter().eq([b"h"]));
     }
 }

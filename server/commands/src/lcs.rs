@@ -18,24 +18,24 @@ use velodrome_protocol::resp::Encoder;
 use crate::collections::WRONG_TYPE;
 use crate::get::read;
 use crate::limits::{LCS_CELLS_MAX, LCS_LEN_BYTES_MAX};
-use crate::{Listener, Moment};
+use crate::{CommandEffects, ExecContext};
 
 const TOO_LONG: &str = "ERR String too long for LCS";
 const TOO_LARGE: &str =
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 
 /// LCS when both keys are on this shard.
-pub(crate) fn of_keys(
-    engine: &mut Engine<impl Listener>,
+pub(crate) fn run(
+    engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
     lcs: &Lcs,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let mut value = |bytes: &[u8]| {
         let key = engine.hasher().key(db, velodrome_ring::slot(bytes), bytes);
-        let item = read(engine, &key, moment);
+        let item = read(engine, &key, ctx);
         if item.is_some_and(|item| Kind::is_any(item.tag)) {
             return Err(WRONG_TYPE);
         }
@@ -45,14 +45,14 @@ pub(crate) fn of_keys(
         value.ok_or(TOO_LONG)
     };
     match (value(keys.key(0)), value(keys.key(1))) {
-        (Ok(a), Ok(b)) => answer(&a, &b, lcs, out),
+        (Ok(a), Ok(b)) => write_reply(&a, &b, lcs, out),
         (Err(text), _) | (_, Err(text)) => out.error(text),
     }
 }
 
 /// Replies with the LCS of two values. An oversized value has been read only to one byte beyond the
 /// limit.
-pub fn answer(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
+pub fn write_reply(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
     if a.len().max(b.len()) > LCS_LEN_BYTES_MAX {
         return out.error(TOO_LONG);
     }
@@ -108,7 +108,7 @@ struct Rows {
 impl Rows {
     fn of(a: &[u8], b: &[u8], all: bool) -> Self {
         let words = b.len().div_ceil(64);
-        let places = Places::of(a, b, words);
+        let masks = MatchMasks::of(a, b, words);
         let mut bits = vec![u64::MAX; words];
         bits.reserve_exact(if all { a.len() * words } else { 0 });
         let mut from = 0;
@@ -117,7 +117,7 @@ impl Rows {
                 bits.extend_from_within(from..);
                 from += words;
             }
-            places.advance(*byte, &mut bits[from..]);
+            masks.advance(*byte, &mut bits[from..]);
         }
         Self { words, bits }
     }
@@ -174,41 +174,41 @@ impl Rows {
 }
 
 /// A bit set for each byte value: its positions in `b`.
-struct Places {
+struct MatchMasks {
     words: usize,
     bits: Vec<u64>,
     /// Where the positions of each byte value begin; `None` if the value does not occur in `a`.
-    firsts: [Option<usize>; 256],
+    offsets: [Option<usize>; 256],
 }
 
-impl Places {
+impl MatchMasks {
     fn of(a: &[u8], b: &[u8], words: usize) -> Self {
-        let (mut firsts, mut len) = ([None; 256], 0);
+        let (mut offsets, mut len) = ([None; 256], 0);
         for byte in a {
-            firsts[usize::from(*byte)].get_or_insert_with(|| {
+            offsets[usize::from(*byte)].get_or_insert_with(|| {
                 len += words;
                 len - words
             });
         }
         let mut bits = vec![0; len];
         for (j, byte) in b.iter().enumerate() {
-            if let Some(first) = firsts[usize::from(*byte)] {
+            if let Some(first) = offsets[usize::from(*byte)] {
                 bits[first + j / 64] |= 1 << (j % 64);
             }
         }
-        Self { words, bits, firsts }
+        Self { words, bits, offsets }
     }
 
     /// Computes the next row from the row before it. Each match moves the next clear bit on its
     /// right to the position of the match. The carry of an addition finds that bit.
     fn advance(&self, byte: u8, row: &mut [u64]) {
-        let Some(first) = self.firsts[usize::from(byte)] else { return };
+        let Some(first) = self.offsets[usize::from(byte)] else { return };
         let mut carry = false;
-        for (word, places) in row.iter_mut().zip(&self.bits[first..first + self.words]) {
-            let (sum, over) = word.overflowing_add(*word & places);
-            let (sum, over_again) = sum.overflowing_add(carry.into());
-            carry = over || over_again;
-            *word = sum | (*word & !places);
+        for (word, masks) in row.iter_mut().zip(&self.bits[first..first + self.words]) {
+            let (sum, overflowed) = word.overflowing_add(*word & masks);
+            let (sum, overflowed_again) = sum.overflowing_add(carry.into());
+            carry = overflowed || overflowed_again;
+            *word = sum | (*word & !masks);
         }
     }
 }
@@ -219,7 +219,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn lcs_returns_subsequence_length_and_matches() {
@@ -242,9 +242,9 @@ mod tests {
 
     #[test]
     fn oversized_inputs_are_rejected() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let (long, longer) = ("x".repeat(11_585), "y".repeat(LCS_LEN_BYTES_MAX + 1));
-        conversation.check(&[
+        client.check(&[
             (&format!("SET a {long}"), "+OK"),
             (&format!("SET b {}", &long[2..]), "+OK"),
             ("LCS a a", &format!("-{TOO_LARGE}")),

@@ -6,65 +6,70 @@
 
 mod bitfield;
 mod bits;
+mod blocking;
 mod budget;
 mod collections;
-#[cfg(test)]
-mod conversation;
 mod counter;
 mod counts;
-mod deadline;
 mod decimal;
 mod dump;
+mod expire;
 mod get;
+mod hyperloglog;
+mod key_counts;
 mod keyspace;
 mod large;
 mod lcs;
 pub mod limits;
-mod many;
 mod memcached;
-mod mentions;
+mod multi_key;
 mod object;
 mod patch;
 mod ranking;
 mod set;
 pub mod shared;
+#[cfg(test)]
+mod test_client;
 mod transfer;
 mod tree;
-mod unique;
-mod wish;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-pub use bits::{bit_sources, join};
+pub use bits::{bit_sources, combine};
+pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
 pub use budget::{Budget, OverBudget, ResultLimit};
-pub use collections::geo::places_fetched;
+pub use collections::geo::geo_search_store_fetched;
 pub use collections::merges::merge_fetched;
-pub use collections::moves::range_fetched;
-pub use collections::sort::{Lookup, Sorting, sorts_by_others};
+pub use collections::moves::range_store_fetched;
+pub use collections::sort::{Lookup, SortState, sort_reads_other_slots};
 pub use collections::streams::entry_of;
-pub use collections::{FIELDS_EXPIRE, WRONG_TYPE};
+pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE};
 pub use collections::{flags_of, kind_of_flags};
-pub use counts::{Counts, Event};
-pub use dump::{DAMAGED_PAYLOAD, dump_functions, dumps_of, dumps_of_object, file, functions_of};
+pub use counts::{Event, MemcachedStats};
+pub use dump::{
+    CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
+    restore_payloads_from_rdb,
+};
+pub use hyperloglog::hyperloglog_fetched;
+pub use key_counts::KeyCounts;
 pub use keyspace::{Page, on_shard, scan_page};
-pub use lcs::answer as answer_lcs;
-pub use many::{existing, has_long_values, lengths, on_keys, refuse_pairs};
-pub use memcached::{ONLY_MEMCACHED, end_of, is_void};
-pub use mentions::Mentions;
+pub use lcs::write_reply as answer_lcs;
+pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
+pub use multi_key::{
+    has_long_values, on_keys, reject_oversized_pairs, required_existing, value_lengths,
+};
 pub use ranking::{combine_big, combine_hot};
-pub use transfer::{Carried, NO_DATABASE, NO_KEY, refuse_copy};
+pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, copy_error};
 pub use tree::{TreeLevel, combine as combine_tree};
-pub use unique::unique_fetched;
-pub use wish::{Wish, keys_to_await, wishes};
 
 use collections::{geo, hashes, lists, sets, sorted, streams};
 use serde::{Deserialize, Serialize};
 use velodrome_collections::Kind;
-use velodrome_engine::limits::DEADLINE_MS_MAX;
-use velodrome_engine::{Deadline, Effects, Engine, Key, LargeValue, Refused};
+use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
+use velodrome_engine::{Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue};
 use velodrome_protocol::command::{
-    Command, DeadlineOverflow, Expiry, MemcachedCommand, MemoryCommand, Route,
+    Command, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
 };
 use velodrome_protocol::resp::Encoder;
 
@@ -74,38 +79,38 @@ pub const IS_JSON: u32 = u32::from_be_bytes(*b"JSON");
 pub const IS_TEXT: u32 = u32::from_be_bytes(*b"TEXT");
 
 /// The receiver of the engine's effects, which also keeps the memcached statistics.
-pub trait Listener: Effects {
+pub trait CommandEffects: Effects {
     /// The memcached statistics.
-    fn counts(&mut self) -> &mut Counts;
+    fn counts(&mut self) -> &mut MemcachedStats;
 
     /// Sets whether the following changes are hidden from WATCH.
-    fn spare_watchers(&mut self, _spares: bool) {}
+    fn set_skip_watchers(&mut self, _skip: bool) {}
 }
 
 /// Runs a command on this shard's data, with any number of keys. `hashed_key` is its key if that is
 /// already hashed. Returns `None`, writing nothing, if it is not a data command.
 #[inline]
 pub fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &Command<'_>,
-    known: Option<&Key<'_>>,
+    hashed_key: Option<&Key<'_>>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Option<Tail>> {
+) -> Option<Option<ZeroCopyValue>> {
     match command.route() {
         Route::Key(bytes) => {
-            let key = match known.filter(|key| std::ptr::eq(key.bytes, bytes)) {
+            let key = match hashed_key.filter(|key| std::ptr::eq(key.bytes, bytes)) {
                 Some(key) => *key,
                 None => engine.hasher().key(db, velodrome_ring::slot(bytes), bytes),
             };
-            Some(on_key(engine, command, &key, moment, out))
+            Some(on_key(engine, command, &key, ctx, out))
         }
         Route::Keys(_) => {
-            on_keys(engine, command, db, moment, out);
+            on_keys(engine, command, db, ctx, out);
             Some(None)
         }
-        _ => on_shard(engine, command, db, moment, out).then_some(None),
+        _ => on_shard(engine, command, db, ctx, out).then_some(None),
     }
 }
 
@@ -115,89 +120,89 @@ pub fn run(
 /// If the command's route is not `Route::Key`.
 #[inline(always)]
 pub fn on_key(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &Command<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
+) -> Option<ZeroCopyValue> {
     match command {
-        Command::Get { .. } => return get::get(engine, key, moment, out),
-        Command::Set(set) => return set::set(engine, set, key, moment, out),
-        Command::IncrBy { delta, .. } => counter::add(engine, key, *delta, moment, out),
-        Command::Memcached(MemcachedCommand::Ask(ask)) => {
-            return memcached::run(engine, ask, key, moment, out);
+        Command::Get { .. } => return get::get(engine, key, ctx, out),
+        Command::Set(set) => return set::set(engine, set, key, ctx, out),
+        Command::IncrBy { delta, .. } => counter::add(engine, key, *delta, ctx, out),
+        Command::Memcached(MemcachedCommand::Key(request)) => {
+            return memcached::run(engine, request, key, ctx, out);
         }
-        _ => return rarer(engine, command, key, moment, out),
+        _ => return on_key_cold(engine, command, key, ctx, out),
     }
     None
 }
 
 #[inline(never)]
-fn rarer(
-    engine: &mut Engine<impl Listener>,
+fn on_key_cold(
+    engine: &mut Engine<impl CommandEffects>,
     command: &Command<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
+) -> Option<ZeroCopyValue> {
     if needs_string(command)
-        && engine.peek(key, moment.now_ms).is_some_and(|item| Kind::is_any(item.tag))
+        && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_any(item.tag))
     {
         collections::wrong_type(out);
         return None;
     }
     match command {
-        Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, moment, out),
-        Command::GetDel { .. } => return get::get_del(engine, key, moment, out),
+        Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
+        Command::GetDel { .. } => return get::get_del(engine, key, ctx, out),
         Command::MGet { .. } => {
             out.array(1);
-            return get::get_if_string(engine, key, moment, out);
+            return get::get_if_string(engine, key, ctx, out);
         }
-        Command::StrLen { .. } => get::len(engine, key, moment, out),
+        Command::StrLen { .. } => get::len(engine, key, ctx, out),
         Command::GetRange { start, end, .. } => {
-            get::range(engine, key, *start, *end, moment, out);
+            get::range(engine, key, *start, *end, ctx, out);
         }
         Command::IncrByFloat { delta, .. } => {
-            counter::add_float(engine, key, delta, moment, out);
+            counter::add_float(engine, key, delta, ctx, out);
         }
-        Command::Append { value, .. } => patch::append(engine, key, value, moment, out),
+        Command::Append { value, .. } => patch::append(engine, key, value, ctx, out),
         Command::SetRange { offset, value, .. } => {
-            patch::set_range(engine, key, *offset, value, moment, out);
+            patch::set_range(engine, key, *offset, value, ctx, out);
         }
-        Command::GetItem { .. } => return get::get_item(engine, key, moment, out),
-        Command::DelEx { condition, .. } => set::delete_if(engine, key, *condition, moment, out),
-        Command::Digest { .. } => set::digest(engine, key, moment, out),
+        Command::GetItem { .. } => return get::get_item(engine, key, ctx, out),
+        Command::DelEx { condition, .. } => set::delete_if(engine, key, *condition, ctx, out),
+        Command::Digest { .. } => set::digest(engine, key, ctx, out),
         Command::Expire { expiry, condition, .. } => {
-            deadline::expire(engine, key, *expiry, *condition, moment, out);
+            expire::expire(engine, key, *expiry, *condition, ctx, out);
         }
         Command::Ttl { unit, absolute, .. } => {
-            deadline::ttl(engine, key, *unit, *absolute, moment, out);
+            expire::ttl(engine, key, *unit, *absolute, ctx, out);
         }
-        Command::Persist { .. } => deadline::persist(engine, key, moment, out),
-        Command::Dump { .. } => dump::dump(engine, key, moment, out),
-        Command::Restore { restore, .. } => dump::restore(engine, key, restore, moment, out),
-        Command::Type { .. } => object::type_name(engine, key, moment, out),
-        Command::Object(command) => object::object(engine, command, key, moment, out),
-        Command::Memory(MemoryCommand::Usage { .. }) => object::usage(engine, key, moment, out),
-        Command::Move { db, .. } => transfer::move_to(engine, key, *db, moment, out),
-        Command::GetBit { offset, .. } => bits::get(engine, key, *offset, moment, out),
-        Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, moment, out),
-        Command::BitCount { range, .. } => bits::count(engine, key, *range, moment, out),
-        Command::BitPos { on, range, .. } => bits::find(engine, key, *on, *range, moment, out),
-        Command::BitField { fields, .. } => bitfield::run(engine, key, fields, moment, out),
-        Command::Hash { command, .. } => hashes::run(engine, command, key, moment, out),
-        Command::List { command, .. } => lists::run(engine, command, key, moment, out),
-        Command::Members { command, .. } => sets::run(engine, command, key, moment, out),
-        Command::Sorted { command, .. } => sorted::run(engine, command, key, moment, out),
-        Command::Geo { command, .. } => geo::run(engine, command, key, moment, out),
-        Command::Stream { command, .. } => streams::run(engine, command, key, moment, out),
-        Command::AddUnique { elements, .. } => unique::add(engine, key, *elements, moment, out),
-        Command::Del { .. } => out.integer(engine.delete(key, moment.now_ms).into()),
-        Command::Exists { .. } => out.integer(engine.peek(key, moment.now_ms).is_some().into()),
-        Command::Touch { .. } => out.integer(engine.touch(key, moment.now_ms).into()),
+        Command::Persist { .. } => expire::persist(engine, key, ctx, out),
+        Command::Dump { .. } => dump::dump(engine, key, ctx, out),
+        Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out),
+        Command::Type { .. } => object::type_name(engine, key, ctx, out),
+        Command::Object(command) => object::object(engine, command, key, ctx, out),
+        Command::Memory(MemoryCommand::Usage { .. }) => object::usage(engine, key, ctx, out),
+        Command::Move { db, .. } => transfer::move_to(engine, key, *db, ctx, out),
+        Command::GetBit { offset, .. } => bits::get(engine, key, *offset, ctx, out),
+        Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out),
+        Command::BitCount { range, .. } => bits::count(engine, key, *range, ctx, out),
+        Command::BitPos { on, range, .. } => bits::find(engine, key, *on, *range, ctx, out),
+        Command::BitField { fields, .. } => bitfield::run(engine, key, fields, ctx, out),
+        Command::Hash { command, .. } => hashes::run(engine, command, key, ctx, out),
+        Command::List { command, .. } => lists::run(engine, command, key, ctx, out),
+        Command::SetMembers { command, .. } => sets::run(engine, command, key, ctx, out),
+        Command::SortedSet { command, .. } => sorted::run(engine, command, key, ctx, out),
+        Command::Geo { command, .. } => geo::run(engine, command, key, ctx, out),
+        Command::Stream { command, .. } => streams::run(engine, command, key, ctx, out),
+        Command::PfAdd { elements, .. } => hyperloglog::add(engine, key, *elements, ctx, out),
+        Command::Del { .. } => out.integer(engine.delete(key, ctx.now_ms).into()),
+        Command::Exists { .. } => out.integer(engine.peek(key, ctx.now_ms).is_some().into()),
+        Command::Touch { .. } => out.integer(engine.touch(key, ctx.now_ms).into()),
         // A multi-key command that was given one key.
-        _ => on_keys(engine, command, key.db, moment, out),
+        _ => on_keys(engine, command, key.db, ctx, out),
     }
     None
 }
@@ -224,21 +229,21 @@ fn needs_string(command: &Command<'_>) -> bool {
 
 /// A large value that is sent directly from storage instead of being copied into its reply.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Tail {
+pub struct ZeroCopyValue {
     #[serde(with = "large")]
     /// The value to send.
     pub value: Arc<LargeValue>,
     /// How many bytes of the reply follow the value.
-    pub after: u8,
+    pub trailing_len: u8,
 }
 
 /// The time and the settings under which a command runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Moment {
+pub struct ExecContext {
     /// The node's clock, in milliseconds since 1970. TTLs use it because it cannot be set.
     pub now_ms: u64,
     /// How far the system's wall clock is ahead of the node's clock.
-    pub ahead_ms: i64,
+    pub wall_offset_ms: i64,
     /// The TTL of items written without one; 0 means no expiry.
     pub default_ttl_ms: u64,
     /// CLIENT NO-TOUCH: reads do not update the recency of keys.
@@ -249,7 +254,7 @@ pub struct Moment {
     pub result_limit: ResultLimit,
 }
 
-impl Moment {
+impl ExecContext {
     /// The wall-clock time that clients see, as Unix time in milliseconds.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
@@ -259,7 +264,7 @@ impl Moment {
     /// Converts a time on the node's clock to wall-clock time.
     #[inline]
     pub fn wall_of(&self, at_ms: u64) -> u64 {
-        at_ms.saturating_add_signed(self.ahead_ms)
+        at_ms.saturating_add_signed(self.wall_offset_ms)
     }
 
     /// The expiry time that a request specifies, on the node's clock. It may be in the past.
@@ -267,17 +272,17 @@ impl Moment {
     /// # Errors
     /// If it does not fit into 64 bits.
     #[inline]
-    pub fn deadline_of(&self, expiry: Expiry) -> Result<Option<i64>, DeadlineOverflow> {
-        let deadline_ms = expiry.deadline_ms(self.wall_ms())?;
-        Ok(deadline_ms.map(|wall_ms| wall_ms.saturating_sub(self.ahead_ms)))
+    pub fn expiry_time(&self, expiry: Expiry) -> Result<Option<i64>, ExpiryOverflow> {
+        let expires_at_ms = expiry.expires_at_ms(self.wall_ms())?;
+        Ok(expires_at_ms.map(|wall_ms| wall_ms.saturating_sub(self.wall_offset_ms)))
     }
 
     /// The expiry of a write that does not specify one.
     #[inline]
-    pub(crate) fn default_deadline(&self) -> Deadline {
+    pub(crate) fn default_expiry(&self) -> ExpiryUpdate {
         match self.default_ttl_ms {
-            0 => Deadline::Never,
-            ttl_ms => Deadline::At(clamped(self.now_ms.saturating_add(ttl_ms))),
+            0 => ExpiryUpdate::Never,
+            ttl_ms => ExpiryUpdate::At(clamp_expiry(self.now_ms.saturating_add(ttl_ms))),
         }
     }
 
@@ -287,39 +292,43 @@ impl Moment {
     }
 
     /// Whether an expiry time from a request has passed.
-    pub fn is_past(&self, deadline_ms: i64) -> bool {
-        deadline_ms <= 0 || deadline_ms as u64 <= self.now_ms
+    pub fn is_past(&self, expires_at_ms: i64) -> bool {
+        expires_at_ms <= 0 || expires_at_ms as u64 <= self.now_ms
     }
 }
 
 /// Clamps an expiry time to what items can store: 0 becomes the first millisecond, and anything
 /// after the year 10889 the last one.
-pub(crate) fn clamped(deadline_ms: u64) -> NonZeroU64 {
-    NonZeroU64::new(deadline_ms.min(DEADLINE_MS_MAX)).unwrap_or(NonZeroU64::MIN)
+pub(crate) fn clamp_expiry(expires_at_ms: u64) -> NonZeroU64 {
+    NonZeroU64::new(expires_at_ms.min(EXPIRES_AT_MS_MAX)).unwrap_or(NonZeroU64::MIN)
 }
 
 /// The error for a write that exceeds the memory limit.
-pub const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// The error for a write that exceeds the item limit.
-const NO_PLACE: &str = "OOM command not allowed when there are 'max-items' items.";
+const TOO_MANY_ITEMS: &str = "OOM command not allowed when there are 'max-items' items.";
 /// The reply when a value would be longer than the limit.
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Writes the reply to a change that the engine rejected.
 #[cold]
-pub fn refuse(engine: &Engine<impl Listener>, refused: &Refused, out: &mut Encoder<'_>) {
-    match refused {
-        Refused::OutOfMemory { .. } => out.error(NO_ROOM),
-        Refused::TooManyItems { .. } => out.error(NO_PLACE),
-        Refused::NotAnInteger => out.error("ERR value is not an integer or out of range"),
-        Refused::Overflow => out.error("ERR increment or decrement would overflow"),
-        Refused::ItemTooLong { len, .. } if *len > engine.limits().value_len_max => {
+pub fn write_engine_error(
+    engine: &Engine<impl CommandEffects>,
+    error: &EngineError,
+    out: &mut Encoder<'_>,
+) {
+    match error {
+        EngineError::OutOfMemory { .. } => out.error(OUT_OF_MEMORY),
+        EngineError::TooManyItems { .. } => out.error(TOO_MANY_ITEMS),
+        EngineError::NotAnInteger => out.error("ERR value is not an integer or out of range"),
+        EngineError::Overflow => out.error("ERR increment or decrement would overflow"),
+        EngineError::ItemTooLong { len, .. } if *len > engine.limits().value_len_max => {
             out.error(TOO_LONG);
         }
-        Refused::ItemTooLong { .. }
-        | Refused::CollectionTooLong { .. }
-        | Refused::KeyTooLong { .. } => {
-            out.error(&format!("ERR {refused}"));
+        EngineError::ItemTooLong { .. }
+        | EngineError::CollectionTooLong { .. }
+        | EngineError::KeyTooLong { .. } => {
+            out.error(&format!("ERR {error}"));
         }
     }
 }
@@ -332,5 +341,5 @@ pub(crate) fn too_long(out: &mut Encoder<'_>) {
 /// Writes the error for an expiry time that does not fit into 64 bits.
 #[cold]
 pub(crate) fn invalid_expire(command: &'static str, out: &mut Encoder<'_>) {
-    out.error(&velodrome_protocol::command::Refused::InvalidExpire { command }.to_string());
+    out.error(&velodrome_protocol::command::CommandError::InvalidExpire { command }.to_string());
 }

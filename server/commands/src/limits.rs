@@ -27,4 +27,4 @@ pub(crate) const HOT_SHARE_MIN: i64 = 100;
 pub(crate) const FLOAT_LEN_BYTES_MAX: usize = (5 << 10) - 1;
 
 /// Latest expiry time of a hash field, as Unix time in milliseconds; the same limit as in Redis.
-pub(crate) const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
+pub(crate) const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;

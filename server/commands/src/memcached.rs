@@ -9,16 +9,19 @@ use std::sync::Arc;
 
 use velodrome_collections::Kind;
 use velodrome_engine::{
-    Condition, Deadline, Engine, Item, Key, Refused, Stored, ValueRef, Version, Write,
+    Condition, Engine, EngineError, ExpiryUpdate, Item, Key, Stored, ValueRef, Version, Write,
 };
 use velodrome_protocol::memcached::{
-    Ask, Count, Deed, Delete, Expiry, Facts, Get, Mode, Outcome, Store, TOO_LARGE,
+    Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Store,
+    TOO_LARGE,
 };
 use velodrome_protocol::resp::Encoder;
 
 use crate::counts::Event;
 use crate::object::tag_of_patched;
-use crate::{IS_JSON, IS_TEXT, Listener, Moment, Tail, clamped, refuse};
+use crate::{
+    CommandEffects, ExecContext, IS_JSON, IS_TEXT, ZeroCopyValue, clamp_expiry, write_engine_error,
+};
 
 /// The error for Redis clients.
 pub const ONLY_MEMCACHED: &str = "ERR only clients of memcached's protocols can call this command";
@@ -26,9 +29,9 @@ pub const ONLY_MEMCACHED: &str = "ERR only clients of memcached's protocols can 
 /// Bits in an item's type tag: it is stale, a client has won the right to recache it, and it was
 /// fetched by a client that queries earlier hits.
 const STALE: u8 = 1 << 7;
-const AWAITED: u8 = 1 << 6;
-const READ: u8 = 1 << 5;
-const NOTES: u8 = STALE | AWAITED | READ;
+const WIN_SENT: u8 = 1 << 6;
+const FETCHED: u8 = 1 << 5;
+const META_BITS: u8 = STALE | WIN_SENT | FETCHED;
 
 /// Longest value that may be a number with trailing spaces.
 const NUMBER_LEN_MAX: usize = 1024;
@@ -36,53 +39,53 @@ const NUMBER_LEN_MAX: usize = 1024;
 /// Runs a request on the shard of its key.
 #[inline]
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
+) -> Option<ZeroCopyValue> {
     if out.memcached().is_none() {
         out.error(ONLY_MEMCACHED);
         return None;
     }
-    let done = match &ask.deed {
-        Deed::Get(wanted) => get(engine, ask, wanted, key, moment, out),
-        Deed::Store(store) => {
+    let result = match &request.operation {
+        Operation::Get(options) => get(engine, request, options, key, ctx, out),
+        Operation::Store(store) => {
             engine.effects_mut().counts().add(Event::Set);
-            write(engine, ask, store, key, moment, out)
+            write(engine, request, store, key, ctx, out)
         }
-        Deed::Delete(delete) => remove(engine, ask, delete, key, moment, out),
-        Deed::Count(wanted) => count(engine, ask, wanted, key, moment, out),
-        Deed::Touch(expiry) => touch(engine, ask, *expiry, key, moment, out),
-        Deed::Describe => Ok(tell(engine, ask, key, moment, |_| {}, out)),
-        Deed::Outgrow => {
-            engine.delete(key, moment.now_ms);
+        Operation::Delete(delete) => remove(engine, request, delete, key, ctx, out),
+        Operation::Arithmetic(options) => increment(engine, request, options, key, ctx, out),
+        Operation::Touch(expiry) => touch(engine, request, *expiry, key, ctx, out),
+        Operation::Describe => Ok(write_current(engine, request, key, ctx, |_| {}, out)),
+        Operation::DeleteOversized => {
+            engine.delete(key, ctx.now_ms);
             engine.effects_mut().counts().add(Event::TooLarge);
             out.error(TOO_LARGE);
             Ok(None)
         }
     };
-    match done {
+    match result {
         Ok(tail) => return tail,
-        Err(Refused::ItemTooLong { .. }) => {
+        Err(EngineError::ItemTooLong { .. }) => {
             engine.effects_mut().counts().add(Event::TooLarge);
             out.error(TOO_LARGE);
         }
-        Err(refused) => {
+        Err(error) => {
             engine.effects_mut().counts().add(Event::NoMemory);
-            refuse(engine, &refused, out);
+            write_engine_error(engine, &error, out);
         }
     }
     None
 }
 
 /// The result of a request. If the engine rejected it, no reply has been written yet.
-type Done = Result<Option<Tail>, Refused>;
+type RequestResult = Result<Option<ZeroCopyValue>, EngineError>;
 
 /// Whether an item is only a placeholder: marked stale, or empty and awaiting a recache.
-pub fn is_void(tag: u8, value: &[u8]) -> bool {
-    tag & STALE != 0 || tag & AWAITED != 0 && value.is_empty()
+pub fn is_placeholder(tag: u8, value: &[u8]) -> bool {
+    tag & STALE != 0 || tag & WIN_SENT != 0 && value.is_empty()
 }
 
 /// Whether memcached clients see an item. Collections are hidden from them.
@@ -92,30 +95,30 @@ fn is_visible(tag: u8) -> bool {
 
 #[inline]
 fn get(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
-    wanted: &Get,
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
+    options: &Get,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let now_ms = moment.now_ms;
-    if !wanted.is_plain() {
-        return get_and_more(engine, ask, wanted, key, moment, out);
+) -> RequestResult {
+    let now_ms = ctx.now_ms;
+    if !options.is_plain() {
+        return get_with_side_effects(engine, request, options, key, ctx, out);
     }
     let expired_before = engine.expired();
     let (tail, event) = match engine.get(key, now_ms).filter(|item| is_visible(item.tag)) {
-        Some(item) if item.tag & STALE == 0 || !wanted.minds_stale => {
-            (show(ask, &facts_of(&item, now_ms), item.value, out), Event::GetHit)
+        Some(item) if item.tag & STALE == 0 || !options.reports_stale => {
+            (write_hit(request, &item_info(&item, now_ms), item.value, out), Event::GetHit)
         }
-        None if wanted.fill.is_none() => {
-            ask.failed(Outcome::Missing, out.bytes());
+        None if options.vivify.is_none() => {
+            request.encode_failure(Failure::Missing, out.bytes());
             if engine.expired() > expired_before {
                 engine.effects_mut().counts().add(Event::GetExpired);
             }
             (None, Event::GetMiss)
         }
-        _ => return get_and_more(engine, ask, wanted, key, moment, out),
+        _ => return get_with_side_effects(engine, request, options, key, ctx, out),
     };
     engine.effects_mut().counts().add(event);
     Ok(tail)
@@ -123,19 +126,24 @@ fn get(
 
 /// Replies with a value. A large one is returned instead, to be sent without copying.
 #[inline]
-fn show(ask: &Ask<'_>, facts: &Facts, value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<Tail> {
+fn write_hit(
+    request: &KeyRequest<'_>,
+    info: &ItemInfo,
+    value: ValueRef<'_>,
+    out: &mut Encoder<'_>,
+) -> Option<ZeroCopyValue> {
     let mut large = None;
-    ask.done(facts, out.bytes(), |bytes| match value {
+    request.encode_success(info, out.bytes(), |bytes| match value {
         ValueRef::Large(value) => large = Some((Arc::clone(value), bytes.len())),
         value => value.append_to(bytes),
     });
-    large.map(|(value, at)| Tail { value, after: (out.bytes().len() - at) as u8 })
+    large.map(|(value, at)| ZeroCopyValue { value, trailing_len: (out.bytes().len() - at) as u8 })
 }
 
 /// The CAS token of a version. It has 32 bits, because some clients keep no more. Two versions of a
 /// key share a token only if they are about four billion changes apart.
 #[inline]
-fn token_of(version: Version) -> u64 {
+fn cas_token(version: Version) -> u64 {
     let epoch = (version.0 >> 32) as u32;
     // The odd factor separates epochs; 0 is reserved for "no token".
     u64::from((version.0 as u32).wrapping_add(epoch.wrapping_mul(0x9e37_79b1)).max(1))
@@ -144,152 +152,158 @@ fn token_of(version: Version) -> u64 {
 /// The client flags that memcached clients see. They would misread the HTTP type flags as their own
 /// serialisation flags.
 #[inline]
-fn shown(client_flags: u32) -> u32 {
+fn visible_flags(client_flags: u32) -> u32 {
     if matches!(client_flags, IS_JSON | IS_TEXT) { 0 } else { client_flags }
 }
 
 /// The item metadata that replies can include.
 #[inline]
-fn facts_of(item: &Item<'_>, now_ms: u64) -> Facts {
-    Facts {
-        version: token_of(item.version),
-        client_flags: shown(item.client_flags),
+fn item_info(item: &Item<'_>, now_ms: u64) -> ItemInfo {
+    ItemInfo {
+        version: cas_token(item.version),
+        client_flags: visible_flags(item.client_flags),
         value_len: item.value.len(),
-        deadline_ms: item.deadline_ms,
+        expires_at_ms: item.expires_at_ms,
         now_ms,
-        was_read: item.tag & READ != 0,
+        was_read: item.tag & FETCHED != 0,
         stale: item.tag & STALE != 0,
-        awaited: item.tag & AWAITED != 0,
-        ..Facts::default()
+        win_taken: item.tag & WIN_SENT != 0,
+        ..ItemInfo::default()
     }
 }
 
 /// A read that also changes the item's TTL or takes part in recaching.
 #[inline(never)]
-fn get_and_more(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
-    wanted: &Get,
+fn get_with_side_effects(
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
+    options: &Get,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let now_ms = moment.now_ms;
+) -> RequestResult {
+    let now_ms = ctx.now_ms;
     let idle_s = engine.idle_ms(key, now_ms).unwrap_or(0) / 1000;
-    let found = match wanted.unnoticed {
+    let found = match options.no_lru_bump {
         true => engine.peek(key, now_ms),
         false => engine.get(key, now_ms),
     };
-    let found = found.filter(|item| is_visible(item.tag)).map(|it| (it.tag, it.deadline_ms));
-    let (hit, miss) = match wanted.expiry {
+    let found = found.filter(|item| is_visible(item.tag)).map(|it| (it.tag, it.expires_at_ms));
+    let (hit, miss) = match options.expiry {
         Some(_) => (Event::TouchHit, Event::TouchMiss),
         None => (Event::GetHit, Event::GetMiss),
     };
     engine.effects_mut().counts().add(if found.is_some() { hit } else { miss });
-    let Some((tag, deadline_ms)) = found else {
-        let fill = wanted.fill.filter(|_| engine.peek(key, now_ms).is_none());
-        let Some(expiry) = fill.map(|expiry| wanted.expiry.unwrap_or(expiry)) else {
-            ask.failed(Outcome::Missing, out.bytes());
+    let Some((tag, expires_at_ms)) = found else {
+        let fill = options.vivify.filter(|_| engine.peek(key, now_ms).is_none());
+        let Some(expiry) = fill.map(|expiry| options.expiry.unwrap_or(expiry)) else {
+            request.encode_failure(Failure::Missing, out.bytes());
             return Ok(None);
         };
-        let deadline = deadline(expiry, moment);
-        let stub = Write { deadline, tag: AWAITED, ..Write::plain(b"") };
-        let facts =
-            Facts { won: true, ..written(engine.set(key, stub, now_ms)?, deadline, now_ms) };
-        ask.done(&facts, out.bytes(), |_| {});
+        let item_expiry = item_expiry(expiry, ctx);
+        let stub = Write { expiry: item_expiry, tag: WIN_SENT, ..Write::plain(b"") };
+        let info = ItemInfo {
+            won: true,
+            ..info_after_write(engine.set(key, stub, now_ms)?, item_expiry, now_ms)
+        };
+        request.encode_success(&info, out.bytes(), |_| {});
         return Ok(None);
     };
-    let ends_ms = wanted.expiry.map(|expiry| end_of(expiry, moment));
-    let is_over = ends_ms.flatten().is_some_and(|ends_ms| ends_ms.get() <= now_ms);
-    if let Some(ends_ms) = ends_ms.filter(|_| !is_over) {
-        engine.redate(key, ends_ms, now_ms)?;
+    let new_expiry_ms = options.expiry.map(|expiry| memcached_expiry_time(expiry, ctx));
+    let is_expired =
+        new_expiry_ms.flatten().is_some_and(|new_expiry_ms| new_expiry_ms.get() <= now_ms);
+    if let Some(new_expiry_ms) = new_expiry_ms.filter(|_| !is_expired) {
+        engine.set_expiry(key, new_expiry_ms, now_ms)?;
     }
-    let deadline_ms = ends_ms.unwrap_or(deadline_ms);
-    let soon = |renew_s: i64| {
+    let expires_at_ms = new_expiry_ms.unwrap_or(expires_at_ms);
+    let expires_within = |renew_s: i64| {
         let soon_ms = now_ms.saturating_add_signed(renew_s.saturating_mul(1000));
-        deadline_ms.is_some_and(|deadline_ms| deadline_ms.get() < soon_ms)
+        expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() < soon_ms)
     };
-    let wants_writer = tag & STALE != 0 || wanted.renew_s.is_some_and(soon);
-    let won = wanted.minds_stale && wants_writer && tag & AWAITED == 0;
-    let noted = tag | if won { AWAITED } else { 0 } | if wanted.looks_back { READ } else { 0 };
-    if noted != tag {
+    let needs_recache = tag & STALE != 0 || options.recache_s.is_some_and(expires_within);
+    let won = options.reports_stale && needs_recache && tag & WIN_SENT == 0;
+    let new_tag =
+        tag | if won { WIN_SENT } else { 0 } | if options.wants_access_info { FETCHED } else { 0 };
+    if new_tag != tag {
         // Tags are not replicated, so after a failover a second client may win the recache, which
         // costs one redundant computation.
-        engine.retag(key, noted, now_ms)?;
+        engine.retag(key, new_tag, now_ms)?;
     }
-    let earlier = |facts: &mut Facts| {
-        (facts.idle_s, facts.won) = (idle_s, won);
-        (facts.awaited, facts.was_read) = (tag & AWAITED != 0, tag & READ != 0);
+    let restore_prior_state = |info: &mut ItemInfo| {
+        (info.idle_s, info.won) = (idle_s, won);
+        (info.win_taken, info.was_read) = (tag & WIN_SENT != 0, tag & FETCHED != 0);
     };
-    let tail = tell(engine, ask, key, moment, earlier, out);
-    if is_over {
+    let tail = write_current(engine, request, key, ctx, restore_prior_state, out);
+    if is_expired {
         engine.delete(key, now_ms);
     }
     Ok(tail)
 }
 
 /// Replies with the key's current item. `adjust` modifies the reported metadata.
-fn tell(
-    engine: &Engine<impl Listener>,
-    ask: &Ask<'_>,
+fn write_current(
+    engine: &Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     key: &Key<'_>,
-    moment: &Moment,
-    correct: impl FnOnce(&mut Facts),
+    ctx: &ExecContext,
+    adjust: impl FnOnce(&mut ItemInfo),
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    let found = engine.peek(key, moment.now_ms).filter(|item| is_visible(item.tag));
+) -> Option<ZeroCopyValue> {
+    let found = engine.peek(key, ctx.now_ms).filter(|item| is_visible(item.tag));
     let Some(item) = found else {
-        ask.failed(Outcome::Missing, out.bytes());
+        request.encode_failure(Failure::Missing, out.bytes());
         return None;
     };
-    let mut facts = facts_of(&item, moment.now_ms);
-    facts.idle_s = engine.idle_ms(key, moment.now_ms).unwrap_or(0) / 1000;
-    correct(&mut facts);
-    show(ask, &facts, item.value, out)
+    let mut info = item_info(&item, ctx.now_ms);
+    info.idle_s = engine.idle_ms(key, ctx.now_ms).unwrap_or(0) / 1000;
+    adjust(&mut info);
+    write_hit(request, &info, item.value, out)
 }
 
 /// The expiry of a write. Items without one get the default TTL.
-fn deadline(expiry: Expiry, moment: &Moment) -> Deadline {
-    end_of(expiry, moment).map_or_else(|| moment.default_deadline(), Deadline::At)
+fn item_expiry(expiry: Expiry, ctx: &ExecContext) -> ExpiryUpdate {
+    memcached_expiry_time(expiry, ctx).map_or_else(|| ctx.default_expiry(), ExpiryUpdate::At)
 }
 
 /// An item's expiry time on the node's clock.
-pub fn end_of(expiry: Expiry, moment: &Moment) -> Option<NonZeroU64> {
-    let wall_ms = expiry.deadline_ms(moment.wall_ms())?.get();
-    Some(clamped(wall_ms.saturating_add_signed(-moment.ahead_ms)))
+pub fn memcached_expiry_time(expiry: Expiry, ctx: &ExecContext) -> Option<NonZeroU64> {
+    let wall_ms = expiry.expires_at_ms(ctx.wall_ms())?.get();
+    Some(clamp_expiry(wall_ms.saturating_add_signed(-ctx.wall_offset_ms)))
 }
 
 #[inline]
 fn write(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     store: &Store<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
+) -> RequestResult {
     let condition = match (store.mode, store.cas) {
-        (Mode::Append | Mode::Prepend, _) => return extend(engine, ask, store, key, moment, out),
+        (Mode::Append | Mode::Prepend, _) => {
+            return append_or_prepend(engine, request, store, key, ctx, out);
+        }
         (Mode::Add, _) => Condition::Absent,
         (_, Some(token)) => {
-            let current = engine.peek(key, moment.now_ms).map(|item| item.version);
+            let current = engine.peek(key, ctx.now_ms).map(|item| item.version);
             // No item has version 0.
-            Condition::Version(current.filter(|it| token_of(*it) == token).unwrap_or_default())
+            Condition::Version(current.filter(|it| cas_token(*it) == token).unwrap_or_default())
         }
         (Mode::Replace, None) => Condition::Present,
         (_, None) => Condition::Always,
     };
     let write = Write {
-        deadline: deadline(store.expiry, moment),
+        expiry: item_expiry(store.expiry, ctx),
         condition,
         client_flags: store.client_flags,
         ..Write::plain(store.value)
     };
-    let stored = match engine.set(key, write, moment.now_ms) {
-        Err(refused) if store.mode == Mode::Set && store.cas.is_none() => {
+    let stored = match engine.set(key, write, ctx.now_ms) {
+        Err(error) if store.mode == Mode::Set && store.cas.is_none() => {
             // Delete the old value, so that readers do not mistake it for the new one.
-            engine.delete(key, moment.now_ms);
-            return Err(refused);
+            engine.delete(key, ctx.now_ms);
+            return Err(error);
         }
         stored => stored?,
     };
@@ -301,71 +315,78 @@ fn write(
         });
     }
     match stored {
-        Stored::Written { version, .. } => stored_as(ask, version, store.value.len(), out),
+        Stored::Written { version, .. } => write_stored(request, version, store.value.len(), out),
         Stored::Unmet { current } => match (condition, current) {
             // Any token that a client can have is older than the current one.
             (Condition::Version(_), Some(_))
-                if store.stale_if_late && store.cas <= Some(u32::MAX.into()) =>
+                if store.stale_if_outdated && store.cas <= Some(u32::MAX.into()) =>
             {
-                return write_late(engine, ask, store, key, moment, out);
+                return write_stale(engine, request, store, key, ctx, out);
             }
-            (Condition::Version(_), Some(_)) => ask.failed(Outcome::Changed, out.bytes()),
-            (Condition::Version(_), None) => ask.failed(Outcome::Missing, out.bytes()),
-            _ => ask.failed(Outcome::NotStored, out.bytes()),
+            (Condition::Version(_), Some(_)) => {
+                request.encode_failure(Failure::CasMismatch, out.bytes())
+            }
+            (Condition::Version(_), None) => request.encode_failure(Failure::Missing, out.bytes()),
+            _ => request.encode_failure(Failure::NotStored, out.bytes()),
         },
     }
     Ok(None)
 }
 
 #[inline]
-fn stored_as(ask: &Ask<'_>, version: Version, value_len: usize, out: &mut Encoder<'_>) {
-    let facts = Facts { version: token_of(version), value_len, ..Facts::default() };
-    ask.done(&facts, out.bytes(), |_| {});
+fn write_stored(
+    request: &KeyRequest<'_>,
+    version: Version,
+    value_len: usize,
+    out: &mut Encoder<'_>,
+) {
+    let info = ItemInfo { version: cas_token(version), value_len, ..ItemInfo::default() };
+    request.encode_success(&info, out.bytes(), |_| {});
 }
 
 /// Stores a value computed from an earlier version, marked as stale. The next reader wins the
 /// recache, unless a client already has.
-fn write_late(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+fn write_stale(
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     store: &Store<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let before = engine.peek(key, moment.now_ms).map_or(0, |item| item.tag & AWAITED);
+) -> RequestResult {
+    let before = engine.peek(key, ctx.now_ms).map_or(0, |item| item.tag & WIN_SENT);
     let write = Write {
-        deadline: Deadline::Keep,
+        expiry: ExpiryUpdate::Keep,
         client_flags: store.client_flags,
         tag: STALE | before,
         ..Write::plain(store.value)
     };
-    if let Stored::Written { version, .. } = engine.set(key, write, moment.now_ms)? {
-        stored_as(ask, version, store.value.len(), out);
+    if let Stored::Written { version, .. } = engine.set(key, write, ctx.now_ms)? {
+        write_stored(request, version, store.value.len(), out);
     }
     Ok(None)
 }
 
 /// Append and prepend, which keep the item's flags and expiry.
-fn extend(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+fn append_or_prepend(
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     store: &Store<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let now_ms = moment.now_ms;
+) -> RequestResult {
+    let now_ms = ctx.now_ms;
     let Some(item) = engine.peek(key, now_ms).filter(|item| is_visible(item.tag)) else {
         if !store.creates {
-            ask.failed(Outcome::NotStored, out.bytes());
+            request.encode_failure(Failure::NotStored, out.bytes());
             return Ok(None);
         }
         let new = Store { mode: Mode::Add, ..*store };
-        return write(engine, ask, &new, key, moment, out);
+        return write(engine, request, &new, key, ctx, out);
     };
-    if store.cas.is_some_and(|token| token != token_of(item.version)) {
-        ask.failed(Outcome::Changed, out.bytes());
+    if store.cas.is_some_and(|token| token != cas_token(item.version)) {
+        request.encode_failure(Failure::CasMismatch, out.bytes());
         return Ok(None);
     }
     let len = item.value.len() + store.value.len();
@@ -376,44 +397,44 @@ fn extend(
         value.extend_from_slice(store.value);
         item.value.append_to(&mut value);
         let client_flags = item.client_flags;
-        let write = Write { deadline: Deadline::Keep, client_flags, ..Write::plain(&value) };
+        let write = Write { expiry: ExpiryUpdate::Keep, client_flags, ..Write::plain(&value) };
         engine.set(key, write, now_ms)?;
     }
-    Ok(tell(engine, ask, key, moment, |_| {}, out))
+    Ok(write_current(engine, request, key, ctx, |_| {}, out))
 }
 
 fn remove(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     delete: &Delete,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let now_ms = moment.now_ms;
-    let changes = delete.marks || delete.empties;
+) -> RequestResult {
+    let now_ms = ctx.now_ms;
+    let changes = delete.invalidate || delete.remove_value;
     let found = engine.peek(key, now_ms).filter(|item| !changes || is_visible(item.tag));
     let Some(item) = found else {
         engine.effects_mut().counts().add(Event::DeleteMiss);
-        ask.failed(Outcome::Missing, out.bytes());
+        request.encode_failure(Failure::Missing, out.bytes());
         return Ok(None);
     };
-    if delete.cas.is_some_and(|token| token != token_of(item.version)) {
+    if delete.cas.is_some_and(|token| token != cas_token(item.version)) {
         engine.effects_mut().counts().add(Event::DeleteMiss);
-        ask.failed(Outcome::Changed, out.bytes());
+        request.encode_failure(Failure::CasMismatch, out.bytes());
         return Ok(None);
     }
     if changes {
-        let keeps = !delete.empties;
+        let keeps = !delete.remove_value;
         let value = if keeps { item.value.as_bytes().into_owned() } else { Vec::new() };
         let write = Write {
-            deadline: match delete.expiry {
-                Some(expiry) => deadline(expiry, moment),
-                None if keeps => Deadline::Keep,
-                None => Deadline::Never,
+            expiry: match delete.expiry {
+                Some(expiry) => item_expiry(expiry, ctx),
+                None if keeps => ExpiryUpdate::Keep,
+                None => ExpiryUpdate::Never,
             },
             client_flags: if keeps { item.client_flags } else { 0 },
-            tag: if delete.marks { STALE } else { 0 },
+            tag: if delete.invalidate { STALE } else { 0 },
             ..Write::plain(&value)
         };
         engine.set(key, write, now_ms)?;
@@ -421,77 +442,77 @@ fn remove(
         engine.delete(key, now_ms);
         engine.effects_mut().counts().add(Event::DeleteHit);
     }
-    ask.done(&Facts::default(), out.bytes(), |_| {});
+    request.encode_success(&ItemInfo::default(), out.bytes(), |_| {});
     Ok(None)
 }
 
-fn count(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
-    wanted: &Count,
+fn increment(
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
+    options: &Arithmetic,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let now_ms = moment.now_ms;
-    let (hit, miss) = match wanted.down {
+) -> RequestResult {
+    let now_ms = ctx.now_ms;
+    let (hit, miss) = match options.decrement {
         true => (Event::DecrHit, Event::DecrMiss),
         false => (Event::IncrHit, Event::IncrMiss),
     };
     let Some(item) = engine.peek(key, now_ms) else {
         engine.effects_mut().counts().add(miss);
-        let Some((number, expiry)) = wanted.initial else {
-            ask.failed(Outcome::Missing, out.bytes());
+        let Some((number, expiry)) = options.initial else {
+            request.encode_failure(Failure::Missing, out.bytes());
             return Ok(None);
         };
-        let deadline = deadline(wanted.expiry.unwrap_or(expiry), moment);
+        let item_expiry = item_expiry(options.expiry.unwrap_or(expiry), ctx);
         let text = number.to_string();
-        let write = Write { deadline, ..Write::plain(text.as_bytes()) };
-        let facts = written(engine.set(key, write, now_ms)?, deadline, now_ms);
-        ask.done(&Facts { number, created: true, ..facts }, out.bytes(), |_| {});
+        let write = Write { expiry: item_expiry, ..Write::plain(text.as_bytes()) };
+        let info = info_after_write(engine.set(key, write, now_ms)?, item_expiry, now_ms);
+        request.encode_success(&ItemInfo { number, created: true, ..info }, out.bytes(), |_| {});
         return Ok(None);
     };
     let len = item.value.len();
-    if len > 0 && wanted.cas.is_some_and(|token| token != token_of(item.version)) {
-        ask.failed(Outcome::Changed, out.bytes());
+    if len > 0 && options.cas.is_some_and(|token| token != cas_token(item.version)) {
+        request.encode_failure(Failure::CasMismatch, out.bytes());
         return Ok(None);
     }
     let is_short = len <= NUMBER_LEN_MAX && is_visible(item.tag);
     let Some(number) = is_short.then(|| item.value.as_bytes()).and_then(|text| number(&text))
     else {
-        ask.failed(Outcome::NotANumber, out.bytes());
+        request.encode_failure(Failure::NotANumber, out.bytes());
         return Ok(None);
     };
-    let sum = match wanted.down {
-        true => number.saturating_sub(wanted.delta),
-        false => number.wrapping_add(wanted.delta),
+    let sum = match options.decrement {
+        true => number.saturating_sub(options.delta),
+        false => number.wrapping_add(options.delta),
     };
     // As in memcached, a value does not get shorter.
     let text = format!("{sum:<len$}");
-    let deadline = match (wanted.expiry, item.deadline_ms) {
-        (Some(expiry), _) => deadline(expiry, moment),
-        (None, Some(deadline_ms)) => Deadline::At(deadline_ms),
-        (None, None) => Deadline::Never,
+    let item_expiry = match (options.expiry, item.expires_at_ms) {
+        (Some(expiry), _) => item_expiry(expiry, ctx),
+        (None, Some(expires_at_ms)) => ExpiryUpdate::At(expires_at_ms),
+        (None, None) => ExpiryUpdate::Never,
     };
     // Also as in memcached, a value that grows is no longer stale.
-    let tag = if text.len() == len { item.tag & NOTES } else { 0 };
+    let tag = if text.len() == len { item.tag & META_BITS } else { 0 };
     let client_flags = item.client_flags;
-    let write = Write { deadline, client_flags, tag, ..Write::plain(text.as_bytes()) };
-    let facts = written(engine.set(key, write, now_ms)?, deadline, now_ms);
+    let write = Write { expiry: item_expiry, client_flags, tag, ..Write::plain(text.as_bytes()) };
+    let info = info_after_write(engine.set(key, write, now_ms)?, item_expiry, now_ms);
     engine.effects_mut().counts().add(hit);
-    ask.done(&Facts { number: sum, ..facts }, out.bytes(), |_| {});
+    request.encode_success(&ItemInfo { number: sum, ..info }, out.bytes(), |_| {});
     Ok(None)
 }
 
 /// An item's metadata after an unconditional write. It may already have expired.
-fn written(stored: Stored, deadline: Deadline, now_ms: u64) -> Facts {
-    let deadline_ms =
-        if let Deadline::At(deadline_ms) = deadline { Some(deadline_ms) } else { None };
+fn info_after_write(stored: Stored, item_expiry: ExpiryUpdate, now_ms: u64) -> ItemInfo {
+    let expires_at_ms =
+        if let ExpiryUpdate::At(expires_at_ms) = item_expiry { Some(expires_at_ms) } else { None };
     let (Stored::Written { version, .. } | Stored::Unmet { current: Some(version) }) = stored
     else {
-        return Facts::default();
+        return ItemInfo::default();
     };
-    Facts { version: token_of(version), deadline_ms, now_ms, ..Facts::default() }
+    ItemInfo { version: cas_token(version), expires_at_ms, now_ms, ..ItemInfo::default() }
 }
 
 /// Parses the number at the start of a value. Only whitespace or the end may follow it.
@@ -501,23 +522,24 @@ fn number(text: &[u8]) -> Option<u64> {
 }
 
 fn touch(
-    engine: &mut Engine<impl Listener>,
-    ask: &Ask<'_>,
+    engine: &mut Engine<impl CommandEffects>,
+    request: &KeyRequest<'_>,
     expiry: Expiry,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Done {
-    let ends_ms = end_of(expiry, moment);
-    let before = engine.peek(key, moment.now_ms).map(|item| item.client_flags);
-    let found = engine.redate(key, ends_ms, moment.now_ms)?;
+) -> RequestResult {
+    let new_expiry_ms = memcached_expiry_time(expiry, ctx);
+    let before = engine.peek(key, ctx.now_ms).map(|item| item.client_flags);
+    let found = engine.set_expiry(key, new_expiry_ms, ctx.now_ms)?;
     engine.effects_mut().counts().add(if found { Event::TouchHit } else { Event::TouchMiss });
     if let Some(client_flags) = before.filter(|_| found) {
-        let version = engine.peek(key, moment.now_ms).map_or(0, |item| token_of(item.version));
-        let facts = Facts { version, client_flags: shown(client_flags), ..Facts::default() };
-        ask.done(&facts, out.bytes(), |_| {});
+        let version = engine.peek(key, ctx.now_ms).map_or(0, |item| cas_token(item.version));
+        let info =
+            ItemInfo { version, client_flags: visible_flags(client_flags), ..ItemInfo::default() };
+        request.encode_success(&info, out.bytes(), |_| {});
     } else {
-        ask.failed(Outcome::Missing, out.bytes());
+        request.encode_failure(Failure::Missing, out.bytes());
     }
     Ok(None)
 }
@@ -528,41 +550,41 @@ mod tests {
     use velodrome_protocol::resp::{ArgBuf, Parsed, Proto, RequestLimits};
 
     use super::IS_JSON;
-    use crate::conversation::Conversation;
+    use crate::test_client::TestClient;
 
     /// Runs exchanges as a memcached client. `@ n` advances the time by n milliseconds, and an
     /// upper-case request is sent as a Redis command.
     #[track_caller]
     fn check(exchanges: &[(&str, &str)]) {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         for (request, expected) in exchanges {
             if request.starts_with(|first: char| first == '@' || first.is_ascii_uppercase()) {
-                conversation.check(&[(request, expected)]);
+                client.check(&[(request, expected)]);
                 continue;
             }
-            let reply = say(&mut conversation, &format!("{}\r\n", request.replace('|', "\r\n")));
+            let reply = send(&mut client, &format!("{}\r\n", request.replace('|', "\r\n")));
             let reply = reply.strip_suffix("\r\n").unwrap_or(&reply).replace("\r\n", "|");
             assert_eq!(reply, *expected, "{request}");
         }
     }
 
-    fn say(conversation: &mut Conversation, stream: &str) -> String {
+    fn send(client: &mut TestClient, stream: &str) -> String {
         let (mut parser, mut at, mut reply) = (RequestParser::default(), 0, Vec::new());
         while at < stream.len() {
             let (mut args, bytes) = (ArgBuf::new(), &stream.as_bytes()[at..]);
             let parsed = parser.next(bytes, &mut args, &RequestLimits::default());
             let Parsed::Command { consumed } = parsed else { panic!("{stream:?}: {parsed:?}") };
-            conversation.proto = Proto::Memcached(parser.framing().form);
-            conversation.answer(args.args(bytes), &mut reply);
+            client.proto = Proto::Memcached(parser.framing().format);
+            client.execute(args.args(bytes), &mut reply);
             at += consumed;
         }
-        conversation.proto = Proto::Resp2;
+        client.proto = Proto::Resp2;
         String::from_utf8(reply).expect("test replies are UTF-8")
     }
 
     /// The CAS token of a key.
-    fn version(conversation: &mut Conversation, key: &str) -> String {
-        say(conversation, &format!("mg {key} c\r\n")).trim_end().replace("HD c", "")
+    fn version(client: &mut TestClient, key: &str) -> String {
+        send(client, &format!("mg {key} c\r\n")).trim_end().replace("HD c", "")
     }
 
     #[test]
@@ -636,10 +658,10 @@ mod tests {
 
     #[test]
     fn cas_requires_the_current_token() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let mut expect = |request: &str, expected: &str| {
-            let version = version(&mut conversation, "k");
-            let reply = say(&mut conversation, &request.replace('$', &version));
+            let version = version(&mut client, "k");
+            let reply = send(&mut client, &request.replace('$', &version));
             assert_eq!(reply, expected.replace('$', &version), "{request}");
         };
         expect("cas k 0 0 1 5\r\nx\r\n", "NOT_FOUND\r\n");
@@ -657,12 +679,12 @@ mod tests {
 
     #[test]
     fn a_matching_cas_token_omits_the_value() {
-        let mut conversation = Conversation::new();
-        say(&mut conversation, "set k 0 0 1\r\nx\r\n");
-        let token: u64 = version(&mut conversation, "k").parse().unwrap();
+        let mut client = TestClient::new();
+        send(&mut client, "set k 0 0 1\r\nx\r\n");
+        let token: u64 = version(&mut client, "k").parse().unwrap();
         assert!(token <= u64::from(u32::MAX), "some clients keep 32 bits of {token}");
-        assert_eq!(say(&mut conversation, &format!("mg k v C{token}\r\n")), "HD\r\n");
-        assert_eq!(say(&mut conversation, &format!("mg k v C{}\r\n", token + 1)), "VA 1\r\nx\r\n");
+        assert_eq!(send(&mut client, &format!("mg k v C{token}\r\n")), "HD\r\n");
+        assert_eq!(send(&mut client, &format!("mg k v C{}\r\n", token + 1)), "VA 1\r\nx\r\n");
     }
 
     #[test]
@@ -698,15 +720,15 @@ mod tests {
 
     #[test]
     fn a_write_with_an_old_token_is_stored_as_stale() {
-        let mut conversation = Conversation::new();
-        say(&mut conversation, "ms k 1\r\na\r\n");
-        let early = version(&mut conversation, "k");
-        let stale = ["md k I\r\n", "mg k\r\n", "mg k\r\n"].map(|it| say(&mut conversation, it));
+        let mut client = TestClient::new();
+        send(&mut client, "ms k 1\r\na\r\n");
+        let early = version(&mut client, "k");
+        let stale = ["md k I\r\n", "mg k\r\n", "mg k\r\n"].map(|it| send(&mut client, it));
         assert_eq!(stale, ["HD\r\n", "HD X W\r\n", "HD Z X\r\n"]);
         let late = format!("ms k 1 C{early} I\r\nb\r\n");
-        assert_eq!(say(&mut conversation, &late), "HD\r\n");
-        assert_eq!(say(&mut conversation, "mg k v\r\n"), "VA 1 Z X\r\nb\r\n");
-        assert_eq!(say(&mut conversation, "ms k 1 C99999999999999999 I\r\nc\r\n"), "EX\r\n");
+        assert_eq!(send(&mut client, &late), "HD\r\n");
+        assert_eq!(send(&mut client, "mg k v\r\n"), "VA 1 Z X\r\nb\r\n");
+        assert_eq!(send(&mut client, "ms k 1 C99999999999999999 I\r\nc\r\n"), "EX\r\n");
     }
 
     #[test]

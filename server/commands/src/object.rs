@@ -7,9 +7,9 @@ use velodrome_engine::{Engine, Item, Key};
 use velodrome_protocol::command::ObjectCommand;
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
-use crate::collections::Found;
-use crate::set::version_text;
-use crate::{Listener, Moment};
+use crate::collections::CollectionRef;
+use crate::set::write_version;
+use crate::{CommandEffects, ExecContext};
 
 /// The longest value that Redis stores next to its header ("embstr").
 const EMBEDDED_LEN_MAX_BYTES: usize = 44;
@@ -42,12 +42,12 @@ const IS_LFU: &str = "ERR An LFU maxmemory policy is selected, idle time not tra
                       some time to adjust.";
 
 pub(crate) fn type_name(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    out.simple(engine.peek(key, moment.now_ms).map_or("none", |item| type_of(&item)));
+    out.simple(engine.peek(key, ctx.now_ms).map_or("none", |item| type_of(&item)));
 }
 
 /// The name of an item's type.
@@ -63,13 +63,13 @@ pub(crate) fn type_of(item: &Item<'_>) -> &'static str {
 }
 
 pub(crate) fn object(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &ObjectCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(item) = engine.peek(key, moment.now_ms) else { return out.null() };
+    let Some(item) = engine.peek(key, ctx.now_ms) else { return out.null() };
     match command {
         ObjectCommand::Encoding { .. } => out.bulk_str(encoding(&item)),
         ObjectCommand::RefCount { .. } => out.integer(1),
@@ -79,10 +79,10 @@ pub(crate) fn object(
         }
         ObjectCommand::IdleTime { .. } if engine.policy().counts_uses() => out.error(IS_LFU),
         ObjectCommand::IdleTime { .. } => {
-            let idle_ms = engine.idle_ms(key, moment.now_ms).unwrap_or(0);
+            let idle_ms = engine.idle_ms(key, ctx.now_ms).unwrap_or(0);
             out.integer((idle_ms / 1000) as i64);
         }
-        ObjectCommand::Version { .. } => version_text(item.version, out),
+        ObjectCommand::Version { .. } => write_version(item.version, out),
         ObjectCommand::Help => unreachable!("OBJECT HELP names no key"),
     }
 }
@@ -91,7 +91,8 @@ pub(crate) fn object(
 fn encoding(item: &Item<'_>) -> &'static str {
     let Item { value, tag, .. } = *item;
     if let Some(kind) = Kind::of(tag) {
-        return Found::of(Some(*item), kind, 0).map_or("raw", |found| found.view().encoding());
+        return CollectionRef::of(Some(*item), kind, 0)
+            .map_or("raw", |found| found.view().encoding());
     }
     let may_be_integer = tag == 0 && value.len() <= INTEGER_LEN_MAX_BYTES;
     match value.len() {
@@ -104,12 +105,12 @@ fn encoding(item: &Item<'_>) -> &'static str {
 }
 
 pub(crate) fn usage(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match engine.item_bytes(key, moment.now_ms) {
+    match engine.item_bytes(key, ctx.now_ms) {
         Some(bytes) => out.integer(bytes as i64),
         None => out.null(),
     }
@@ -117,7 +118,7 @@ pub(crate) fn usage(
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::check;
+    use crate::test_client::check;
 
     #[test]
     fn keys_are_described() {

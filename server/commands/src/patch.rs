@@ -1,75 +1,79 @@
 //! APPEND and SETRANGE: values changed in place.
 
-use velodrome_engine::{Engine, Key, Refused};
+use velodrome_engine::{Engine, EngineError, Key};
 use velodrome_protocol::resp::Encoder;
 
-use crate::deadline::date_created;
-use crate::{Listener, Moment, object, refuse, too_long};
+use crate::expire::apply_default_ttl;
+use crate::{CommandEffects, ExecContext, object, too_long, write_engine_error};
 
 pub(crate) fn append(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     tail: &[u8],
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let found = engine.peek(key, moment.now_ms);
+    let found = engine.peek(key, ctx.now_ms);
     let tag = found.map_or(0, |item| object::tag_of_patched(item.value.len() + tail.len()));
-    let append = |engine: &mut Engine<_>| engine.append(key, tail, tag, moment.now_ms);
-    let len = change(engine, key, moment, append);
-    answer(engine, len, out);
+    let append = |engine: &mut Engine<_>| engine.append(key, tail, tag, ctx.now_ms);
+    let len = with_default_ttl(engine, key, ctx, append);
+    write_reply(engine, len, out);
 }
 
 /// SETRANGE fills a gap after the old end with zeros. Writing nothing does not create the key.
 pub(crate) fn set_range(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     offset: u64,
-    part: &[u8],
-    moment: &Moment,
+    patch: &[u8],
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let old_len = engine.peek(key, moment.now_ms).map_or(0, |item| item.value.len());
-    if part.is_empty() {
+    let old_len = engine.peek(key, ctx.now_ms).map_or(0, |item| item.value.len());
+    if patch.is_empty() {
         return out.integer(old_len as i64);
     }
     let len_max = engine.limits().value_len_max as u64;
-    if offset.checked_add(part.len() as u64).is_none_or(|len| len > len_max) {
+    if offset.checked_add(patch.len() as u64).is_none_or(|len| len > len_max) {
         return too_long(out);
     }
     let offset = offset as usize;
-    let tag = object::tag_of_patched(old_len.max(offset + part.len()));
-    let set = |engine: &mut Engine<_>| engine.set_range(key, offset, part, tag, moment.now_ms);
-    let len = change(engine, key, moment, set);
-    answer(engine, len, out);
+    let tag = object::tag_of_patched(old_len.max(offset + patch.len()));
+    let set = |engine: &mut Engine<_>| engine.set_range(key, offset, patch, tag, ctx.now_ms);
+    let len = with_default_ttl(engine, key, ctx, set);
+    write_reply(engine, len, out);
 }
 
 /// Runs a change that may create its key, which then gets the default TTL.
 #[inline]
-pub(crate) fn change<T, L: Listener>(
+pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     engine: &mut Engine<L>,
     key: &Key<'_>,
-    moment: &Moment,
-    apply: impl FnOnce(&mut Engine<L>) -> Result<T, Refused>,
-) -> Result<T, Refused> {
-    let creates = moment.default_ttl_ms > 0 && engine.peek(key, moment.now_ms).is_none();
+    ctx: &ExecContext,
+    apply: impl FnOnce(&mut Engine<L>) -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
+    let creates = ctx.default_ttl_ms > 0 && engine.peek(key, ctx.now_ms).is_none();
     let changed = apply(engine)?;
     if creates {
-        date_created(engine, key, moment)?;
+        apply_default_ttl(engine, key, ctx)?;
     }
     Ok(changed)
 }
 
-fn answer(engine: &Engine<impl Listener>, len: Result<usize, Refused>, out: &mut Encoder<'_>) {
+fn write_reply(
+    engine: &Engine<impl CommandEffects>,
+    len: Result<usize, EngineError>,
+    out: &mut Encoder<'_>,
+) {
     match len {
         Ok(len) => out.integer(len as i64),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::check;
+    use crate::test_client::check;
 
     #[test]
     fn values_grow() {

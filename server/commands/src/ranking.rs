@@ -6,12 +6,16 @@
 use velodrome_engine::{BigKey, Engine, HotKey, HotKeys};
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Reply};
 
-use crate::Listener;
+use crate::CommandEffects;
 use crate::limits::HOT_SHARE_MIN;
 
 /// Writes a shard's part of HOTKEYS: the number of all accesses, then key, database and accesses of
 /// each key.
-pub(crate) fn hot_keys(engine: &mut Engine<impl Listener>, now_ms: u64, out: &mut Encoder<'_>) {
+pub(crate) fn hot_keys(
+    engine: &mut Engine<impl CommandEffects>,
+    now_ms: u64,
+    out: &mut Encoder<'_>,
+) {
     let HotKeys { accesses, keys } = engine.hot_keys(usize::MAX, now_ms);
     out.array(1 + 3 * keys.len());
     out.integer(accesses as i64);
@@ -24,7 +28,7 @@ pub(crate) fn hot_keys(engine: &mut Engine<impl Listener>, now_ms: u64, out: &mu
 
 /// Writes a shard's part of BIGKEYS: key, database and bytes of each item.
 pub(crate) fn big_keys(
-    engine: &Engine<impl Listener>,
+    engine: &Engine<impl CommandEffects>,
     count: u64,
     now_ms: u64,
     out: &mut Encoder<'_>,
@@ -40,12 +44,12 @@ pub(crate) fn big_keys(
 }
 
 /// Writes the reply to HOTKEYS.
-pub fn combine_hot(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
+pub fn combine_hot(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let (mut accesses, mut ranked) = (0, Vec::new());
-    for part in parts {
-        let mut figures = part.elements();
-        accesses += figures.next().map_or(0, Encoded::integer);
-        ranked.extend(keys_of(figures));
+    for reply in replies {
+        let mut values = reply.elements();
+        accesses += values.next().map_or(0, Encoded::integer);
+        ranked.extend(keys_of(values));
     }
     ranked.retain(|key| key.amount * HOT_SHARE_MIN > accesses);
     write(ranked, count, out, 4, |out, key| {
@@ -57,8 +61,8 @@ pub fn combine_hot(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
 }
 
 /// Writes the reply to BIGKEYS.
-pub fn combine_big(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
-    let ranked = parts.iter().flat_map(|part| keys_of(part.elements())).collect();
+pub fn combine_big(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
+    let ranked = replies.iter().flat_map(|reply| keys_of(reply.elements())).collect();
     write(ranked, count, out, 3, |out, key| {
         out.bulk_str("bytes");
         out.integer(key.amount);
@@ -66,9 +70,9 @@ pub fn combine_big(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
 }
 
 /// The keys in a shard's reply, each with its database and its access count or size.
-fn keys_of(mut figures: Elements<'_>) -> impl Iterator<Item = Ranked<'_>> {
+fn keys_of(mut values: Elements<'_>) -> impl Iterator<Item = Ranked<'_>> {
     std::iter::from_fn(move || {
-        let [key, db, amount] = [figures.next()?, figures.next()?, figures.next()?];
+        let [key, db, amount] = [values.next()?, values.next()?, values.next()?];
         Some(Ranked { key: key.bulk(), db: db.integer(), amount: amount.integer() })
     })
 }
@@ -87,7 +91,7 @@ fn write(
     count: u64,
     out: &mut Encoder<'_>,
     fields: usize,
-    rest: impl Fn(&mut Encoder<'_>, &Ranked<'_>),
+    write_extra_fields: impl Fn(&mut Encoder<'_>, &Ranked<'_>),
 ) {
     ranked.sort_by_key(|key| std::cmp::Reverse(key.amount));
     ranked.truncate(usize::try_from(count).unwrap_or(usize::MAX));
@@ -98,7 +102,7 @@ fn write(
         out.bulk(key.key);
         out.bulk_str("db");
         out.integer(key.db);
-        rest(out, &key);
+        write_extra_fields(out, &key);
     }
 }
 
@@ -108,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    fn part(total: Option<i64>, keys: &[(&str, i64)]) -> Vec<u8> {
+    fn reply(total: Option<i64>, keys: &[(&str, i64)]) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = Encoder::new(&mut bytes, Proto::Resp2);
         out.array(usize::from(total.is_some()) + 3 * keys.len());
@@ -129,24 +133,25 @@ mod tests {
 
     #[test]
     fn shards_are_ranked_together() {
-        let one = part(Some(8_000), &[("a", 200), ("b\r\n", 4_000)]);
-        let two = part(Some(2_000), &[("cold", 100), ("c", 1_000)]);
-        let parts = [Encoded(&one), Encoded(&two)];
+        let one = reply(Some(8_000), &[("a", 200), ("b\r\n", 4_000)]);
+        let two = reply(Some(2_000), &[("cold", 100), ("c", 1_000)]);
+        let replies = [Encoded(&one), Encoded(&two)];
         assert_eq!(
-            text(|out| combine_hot(&parts, 10, out)),
+            text(|out| combine_hot(&replies, 10, out)),
             "*3 %4 $3 key $3 b  $2 db :3 $8 accesses :4000 $7 percent ,40 \
              %4 $3 key $1 c $2 db :3 $8 accesses :1000 $7 percent ,10 \
              %4 $3 key $1 a $2 db :3 $8 accesses :200 $7 percent ,2 "
         );
-        assert_eq!(text(|out| combine_hot(&[Encoded(&part(Some(0), &[]))], 10, out)), "*0 ");
+        assert_eq!(text(|out| combine_hot(&[Encoded(&reply(Some(0), &[]))], 10, out)), "*0 ");
     }
 
     #[test]
     fn bigkeys_returns_the_largest_of_all_shards() {
-        let parts = [part(None, &[("a", 7), ("b", 5)]), part(None, &[("c", 6)]), part(None, &[])];
-        let parts = parts.each_ref().map(|part| Encoded(part));
+        let replies =
+            [reply(None, &[("a", 7), ("b", 5)]), reply(None, &[("c", 6)]), reply(None, &[])];
+        let replies = replies.each_ref().map(|reply| Encoded(reply));
         assert_eq!(
-            text(|out| combine_big(&parts, 2, out)),
+            text(|out| combine_big(&replies, 2, out)),
             "*2 %3 $3 key $1 a $2 db :3 $5 bytes :7 %3 $3 key $1 c $2 db :3 $5 bytes :6 "
         );
     }

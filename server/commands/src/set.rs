@@ -3,24 +3,28 @@
 //! A command that returns the old value must return exactly the one that it replaced.
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Condition, Deadline, Engine, Item, Key, Stored, ValueRef, Version, Write};
+use velodrome_engine::{
+    Condition, Engine, ExpiryUpdate, Item, Key, Stored, ValueRef, Version, Write,
+};
 use velodrome_protocol::command::{Expiry, Set, SetCondition, SetReply};
 use velodrome_protocol::resp::Encoder;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections;
 use crate::get::{read, value};
-use crate::{Listener, Moment, Tail, clamped, invalid_expire, refuse};
+use crate::{
+    CommandEffects, ExecContext, ZeroCopyValue, clamp_expiry, invalid_expire, write_engine_error,
+};
 
 #[inline]
 pub(crate) fn set(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     set: &Set<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    let Some(deadline) = deadline(set.expiry, moment) else {
+) -> Option<ZeroCopyValue> {
+    let Some(item_expiry) = item_expiry(set.expiry, ctx) else {
         let command = match (set.reply, set.expiry) {
             (SetReply::Timed, Expiry::Ex(_)) => "setex",
             (SetReply::Timed, _) => "psetex",
@@ -29,36 +33,36 @@ pub(crate) fn set(
         invalid_expire(command, out);
         return None;
     };
-    let Some(condition) = condition(engine, set.condition, key, moment) else {
+    let Some(condition) = condition(engine, set.condition, key, ctx) else {
         collections::wrong_type(out);
         return None;
     };
     let client_flags = set.client_flags;
-    let write = Write { deadline, condition, client_flags, ..Write::plain(set.value) };
+    let write = Write { expiry: item_expiry, condition, client_flags, ..Write::plain(set.value) };
     if set.reply == SetReply::OldValue {
-        return swap(engine, key, write, moment, out);
+        return set_returning_old(engine, key, write, ctx, out);
     }
-    match engine.set(key, write, moment.now_ms) {
-        Ok(stored) if set.reply == SetReply::Version => tell_version(stored, out),
+    match engine.set(key, write, ctx.now_ms) {
+        Ok(stored) if set.reply == SetReply::Version => write_version_reply(stored, out),
         Ok(Stored::Written { .. }) if set.reply == SetReply::Count => out.integer(1),
         Ok(Stored::Written { .. }) => out.ok(),
         Ok(Stored::Unmet { .. }) if set.reply == SetReply::Count => out.integer(0),
         Ok(Stored::Unmet { .. }) => out.null(),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
     None
 }
 
 /// The item's expiry after a write; `None` if it does not fit into 64 bits.
 #[inline]
-pub(crate) fn deadline(expiry: Expiry, moment: &Moment) -> Option<Deadline> {
+pub(crate) fn item_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<ExpiryUpdate> {
     match expiry {
-        Expiry::None => Some(moment.default_deadline()),
-        Expiry::Persist => Some(Deadline::Never),
-        Expiry::Keep => Some(Deadline::Keep),
-        said => {
-            let deadline_ms = moment.deadline_of(said).ok()??;
-            Some(Deadline::At(clamped(deadline_ms.max(1) as u64)))
+        Expiry::None => Some(ctx.default_expiry()),
+        Expiry::Persist => Some(ExpiryUpdate::Never),
+        Expiry::Keep => Some(ExpiryUpdate::Keep),
+        given => {
+            let expires_at_ms = ctx.expiry_time(given).ok()??;
+            Some(ExpiryUpdate::At(clamp_expiry(expires_at_ms.max(1) as u64)))
         }
     }
 }
@@ -66,16 +70,16 @@ pub(crate) fn deadline(expiry: Expiry, moment: &Moment) -> Option<Deadline> {
 /// The condition that the engine checks; `None` if the key is of another type and would be compared.
 #[inline]
 fn condition(
-    engine: &Engine<impl Listener>,
+    engine: &Engine<impl CommandEffects>,
     condition: SetCondition<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Option<Condition> {
     match condition {
         SetCondition::Always => Some(Condition::Always),
         SetCondition::Nx => Some(Condition::Absent),
         SetCondition::Xx => Some(Condition::Present),
-        comparison => compare(engine, comparison, key, moment),
+        comparison => compare(engine, comparison, key, ctx),
     }
 }
 
@@ -84,12 +88,12 @@ fn condition(
 #[cold]
 #[inline(never)]
 fn compare(
-    engine: &Engine<impl Listener>,
+    engine: &Engine<impl CommandEffects>,
     comparison: SetCondition<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Option<Condition> {
-    let item = engine.peek(key, moment.now_ms);
+    let item = engine.peek(key, ctx.now_ms);
     if item.is_some_and(|item| Kind::is_any(item.tag)) {
         return None;
     }
@@ -117,82 +121,82 @@ fn meets(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Option<bool> {
 
 /// Writes whether a value was stored, and the version that the key has now.
 #[cold]
-fn tell_version(stored: Stored, out: &mut Encoder<'_>) {
-    let (done, version) = match stored {
+fn write_version_reply(stored: Stored, out: &mut Encoder<'_>) {
+    let (was_written, version) = match stored {
         Stored::Written { version, .. } => (true, Some(version)),
         Stored::Unmet { current } => (false, current),
     };
     out.array(2);
-    out.integer(done.into());
+    out.integer(was_written.into());
     match version {
-        Some(version) => version_text(version, out),
+        Some(version) => write_version(version, out),
         None => out.null(),
     }
 }
 
 /// Writes a version as text, because JavaScript and Lua round integers of this size.
-pub(crate) fn version_text(version: Version, out: &mut Encoder<'_>) {
+pub(crate) fn write_version(version: Version, out: &mut Encoder<'_>) {
     out.bulk_str(&version.0.to_string());
 }
 
 /// An old value, kept until its write is done.
-enum Old {
+enum OldValue {
     Bytes(Vec<u8>),
     Large(std::sync::Arc<velodrome_engine::LargeValue>),
 }
 
 /// Runs a write that returns the previous value, whether or not its condition holds.
-fn swap(
-    engine: &mut Engine<impl Listener>,
+fn set_returning_old(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     write: Write<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<Tail> {
-    let item = read(engine, key, moment);
+) -> Option<ZeroCopyValue> {
+    let item = read(engine, key, ctx);
     if item.is_some_and(|item| Kind::is_any(item.tag)) {
         collections::wrong_type(out);
         return None;
     }
     let old = item.map(|item| match item.value {
-        ValueRef::Inline(bytes) => Old::Bytes(bytes.to_vec()),
-        ValueRef::Large(large) => Old::Large(large.clone()),
-        ValueRef::Packed(_) | ValueRef::Collection(_) => {
-            Old::Bytes(item.value.as_bytes().into_owned())
+        ValueRef::Inline(bytes) => OldValue::Bytes(bytes.to_vec()),
+        ValueRef::Large(large) => OldValue::Large(large.clone()),
+        ValueRef::Compressed(_) | ValueRef::Collection(_) => {
+            OldValue::Bytes(item.value.as_bytes().into_owned())
         }
     });
-    if let Err(refused) = engine.set(key, write, moment.now_ms) {
-        refuse(engine, &refused, out);
+    if let Err(error) = engine.set(key, write, ctx.now_ms) {
+        write_engine_error(engine, &error, out);
         return None;
     }
     match old {
-        Some(Old::Bytes(bytes)) => out.bulk(&bytes),
-        Some(Old::Large(large)) => return value(ValueRef::Large(&large), out),
+        Some(OldValue::Bytes(bytes)) => out.bulk(&bytes),
+        Some(OldValue::Large(large)) => return value(ValueRef::Large(&large), out),
         None => out.null(),
     }
     None
 }
 
 pub(crate) fn delete_if(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     condition: SetCondition<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match meets(engine.peek(key, moment.now_ms), condition) {
-        Some(met) => out.integer((met && engine.delete(key, moment.now_ms)).into()),
+    match meets(engine.peek(key, ctx.now_ms), condition) {
+        Some(met) => out.integer((met && engine.delete(key, ctx.now_ms)).into()),
         None => collections::wrong_type(out),
     }
 }
 
 pub(crate) fn digest(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match read(engine, key, moment) {
+    match read(engine, key, ctx) {
         Some(item) => out.bulk_str(&format!("{:016x}", xxh3_64(&item.value.as_bytes()))),
         None => out.null(),
     }
@@ -202,17 +206,17 @@ pub(crate) fn digest(
 mod tests {
     use velodrome_engine::{Limits, Policy};
 
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn the_oom_error_names_the_limit() {
-        let mut conversation = Conversation::new();
-        let limits = Limits { items_max: Some(1), ..*conversation.engine.limits() };
-        conversation.engine.set_limits(limits).expect("the limits are valid");
-        conversation.engine.set_policy(Policy::NoEviction);
-        conversation.check(&[
+        let mut client = TestClient::new();
+        let limits = Limits { items_max: Some(1), ..*client.engine.limits() };
+        client.engine.set_limits(limits).expect("the limits are valid");
+        client.engine.set_policy(Policy::NoEviction);
+        client.check(&[
             ("SET a 1", "+OK"),
             ("SET b 1", "-OOM command not allowed when there are 'max-items' items."),
         ]);
@@ -264,9 +268,9 @@ mod tests {
 
     #[test]
     fn ifversion_is_a_compare_and_set() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let mut version = |request: &str, before: &str| {
-            let reply = conversation.say(request);
+            let reply = client.send(request);
             let rest = reply.strip_prefix(before).unwrap_or_else(|| panic!("{request}: {reply}"));
             rest.split(' ').next().expect("a version").to_owned()
         };
@@ -277,7 +281,7 @@ mod tests {
         let second = version(&stored, "*2 :1 $1 ");
         assert_ne!(first, second);
         assert_eq!(version(&stored, "*2 :0 $1 "), second);
-        conversation.check(&[
+        client.check(&[
             (&format!("SET k 3 IFVERSION {first}"), "$-1"),
             ("GETITEM k", &format!("*4 $1 {second} :500 :7 $1 2")),
             ("HSET h field value", ":1"),
@@ -343,9 +347,9 @@ mod tests {
 
     #[test]
     fn writes_without_a_ttl_get_the_default() {
-        let mut conversation = Conversation::new();
-        conversation.moment.default_ttl_ms = 5_000;
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.ctx.default_ttl_ms = 5_000;
+        client.check(&[
             ("SET k v", "+OK"),
             ("PTTL k", ":5000"),
             ("SET k v NOTTL", "+OK"),
@@ -376,12 +380,12 @@ mod tests {
 
     #[test]
     fn oversized_values_are_rejected() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let long = "x".repeat(100_001);
         let too_long = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-        let limits = Limits { value_len_max: 100_000, ..*conversation.engine.limits() };
-        conversation.engine.set_limits(limits).expect("the limits are valid");
-        conversation.check(&[
+        let limits = Limits { value_len_max: 100_000, ..*client.engine.limits() };
+        client.engine.set_limits(limits).expect("the limits are valid");
+        client.check(&[
             (&format!("SET k {long}"), too_long),
             (&format!("MSET j 1 k {long}"), too_long),
             (&format!("MSETNX j 1 k {long}"), too_long),
@@ -398,12 +402,12 @@ mod tests {
 
     #[test]
     fn mset_writes_nothing_if_one_pair_is_oversized() {
-        let mut conversation = Conversation::new();
-        let too_long = conversation.say(&format!("MSET j 1 k {}", "x".repeat(32 << 20)));
+        let mut client = TestClient::new();
+        let too_long = client.send(&format!("MSET j 1 k {}", "x".repeat(32 << 20)));
         assert!(too_long.starts_with("-ERR value of 33554432 bytes is longer"), "{too_long}");
         let key = "x".repeat(40_000);
         let long_key = "-ERR key of 40000 bytes is longer than the 32768 bytes allowed; shorten it";
-        conversation.check(&[
+        client.check(&[
             (&format!("MSET j 1 {key} 2"), long_key),
             (&format!("MSETNX j 1 {key} 2"), long_key),
             ("EXISTS j", ":0"),

@@ -9,26 +9,26 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
-    Condition, Deadline, Engine, Item, Key, LargeValue, Refused, ValueRef, Write, shifted,
+    Condition, Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, ValueRef, Write, shifted,
 };
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::{Listener, Moment, refuse};
+use crate::{CommandEffects, ExecContext, write_engine_error};
 
 /// The reply when there is nothing to rename.
 pub const NO_KEY: &str = "ERR no such key";
 /// The reply when the node has no such database.
 pub const NO_DATABASE: &str = "ERR DB index is out of range";
-const SAME: &str = "ERR source and destination objects are the same";
+const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
 /// An item in transit to another key, possibly on another shard.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Carried {
+pub struct ItemTransfer {
     #[serde(serialize_with = "serialize_flat")]
     value: Value,
-    deadline_ms: Option<NonZeroU64>,
+    expires_at_ms: Option<NonZeroU64>,
     client_flags: u32,
     tag: u8,
 }
@@ -51,36 +51,40 @@ fn serialize_flat<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error
     Value::Bytes(flat).serialize(to)
 }
 
-impl Carried {
+impl ItemTransfer {
     /// Reads a key's item without removing it.
-    pub fn of(engine: &mut Engine<impl Listener>, key: &Key<'_>, moment: &Moment) -> Option<Self> {
-        read(engine, key, moment).map(Self::of_item)
+    pub fn of(
+        engine: &mut Engine<impl CommandEffects>,
+        key: &Key<'_>,
+        ctx: &ExecContext,
+    ) -> Option<Self> {
+        read(engine, key, ctx).map(Self::from_item)
     }
 
     /// Captures an item that has already been looked up.
     #[must_use]
-    pub fn of_item(item: Item<'_>) -> Self {
+    pub fn from_item(item: Item<'_>) -> Self {
         let value = match item.value {
             ValueRef::Large(large) => Value::Shared(Arc::clone(large)),
             ValueRef::Collection(collection) => Value::Collection(Collection::clone(collection)),
             short => Value::Bytes(short.as_bytes().into_owned()),
         };
-        let Item { deadline_ms, client_flags, tag, .. } = item;
-        Self { value, deadline_ms, client_flags, tag }
+        let Item { expires_at_ms, client_flags, tag, .. } = item;
+        Self { value, expires_at_ms, client_flags, tag }
     }
 
     /// Translates the expiry time for a node whose clock is `by_ms` ahead.
-    pub fn shift_deadline(&mut self, by_ms: i64) {
-        self.deadline_ms = shifted(self.deadline_ms, by_ms);
+    pub fn shift_expiry(&mut self, by_ms: i64) {
+        self.expires_at_ms = shifted(self.expires_at_ms, by_ms);
     }
 
     /// Creates a string item with the default TTL.
-    pub fn made(value: Vec<u8>, moment: &Moment) -> Self {
-        let deadline_ms = match moment.default_deadline() {
-            Deadline::At(deadline_ms) => Some(deadline_ms),
-            Deadline::Keep | Deadline::Never => None,
+    pub fn new_string(value: Vec<u8>, ctx: &ExecContext) -> Self {
+        let expires_at_ms = match ctx.default_expiry() {
+            ExpiryUpdate::At(expires_at_ms) => Some(expires_at_ms),
+            ExpiryUpdate::Keep | ExpiryUpdate::Never => None,
         };
-        Self { value: Value::Bytes(value), deadline_ms, client_flags: 0, tag: 0 }
+        Self { value: Value::Bytes(value), expires_at_ms, client_flags: 0, tag: 0 }
     }
 
     /// The same item with another value.
@@ -89,8 +93,8 @@ impl Carried {
     }
 
     /// A new collection in its flat form.
-    pub(crate) fn collection(kind: Kind, flat: Vec<u8>, moment: &Moment) -> Self {
-        Self { tag: kind.tag(), ..Self::made(flat, moment) }
+    pub(crate) fn collection(kind: Kind, flat: Vec<u8>, ctx: &ExecContext) -> Self {
+        Self { tag: kind.tag(), ..Self::new_string(flat, ctx) }
     }
 
     /// Whether it is a collection rather than a string.
@@ -149,20 +153,21 @@ impl Carried {
     /// Stores the item under a key and replaces what was there.
     pub fn put(
         self,
-        engine: &mut Engine<impl Listener>,
+        engine: &mut Engine<impl CommandEffects>,
         key: &Key<'_>,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        let Self { deadline_ms, client_flags, tag, .. } = self;
+    ) -> Result<(), EngineError> {
+        let Self { expires_at_ms, client_flags, tag, .. } = self;
         if let Value::Collection(collection) = &self.value {
-            return engine.share_collection(key, collection, deadline_ms, now_ms);
+            return engine.share_collection(key, collection, expires_at_ms, now_ms);
         }
-        let deadline = deadline_ms.map_or(Deadline::Never, Deadline::At);
+        let item_expiry = expires_at_ms.map_or(ExpiryUpdate::Never, ExpiryUpdate::At);
         if let Some(kind) = Kind::of(tag) {
-            return engine.set_collection(key, kind, self.value(), deadline, now_ms);
+            return engine.set_collection(key, kind, self.value(), item_expiry, now_ms);
         }
         let condition = Condition::Always;
-        let write = Write { value: self.value(), deadline, condition, client_flags, tag };
+        let write =
+            Write { value: self.value(), expiry: item_expiry, condition, client_flags, tag };
         engine.set(key, write, now_ms).map(|_| ())
     }
 }
@@ -178,95 +183,99 @@ impl Value {
 }
 
 /// The error if COPY's destination is invalid.
-pub fn refuse_copy(
+pub fn copy_error(
     keys: &Keys<'_>,
     db: u8,
     to_db: Option<i64>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Option<&'static str> {
-    match moment.database(to_db.unwrap_or(db.into())) {
+    match ctx.database(to_db.unwrap_or(db.into())) {
         None => Some(NO_DATABASE),
-        Some(to_db) => (to_db == db && keys.key(0) == keys.key(1)).then_some(SAME),
+        Some(to_db) => (to_db == db && keys.key(0) == keys.key(1)).then_some(SAME_OBJECT),
     }
 }
 
-pub(crate) fn hashed<'a>(engine: &Engine<impl Listener>, db: u8, bytes: &'a [u8]) -> Key<'a> {
+pub(crate) fn hash_key<'a>(
+    engine: &Engine<impl CommandEffects>,
+    db: u8,
+    bytes: &'a [u8],
+) -> Key<'a> {
     engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
 }
 
 pub(crate) fn rename(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
     if_none: bool,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let (from, to) = (hashed(engine, db, keys.key(0)), hashed(engine, db, keys.key(1)));
+    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
     let same = from.bytes == to.bytes;
-    let renamed = if engine.peek(&from, moment.now_ms).is_none() {
+    let renamed = if engine.peek(&from, ctx.now_ms).is_none() {
         Ok(false)
-    } else if if_none && engine.peek(&to, moment.now_ms).is_some() {
+    } else if if_none && engine.peek(&to, ctx.now_ms).is_some() {
         return out.integer(0);
     } else {
-        if same { Ok(true) } else { engine.rename(&from, &to, moment.now_ms) }
+        if same { Ok(true) } else { engine.rename(&from, &to, ctx.now_ms) }
     };
     match renamed {
         Ok(true) if if_none => out.integer(1),
         Ok(true) => out.ok(),
         Ok(false) => out.error(NO_KEY),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 pub(crate) fn copy(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
     (db, to_db): (u8, Option<i64>),
     replace: bool,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    if let Some(refused) = refuse_copy(keys, db, to_db, moment) {
-        return out.error(refused);
+    if let Some(error) = copy_error(keys, db, to_db, ctx) {
+        return out.error(error);
     }
     let to_db = to_db.map_or(db, |db| db as u8);
-    let (from, to) = (hashed(engine, db, keys.key(0)), hashed(engine, to_db, keys.key(1)));
-    if !replace && engine.peek(&to, moment.now_ms).is_some() {
+    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, to_db, keys.key(1)));
+    if !replace && engine.peek(&to, ctx.now_ms).is_some() {
         return out.integer(0);
     }
-    let Some(item) = Carried::of(engine, &from, moment) else { return out.integer(0) };
-    match item.put(engine, &to, moment.now_ms) {
+    let Some(item) = ItemTransfer::of(engine, &from, ctx) else { return out.integer(0) };
+    match item.put(engine, &to, ctx.now_ms) {
         Ok(()) => out.integer(1),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 pub(crate) fn move_to(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     db: i64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(db) = moment.database(db) else { return out.error(NO_DATABASE) };
+    let Some(db) = ctx.database(db) else { return out.error(NO_DATABASE) };
     if db == key.db {
-        return out.error(SAME);
+        return out.error(SAME_OBJECT);
     }
     let to = engine.hasher().key(db, key.slot, key.bytes);
-    if engine.peek(&to, moment.now_ms).is_some() {
+    if engine.peek(&to, ctx.now_ms).is_some() {
         return out.integer(0);
     }
-    match engine.rename(key, &to, moment.now_ms) {
+    match engine.rename(key, &to, ctx.now_ms) {
         Ok(moved) => out.integer(moved.into()),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn items_are_renamed() {
@@ -292,8 +301,8 @@ mod tests {
     fn items_are_copied() {
         let same = "-ERR source and destination objects are the same";
         let no_database = "-ERR DB index is out of range";
-        let mut conversation = Conversation::new();
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.check(&[
             ("COPY a b", ":0"),
             ("SET a 1 EX 10", "+OK"),
             ("COPY a a", same),
@@ -312,14 +321,14 @@ mod tests {
             ("COPY none a REPLACE", ":0"),
             ("GET a", "$1 2"),
         ]);
-        conversation.db = 3;
-        conversation.check(&[("GET a", "$1 2"), ("GET b", "$-1")]);
+        client.db = 3;
+        client.check(&[("GET a", "$1 2"), ("GET b", "$-1")]);
     }
 
     #[test]
     fn items_move_to_other_databases() {
-        let mut conversation = Conversation::new();
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.check(&[
             ("MOVE a 1", ":0"),
             ("MOVE a 0", "-ERR source and destination objects are the same"),
             ("MOVE a 16", "-ERR DB index is out of range"),
@@ -330,23 +339,23 @@ mod tests {
             ("MOVE a 1", ":0"),
             ("GET a", "$1 2"),
         ]);
-        conversation.db = 1;
-        conversation.check(&[("GET a", "$1 1"), ("TTL a", ":10")]);
+        client.db = 1;
+        client.check(&[("GET a", "$1 1"), ("TTL a", ":10")]);
     }
 
     #[test]
     fn flags_and_tag_are_preserved() {
-        let mut conversation = Conversation::new();
-        let engine = &mut conversation.engine;
-        let moment = conversation.moment;
-        let [from, copied, renamed] = [&b"a"[..], b"b", b"c"].map(|it| hashed(engine, 0, it));
+        let mut client = TestClient::new();
+        let engine = &mut client.engine;
+        let ctx = client.ctx;
+        let [from, copied, renamed] = [&b"a"[..], b"b", b"c"].map(|it| hash_key(engine, 0, it));
         let write = Write { client_flags: 7, tag: 2, ..Write::plain(b"1") };
-        engine.set(&from, write, moment.now_ms).expect("enough memory");
-        let item = Carried::of(engine, &from, &moment).expect("the key exists");
-        item.put(engine, &copied, moment.now_ms).expect("enough memory");
-        engine.rename(&from, &renamed, moment.now_ms).expect("enough memory");
+        engine.set(&from, write, ctx.now_ms).expect("enough memory");
+        let item = ItemTransfer::of(engine, &from, &ctx).expect("the key exists");
+        item.put(engine, &copied, ctx.now_ms).expect("enough memory");
+        engine.rename(&from, &renamed, ctx.now_ms).expect("enough memory");
         for key in [copied, renamed] {
-            let item = engine.peek(&key, moment.now_ms).expect("the key exists");
+            let item = engine.peek(&key, ctx.now_ms).expect("the key exists");
             assert_eq!((item.client_flags, item.tag), (7, 2));
         }
     }
@@ -369,13 +378,13 @@ mod tests {
 
     #[test]
     fn the_source_stays_if_the_destination_is_rejected() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let key = "x".repeat(40_000);
-        let refused = "-ERR key of 40000 bytes is longer than the 32768 bytes allowed; shorten it";
-        conversation.check(&[
+        let error = "-ERR key of 40000 bytes is longer than the 32768 bytes allowed; shorten it";
+        client.check(&[
             ("SET a 1", "+OK"),
-            (&format!("RENAME a {key}"), refused),
-            (&format!("COPY a {key}"), refused),
+            (&format!("RENAME a {key}"), error),
+            (&format!("COPY a {key}"), error),
             ("GET a", "$1 1"),
         ]);
     }

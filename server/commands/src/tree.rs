@@ -25,10 +25,10 @@ use velodrome_engine::Item;
 use velodrome_protocol::command::KeyTree;
 use velodrome_protocol::resp::{Encoded, Encoder, Value};
 
-use crate::deadline::left_ms;
+use crate::expire::remaining_ms;
 
 /// Maximum directories that a shard reports individually.
-const FOLDERS_KEPT: u64 = 10_000;
+const DIRECTORIES_MAX: u64 = 10_000;
 /// Approximate memory overhead of a name in a list.
 const ENTRY_BYTES: usize = 80;
 
@@ -37,7 +37,7 @@ const ENTRY_BYTES: usize = 80;
 pub struct TreeLevel {
     prefix: Vec<u8>,
     separator: Finder<'static>,
-    folders: Folders,
+    directories: Directories,
     keys: Largest,
 }
 
@@ -46,121 +46,123 @@ impl TreeLevel {
     #[must_use]
     pub fn new(tree: &KeyTree<'_>) -> Self {
         let separator = Finder::new(tree.separator).into_owned();
-        let (folders, keys) = (Folders::new(tree.count), Largest::new(tree.count));
-        Self { prefix: tree.prefix.to_vec(), separator, folders, keys }
+        let (directories, keys) = (Directories::new(tree.count), Largest::new(tree.count));
+        Self { prefix: tree.prefix.to_vec(), separator, directories, keys }
     }
 
     /// Adds a key, if it is below the prefix.
     pub fn visit(&mut self, key: &[u8], item: &Item<'_>, bytes: u64) {
         let Some(name) = key.strip_prefix(&self.prefix[..]) else { return };
-        let sum = Sum {
+        let stats = KeyStats {
             keys: 1,
             bytes: bytes as i64,
-            expiring: item.deadline_ms.is_some().into(),
-            next_ms: item.deadline_ms,
+            expiring: item.expires_at_ms.is_some().into(),
+            next_ms: item.expires_at_ms,
         };
         match self.separator.find(name) {
-            Some(end) => self.folders.add(&name[..end], &sum),
-            None => self.keys.add(name, &sum),
+            Some(end) => self.directories.add(&name[..end], &stats),
+            None => self.keys.add(name, &stats),
         }
     }
 
     /// Approximate memory used by the names.
-    pub fn held_bytes(&self) -> usize {
-        self.folders.held_bytes + self.keys.held_bytes
+    pub fn memory_bytes(&self) -> usize {
+        self.directories.memory_bytes + self.keys.memory_bytes
     }
 
     /// Writes this shard's part of the reply.
-    pub fn answer(&self, now_ms: u64, out: &mut Encoder<'_>) {
-        let folders = self.folders.first.iter().map(|(name, sum)| (&name[..], sum));
-        write((folders, &self.folders.left_out), &self.keys, now_ms, out);
+    pub fn write_reply(&self, now_ms: u64, out: &mut Encoder<'_>) {
+        let directories = self.directories.first.iter().map(|(name, stats)| (&name[..], stats));
+        write((directories, &self.directories.omitted), &self.keys, now_ms, out);
     }
 }
 
 /// Combines the shards' replies into one of the same form.
-pub fn combine(parts: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
-    let (mut folders, mut keys) = (Folders::new(count), Largest::new(count));
-    for part in parts {
-        let Some(Value::Array(lists)) = part.value() else { continue };
-        let [in_folders, outside, folders_left_out, keys_left_out] = &lists[..] else { continue };
-        read(in_folders).for_each(|(name, sum)| folders.add(name, &sum));
-        read(outside).for_each(|(name, sum)| keys.add(name, &sum));
-        folders.left_out.add(&Sum::of(folders_left_out));
-        keys.left_out.add(&Sum::of(keys_left_out));
+pub fn combine(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
+    let (mut directories, mut keys) = (Directories::new(count), Largest::new(count));
+    for shard_reply in replies {
+        let Some(Value::Array(lists)) = shard_reply.value() else { continue };
+        let [in_directories, outside, directories_omitted, keys_omitted] = &lists[..] else {
+            continue;
+        };
+        read(in_directories).for_each(|(name, stats)| directories.add(name, &stats));
+        read(outside).for_each(|(name, stats)| keys.add(name, &stats));
+        directories.omitted.add(&KeyStats::of(directories_omitted));
+        keys.omitted.add(&KeyStats::of(keys_omitted));
     }
     let mut largest = Largest::new(count);
-    folders.first.iter().for_each(|(name, sum)| largest.add(name, sum));
-    largest.left_out.add(&folders.left_out);
+    directories.first.iter().for_each(|(name, stats)| largest.add(name, stats));
+    largest.omitted.add(&directories.omitted);
     // The shards have already converted expiry times to TTLs.
-    write((largest.iter(), &largest.left_out), &keys, 0, out);
+    write((largest.iter(), &largest.omitted), &keys, 0, out);
 }
 
 fn write<'a>(
-    (folders, left_out): (impl ExactSizeIterator<Item = (&'a [u8], &'a Sum)>, &Sum),
+    (directories, omitted): (impl ExactSizeIterator<Item = (&'a [u8], &'a KeyStats)>, &KeyStats),
     keys: &Largest,
     now_ms: u64,
     out: &mut Encoder<'_>,
 ) {
     fn list<'a>(
-        names: impl ExactSizeIterator<Item = (&'a [u8], &'a Sum)>,
+        names: impl ExactSizeIterator<Item = (&'a [u8], &'a KeyStats)>,
         now_ms: u64,
         out: &mut Encoder<'_>,
     ) {
         out.array(names.len());
-        for (name, sum) in names {
+        for (name, stats) in names {
             out.array(5);
             out.bulk(name);
-            sum.write(now_ms, out);
+            stats.write(now_ms, out);
         }
     }
     out.array(4);
-    list(folders, now_ms, out);
+    list(directories, now_ms, out);
     list(keys.iter(), now_ms, out);
-    for left_out in [left_out, &keys.left_out] {
+    for omitted in [omitted, &keys.omitted] {
         out.array(4);
-        left_out.write(now_ms, out);
+        omitted.write(now_ms, out);
     }
 }
 
 /// The entries of a list.
-fn read<'v>(list: &'v Value<'_>) -> impl Iterator<Item = (&'v [u8], Sum)> {
+fn read<'v>(list: &'v Value<'_>) -> impl Iterator<Item = (&'v [u8], KeyStats)> {
     let entries = if let Value::Array(entries) = list { &entries[..] } else { &[] };
     entries.iter().filter_map(|entry| {
         let Value::Array(fields) = entry else { return None };
-        let [Value::Bulk(name), figures @ ..] = &fields[..] else { return None };
-        Some((&name[..], Sum::read(figures)))
+        let [Value::Bulk(name), values @ ..] = &fields[..] else { return None };
+        Some((&name[..], KeyStats::read(values)))
     })
 }
 
 /// The first directories in name order.
 #[derive(Debug)]
-struct Folders {
-    first: BTreeMap<Vec<u8>, Sum>,
+struct Directories {
+    first: BTreeMap<Vec<u8>, KeyStats>,
     count_max: usize,
     /// The sum of all others.
-    left_out: Sum,
-    held_bytes: usize,
+    omitted: KeyStats,
+    memory_bytes: usize,
 }
 
-impl Folders {
+impl Directories {
     fn new(count: u64) -> Self {
-        let count_max = usize::try_from(count.max(FOLDERS_KEPT)).unwrap_or(usize::MAX);
-        Self { first: BTreeMap::new(), count_max, left_out: Sum::default(), held_bytes: 0 }
+        let count_max = usize::try_from(count.max(DIRECTORIES_MAX)).unwrap_or(usize::MAX);
+        Self { first: BTreeMap::new(), count_max, omitted: KeyStats::default(), memory_bytes: 0 }
     }
 
-    fn add(&mut self, name: &[u8], sum: &Sum) {
+    fn add(&mut self, name: &[u8], stats: &KeyStats) {
         if let Some(known) = self.first.get_mut(name) {
-            return known.add(sum);
+            return known.add(stats);
         }
         let is_full = self.first.len() >= self.count_max;
         if is_full && self.first.last_key_value().is_some_and(|(last, _)| **last < *name) {
-            return self.left_out.add(sum);
+            return self.omitted.add(stats);
         }
-        self.first.insert(name.to_vec(), *sum);
-        self.held_bytes += name.len() + ENTRY_BYTES;
-        if is_full && let Some((last, sum)) = self.first.pop_last() {
-            self.held_bytes -= last.len() + ENTRY_BYTES;
-            self.left_out.add(&sum);
+        self.first.insert(name.to_vec(), *stats);
+        self.memory_bytes += name.len() + ENTRY_BYTES;
+        if is_full && let Some((last, stats)) = self.first.pop_last() {
+            self.memory_bytes -= last.len() + ENTRY_BYTES;
+            self.omitted.add(&stats);
         }
     }
 }
@@ -169,43 +171,43 @@ impl Folders {
 #[derive(Debug)]
 struct Largest {
     /// By size, the largest first, and by name.
-    names: BTreeMap<(Reverse<i64>, Vec<u8>), Sum>,
+    names: BTreeMap<(Reverse<i64>, Vec<u8>), KeyStats>,
     count_max: usize,
     /// The sum of all others.
-    left_out: Sum,
-    held_bytes: usize,
+    omitted: KeyStats,
+    memory_bytes: usize,
 }
 
 impl Largest {
     fn new(count: u64) -> Self {
         let count_max = usize::try_from(count).unwrap_or(usize::MAX);
-        Self { names: BTreeMap::new(), count_max, left_out: Sum::default(), held_bytes: 0 }
+        Self { names: BTreeMap::new(), count_max, omitted: KeyStats::default(), memory_bytes: 0 }
     }
 
-    fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &Sum)> {
-        self.names.iter().map(|((_, name), sum)| (&name[..], sum))
+    fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &KeyStats)> {
+        self.names.iter().map(|((_, name), stats)| (&name[..], stats))
     }
 
-    fn add(&mut self, name: &[u8], sum: &Sum) {
+    fn add(&mut self, name: &[u8], stats: &KeyStats) {
         let is_full = self.names.len() >= self.count_max;
-        let is_behind = |((size, last), _): (&(Reverse<i64>, Vec<u8>), _)| {
-            (*size, &last[..]) < (Reverse(sum.bytes), name)
+        let ranks_after = |((size, last), _): (&(Reverse<i64>, Vec<u8>), _)| {
+            (*size, &last[..]) < (Reverse(stats.bytes), name)
         };
-        if is_full && self.names.last_key_value().is_none_or(is_behind) {
-            return self.left_out.add(sum);
+        if is_full && self.names.last_key_value().is_none_or(ranks_after) {
+            return self.omitted.add(stats);
         }
-        self.names.insert((Reverse(sum.bytes), name.to_vec()), *sum);
-        self.held_bytes += name.len() + ENTRY_BYTES;
-        if is_full && let Some(((_, last), sum)) = self.names.pop_last() {
-            self.held_bytes -= last.len() + ENTRY_BYTES;
-            self.left_out.add(&sum);
+        self.names.insert((Reverse(stats.bytes), name.to_vec()), *stats);
+        self.memory_bytes += name.len() + ENTRY_BYTES;
+        if is_full && let Some(((_, last), stats)) = self.names.pop_last() {
+            self.memory_bytes -= last.len() + ENTRY_BYTES;
+            self.omitted.add(&stats);
         }
     }
 }
 
 /// Aggregate statistics of a set of keys.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sum {
+struct KeyStats {
     keys: i64,
     bytes: i64,
     /// The number of keys with a TTL, and the earliest expiry time.
@@ -213,7 +215,7 @@ struct Sum {
     next_ms: Option<NonZeroU64>,
 }
 
-impl Sum {
+impl KeyStats {
     fn add(&mut self, other: &Self) {
         self.keys += other.keys;
         self.bytes += other.bytes;
@@ -222,22 +224,22 @@ impl Sum {
     }
 
     fn write(&self, now_ms: u64, out: &mut Encoder<'_>) {
-        let figures = [self.keys, self.bytes, self.expiring, left_ms(self.next_ms, now_ms)];
-        figures.into_iter().for_each(|figure| out.integer(figure));
+        let values = [self.keys, self.bytes, self.expiring, remaining_ms(self.next_ms, now_ms)];
+        values.into_iter().for_each(|value| out.integer(value));
     }
 
     /// Parses the totals of what a list omits.
-    fn of(figures: &Value<'_>) -> Self {
-        if let Value::Array(figures) = figures { Self::read(figures) } else { Self::default() }
+    fn of(values: &Value<'_>) -> Self {
+        if let Value::Array(values) = values { Self::read(values) } else { Self::default() }
     }
 
-    fn read(figures: &[Value<'_>]) -> Self {
+    fn read(values: &[Value<'_>]) -> Self {
         let &[
             Value::Integer(keys),
             Value::Integer(bytes),
             Value::Integer(expiring),
             Value::Integer(next),
-        ] = figures
+        ] = values
         else {
             return Self::default();
         };
@@ -253,7 +255,7 @@ mod tests {
     use velodrome_protocol::resp::Proto;
 
     use super::*;
-    use crate::conversation::Conversation;
+    use crate::test_client::TestClient;
 
     fn text(write: impl FnOnce(&mut Encoder<'_>)) -> String {
         let mut bytes = Vec::new();
@@ -262,33 +264,33 @@ mod tests {
     }
 
     /// The reply of a shard with these keys.
-    fn part(count: u64, requests: &[String]) -> String {
-        let mut conversation = Conversation::new();
+    fn shard_reply(count: u64, requests: &[String]) -> String {
+        let mut client = TestClient::new();
         for request in requests {
-            conversation.check(&[(request, "+OK")]);
+            client.check(&[(request, "+OK")]);
         }
         let mut level = TreeLevel::new(&KeyTree { prefix: b"", separator: b"::", count });
-        let (engine, mut next) = (&mut conversation.engine, Some(Cursor::default()));
-        let now_ms = conversation.moment.now_ms;
+        let (engine, mut next) = (&mut client.engine, Some(Cursor::default()));
+        let now_ms = client.ctx.now_ms;
         while let Some(cursor) = next {
             next = engine.scan(0, cursor, 7, now_ms, &mut |key, item, bytes| {
                 level.visit(key, item, bytes);
             });
         }
-        let folders = level.folders.first.keys().map(Vec::len);
-        let names = folders.chain(level.keys.iter().map(|(name, _)| name.len()));
-        assert_eq!(level.held_bytes(), names.map(|len| len + ENTRY_BYTES).sum::<usize>());
-        text(|out| level.answer(now_ms, out))
+        let directories = level.directories.first.keys().map(Vec::len);
+        let names = directories.chain(level.keys.iter().map(|(name, _)| name.len()));
+        assert_eq!(level.memory_bytes(), names.map(|len| len + ENTRY_BYTES).sum::<usize>());
+        text(|out| level.write_reply(now_ms, out))
     }
 
     #[test]
     fn expiry_is_reported_as_a_remaining_ttl() {
-        let parts = [
-            part(9, &["SET a::1 v PX 500".into(), "SET a::2 v".into(), "SET k v".into()]),
-            part(9, &["SET a::3 v PX 300".into()]),
+        let replies = [
+            shard_reply(9, &["SET a::1 v PX 500".into(), "SET a::2 v".into(), "SET k v".into()]),
+            shard_reply(9, &["SET a::3 v PX 300".into()]),
         ];
-        let parts = parts.each_ref().map(|part| Encoded(part.as_bytes()));
-        let reply = text(|out| combine(&parts, 9, out)).replace("\r\n", " ");
+        let replies = replies.each_ref().map(|shard_reply| Encoded(shard_reply.as_bytes()));
+        let reply = text(|out| combine(&replies, 9, out)).replace("\r\n", " ");
         let expected = "*4 *1 *5 $1 a :3 :105 :2 :300 *1 *5 $1 k :1 :27 :0 :-1 ";
         assert!(reply.starts_with(expected), "{reply}");
     }
@@ -297,25 +299,27 @@ mod tests {
     fn sums_are_exact_and_omitted_keys_are_counted() {
         // Directory n has n keys, spread over three shards.
         let keys: Vec<String> = (1..=30)
-            .flat_map(|folder| (0..folder).map(move |key| format!("SET {folder:02}::{key:02} v")))
+            .flat_map(|directory| {
+                (0..directory).map(move |key| format!("SET {directory:02}::{key:02} v"))
+            })
             .collect();
         let of_shard = |shard| keys.iter().skip(shard).step_by(3).cloned().collect::<Vec<_>>();
-        let parts = [0, 1, 2].map(|shard| part(10, &of_shard(shard)));
-        let parts = parts.each_ref().map(|part| Encoded(part.as_bytes()));
-        let reply = text(|out| combine(&parts, 10, out)).replace("\r\n", " ");
-        let folders: String =
+        let replies = [0, 1, 2].map(|shard| shard_reply(10, &of_shard(shard)));
+        let replies = replies.each_ref().map(|shard_reply| Encoded(shard_reply.as_bytes()));
+        let reply = text(|out| combine(&replies, 10, out)).replace("\r\n", " ");
+        let directories: String =
             (21..=30).rev().map(|n| format!("*5 $2 {n:02} :{n} :{} :0 :-1 ", n * 33)).collect();
-        let left_out = (1..=20).sum::<i32>();
-        let left_out = format!("*4 :{left_out} :{} :0 :-1 ", left_out * 33);
-        assert_eq!(reply, format!("*4 *10 {folders}*0 {left_out}*4 :0 :0 :0 :-1 "));
+        let omitted = (1..=20).sum::<i32>();
+        let omitted = format!("*4 :{omitted} :{} :0 :-1 ", omitted * 33);
+        assert_eq!(reply, format!("*4 *10 {directories}*0 {omitted}*4 :0 :0 :0 :-1 "));
     }
     #[test]
     fn the_largest_keys_are_returned() {
         let keys =
             |from| (from..30).step_by(3).map(|n| format!("SET {n} {}", "v".repeat(2 * n + 1)));
-        let parts = [0, 1, 2].map(|shard| part(2, &keys(shard).collect::<Vec<_>>()));
-        let parts = parts.each_ref().map(|part| Encoded(part.as_bytes()));
-        let reply = text(|out| combine(&parts, 2, out)).replace("\r\n", " ");
+        let replies = [0, 1, 2].map(|shard| shard_reply(2, &keys(shard).collect::<Vec<_>>()));
+        let replies = replies.each_ref().map(|shard_reply| Encoded(shard_reply.as_bytes()));
+        let reply = text(|out| combine(&replies, 2, out)).replace("\r\n", " ");
         assert!(reply.starts_with("*4 *0 *2 *5 $2 29 :1 "), "{reply}");
         assert!(reply.contains(" *5 $2 28 :1 ") && reply.contains("*4 :28 "), "{reply}");
     }

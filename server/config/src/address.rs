@@ -231,8 +231,8 @@ mod tests {
         let peers = parse_peers(peers).unwrap();
         assert_eq!(show_peers(&peers), "10.0.0.2:7000,cache-2,[::1]:7000,cache-3,[::1]");
         assert_eq!(parse_peers(&show_peers(&peers)), Ok(peers.clone()));
-        let reached: Vec<_> = peers.iter().map(|peer| peer.with_port(7946)).collect();
-        assert_eq!(reached[1..3], ["cache-2:7946", "[::1]:7000"]);
+        let resolved: Vec<_> = peers.iter().map(|peer| peer.with_port(7946)).collect();
+        assert_eq!(resolved[1..3], ["cache-2:7946", "[::1]:7000"]);
         let peers =
             parse_peers("http://localhost:8081,http://[::1]:8082/,http://LOCALHOST").unwrap();
         assert_eq!(show_peers(&peers), "http://localhost:8081,http://[::1]:8082,LOCALHOST");

@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::error::ConfigError;
 use super::error::nearest;
-use super::redis_conf::{self, Meaning};
+use super::redis_conf::{self, Translation};
 use super::setting::{Kind, Setting};
 use super::{Config, memcached_flags, settings};
 
@@ -27,7 +27,7 @@ pub(crate) struct Arguments {
     /// Settings by canonical name, with their unparsed values.
     pub values: Vec<(&'static str, String)>,
     /// Redis or memcached options that were accepted and ignored.
-    pub without_effect: Vec<String>,
+    pub ignored: Vec<String>,
     /// `--port 0` or `-p 0` was given, which disables TCP in Redis and memcached.
     pub has_port_zero: bool,
 }
@@ -47,7 +47,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     if args.first().is_some_and(is_file) {
         let file = args.remove(0);
         if !file.ends_with(".toml") && !file.ends_with(".json") {
-            args = take_redis(args, |_, _| true, &mut found)?;
+            args = extract_redis_options(args, |_, _| true, &mut found)?;
         }
         found.file = Some(file);
     }
@@ -56,14 +56,15 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
         "save" | "bind" => words > 1,
         _ => settings::find(name).is_none() && redis_conf::is_known(name),
     };
-    args = take_redis(args, is_redis, &mut found)?;
-    let taken = memcached_flags::take(args, |arg| two_dashes(arg.to_owned()) != arg);
-    let taken = taken.map_err(ConfigError::one)?;
+    args = extract_redis_options(args, is_redis, &mut found)?;
+    let memcached = memcached_flags::extract(args, |arg| normalise_dashes(arg.to_owned()) != arg);
+    let memcached = memcached.map_err(ConfigError::one)?;
     found.has_port_zero |=
-        taken.values.iter().any(|(name, text)| *name == "memcached-port" && text == "0");
-    found.values.extend(taken.values);
-    found.without_effect.extend(taken.without_effect);
-    let args = std::iter::once(program).chain(taken.others.into_iter().map(two_dashes));
+        memcached.values.iter().any(|(name, text)| *name == "memcached-port" && text == "0");
+    found.values.extend(memcached.values);
+    found.ignored.extend(memcached.ignored);
+    let args =
+        std::iter::once(program).chain(memcached.remaining.into_iter().map(normalise_dashes));
     match command.try_get_matches_from_mut(args) {
         Ok(matches) if found.file.is_some() && matches.contains_id("config") => {
             Err(ConfigError::one("two configuration files given: expected one"))
@@ -73,7 +74,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
                 Ok(Arguments { print: Some(error.render().to_string()), ..Arguments::default() })
             }
-            _ => Err(refusal(&error)),
+            _ => Err(usage_error(&error)),
         },
     }
 }
@@ -81,17 +82,17 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
 /// Extracts Redis options, such as `--save 60 1 --loglevel warning`, and returns the remaining
 /// arguments. `is_redis` decides by an option's name and its number of values. `--name=value` is
 /// never Redis syntax, so it is left in place.
-fn take_redis(
+fn extract_redis_options(
     args: Vec<String>,
     is_redis: impl Fn(&str, usize) -> bool,
     found: &mut Arguments,
 ) -> Result<Vec<String>, ConfigError> {
-    let mut others = Vec::new();
+    let mut remaining = Vec::new();
     let mut args = args.into_iter().peekable();
     while let Some(arg) = args.next() {
         let name = arg.strip_prefix("--").filter(|name| !name.contains('='));
         let Some(name) = name.filter(|name| !GENERAL.contains(name)) else {
-            others.push(arg);
+            remaining.push(arg);
             continue;
         };
         let mut words = Vec::new();
@@ -99,21 +100,23 @@ fn take_redis(
             words.push(word);
         }
         if !is_redis(name, words.len()) {
-            others.push(arg);
-            others.extend(words);
+            remaining.push(arg);
+            remaining.extend(words);
             continue;
         }
         if words.is_empty() && settings::find(name).is_some_and(|it| it.0.kind == Kind::Switch) {
             words.push("yes".into());
         }
         found.has_port_zero |= name == "port" && words == ["0"];
-        match redis_conf::meaning(name, &words) {
-            Meaning::Sets(setting, text) => found.values.push((setting, text)),
-            Meaning::Nothing => found.without_effect.push(arg),
-            Meaning::Refused(reason) => return Err(ConfigError::one(format!("{arg}: {reason}"))),
+        match redis_conf::translate(name, &words) {
+            Translation::Sets(setting, text) => found.values.push((setting, text)),
+            Translation::Ignored => found.ignored.push(arg),
+            Translation::Rejected(reason) => {
+                return Err(ConfigError::one(format!("{arg}: {reason}")));
+            }
         }
     }
-    Ok(others)
+    Ok(remaining)
 }
 
 fn arguments(matches: &ArgMatches, before: Arguments) -> Arguments {
@@ -131,7 +134,7 @@ fn arguments(matches: &ArgMatches, before: Arguments) -> Arguments {
         check_config: matches.get_flag("check-config"),
         file: before.file.or_else(|| matches.get_one::<String>("config").cloned()),
         values,
-        without_effect: before.without_effect,
+        ignored: before.ignored,
         has_port_zero: before.has_port_zero
             || matches.get_one::<String>("port").is_some_and(|port| port == "0"),
     }
@@ -150,12 +153,12 @@ pub(crate) fn with_unit(text: &str, unit: &str) -> String {
 }
 
 fn names(setting: &Setting) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let also = setting.also.iter().map(|alias| (alias.name, alias.unit));
-    std::iter::once((setting.name, "")).chain(also)
+    let aliases = setting.aliases.iter().map(|alias| (alias.name, alias.unit));
+    std::iter::once((setting.name, "")).chain(aliases)
 }
 
 /// Turns `-port` into `--port` if that is a flag; leaves everything else unchanged.
-fn two_dashes(arg: String) -> String {
+fn normalise_dashes(arg: String) -> String {
     let Some(rest) = arg.strip_prefix('-') else { return arg };
     let name = rest.split_once('=').map_or(rest, |(name, _)| name);
     let known = settings::find(name).is_some() || GENERAL.contains(&name);
@@ -177,7 +180,7 @@ fn command() -> Command {
         .after_help(AFTER_HELP);
     for (heading, setting) in flags() {
         command = command.arg(flag(setting, heading, &defaults));
-        for alias in setting.also {
+        for alias in setting.aliases {
             let hidden = Arg::new(alias.name).long(alias.name).hide(true);
             command = command.arg(hidden.conflicts_with(setting.name).action(action(setting)));
         }
@@ -228,7 +231,7 @@ Examples:
 fn action(setting: &Setting) -> ArgAction {
     match setting.kind {
         Kind::List => ArgAction::Append,
-        Kind::One | Kind::Switch | Kind::Secret | Kind::SecretWithoutFlag => ArgAction::Set,
+        Kind::Single | Kind::Switch | Kind::Secret | Kind::SecretWithoutFlag => ArgAction::Set,
     }
 }
 
@@ -247,16 +250,16 @@ fn flag(setting: &'static Setting, heading: &'static str, defaults: &Config) -> 
     arg.value_name(setting.value).allow_negative_numbers(true)
 }
 
-fn refusal(error: &clap::Error) -> ConfigError {
+fn usage_error(error: &clap::Error) -> ConfigError {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),
         _ => None,
     };
-    let wrong = context(ContextKind::InvalidArg).unwrap_or_default();
-    let bare = wrong.trim_start_matches('-');
+    let invalid_arg = context(ContextKind::InvalidArg).unwrap_or_default();
+    let bare = invalid_arg.trim_start_matches('-');
     let text = match error.kind() {
-        ErrorKind::UnknownArgument if !wrong.starts_with('-') => format!(
-            "unexpected argument '{wrong}': expected flags, or a subcommand (local, cluster, \
+        ErrorKind::UnknownArgument if !invalid_arg.starts_with('-') => format!(
+            "unexpected argument '{invalid_arg}': expected flags, or a subcommand (local, cluster, \
              keys, top, doctor, data, ready, api-key, tune) as the first argument; pass a \
              configuration file with --config FILE"
         ),
@@ -266,8 +269,8 @@ fn refusal(error: &clap::Error) -> ConfigError {
                  users: set VELODROME_CLUSTER_SECRET or use --cluster-secret-file"
                     .into()
             }
-            Some(name) => format!("unknown flag {wrong}: did you mean --{name}?"),
-            None => format!("unknown flag {wrong}: see velodrome --help"),
+            Some(name) => format!("unknown flag {invalid_arg}: did you mean --{name}?"),
+            None => format!("unknown flag {invalid_arg}: see velodrome --help"),
         },
         _ => {
             let rendered = error.render().to_string();
@@ -305,7 +308,7 @@ mod tests {
         let expected =
             [("resp-port", "7000"), ("save", "60 1"), ("insecure", "yes"), ("http-port", "0")];
         assert_eq!(parsed.values, expected.map(|(n, t)| (n, t.to_string())));
-        assert_eq!(parsed.without_effect, ["--supervised"]);
+        assert_eq!(parsed.ignored, ["--supervised"]);
         let parsed = read(&["-p", "11212", "-m", "64", "--http-port", "0"]).unwrap();
         let expected = [("memcached-port", "11212"), ("max-memory", "64mb"), ("http-port", "0")];
         assert_eq!(parsed.values, expected.map(|(n, t)| (n, t.to_string())));
@@ -326,7 +329,7 @@ mod tests {
 
     #[test]
     fn errors_are_one_line() {
-        for (args, part) in [
+        for (args, fragment) in [
             (&["--shard", "2"][..], "did you mean --shards?"),
             (&["--colour"][..], "see velodrome --help"),
             (&["--cluster-secret", "x"][..], "--cluster-secret-file"),
@@ -338,7 +341,7 @@ mod tests {
         ] {
             let problems = read(args).unwrap_err().problems;
             assert_eq!(problems.len(), 1);
-            assert!(problems[0].contains(part), "{problems:?}");
+            assert!(problems[0].contains(fragment), "{problems:?}");
             assert!(!problems[0].contains('\n'), "{problems:?}");
         }
     }

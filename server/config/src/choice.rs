@@ -124,7 +124,7 @@ impl From<Consistency> for Level {
 
 choice! {
     /// The fsync policy of the append-only log.
-    SyncChoice {
+    FsyncPolicy {
         /// Before replying to a write.
         Always = "always",
         /// Once a second.
@@ -136,7 +136,7 @@ choice! {
 
 choice! {
     /// What to do at start-up if the append-only log is corrupt.
-    DamageChoice {
+    RecoveryMode {
         /// The node does not start.
         Refuse = "refuse",
         /// Truncate the append-only log at the first corrupt frame.
@@ -184,15 +184,15 @@ mod tests {
             assert_eq!(policy(text), Ok(Policy::Lru));
         }
         assert_eq!(policy("volatile-ttl"), Ok(Policy::VolatileTtl));
-        let refusal = policy("best").unwrap_err();
-        assert!(refusal.contains("lru, lfu, fifo, random, ttl, s3fifo, noeviction"), "{refusal}");
+        let error = policy("best").unwrap_err();
+        assert!(error.contains("lru, lfu, fifo, random, ttl, s3fifo, noeviction"), "{error}");
     }
 
     #[test]
     fn names_round_trip_and_errors_list_them() {
         assert_eq!(DriverChoice::parse("IO_URING"), Ok(DriverChoice::IoUring));
         assert_eq!(DriverChoice::parse(DriverChoice::Epoll.name()), Ok(DriverChoice::Epoll));
-        let refusal = LogLevel::parse("loud").unwrap_err();
-        assert!(refusal.contains("off, error, warn, info, debug, trace"), "{refusal}");
+        let error = LogLevel::parse("loud").unwrap_err();
+        assert!(error.contains("off, error, warn, info, debug, trace"), "{error}");
     }
 }

@@ -43,7 +43,7 @@ impl fmt::Display for Origin {
 
 impl Origin {
     /// The error message for an invalid value from this origin.
-    pub(super) fn refuse(&self, reason: &str) -> String {
+    pub(super) fn error_message(&self, reason: &str) -> String {
         match self {
             Origin::File { path, line, key } => format!("{path} line {line}: {key}: {reason}"),
             Origin::Environment(name) => format!("environment {name}: {reason}"),

@@ -34,14 +34,14 @@ impl EventClasses {
 
     /// Whether notifications are published at all, which requires `K` or `E`.
     #[inline]
-    pub fn are_told(self) -> bool {
+    pub fn is_enabled(self) -> bool {
         self.0 & CHANNELS != 0
     }
 }
 
 /// The bit of a letter; 0 if the letter is unknown.
 fn bit(letter: char) -> u16 {
-    LETTERS.iter().position(|other| *other == letter).map_or(0, |at| 1 << at)
+    LETTERS.iter().position(|other| *other == letter).map_or(0, |index| 1 << index)
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
         ] {
             let classes = EventClasses::parse(text).expect(text);
             assert_eq!(classes.show(), shown, "{text}");
-            assert_eq!(classes.are_told(), text.contains(['K', 'E']), "{text}");
+            assert_eq!(classes.is_enabled(), text.contains(['K', 'E']), "{text}");
         }
         assert!(EventClasses::parse("KEA m").is_err());
     }

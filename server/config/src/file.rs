@@ -203,10 +203,10 @@ mod tests {
         assert_eq!(found, expected, "{path}");
     }
 
-    fn check_refused(path: &str, text: &str, line: usize, part: &str) {
+    fn check_rejected(path: &str, text: &str, line: usize, fragment: &str) {
         let problems = entries(path, text).unwrap_err();
         assert_eq!(problems[0].0, line, "{problems:?}");
-        assert!(problems[0].1.contains(part), "{problems:?}");
+        assert!(problems[0].1.contains(fragment), "{problems:?}");
     }
 
     #[test]
@@ -251,12 +251,12 @@ mod tests {
 
     #[test]
     fn errors_have_line_numbers() {
-        check_refused("a.toml", "shards = 2\nbind = \n", 2, "invalid TOML");
-        check_refused("a.toml", "shards = 2\nshards = 3\n", 2, "invalid TOML");
-        check_refused("a.toml", "x = 1\nday = 2020-01-01\n", 2, "expected a string");
-        check_refused("a.json", "{\n\"shards\": 2,\n}", 3, "invalid JSON");
-        check_refused("a.json", "{\n\"shards\": 2,\n\"shards\": 3}", 3, "appears twice");
-        check_refused("a.json", "{\n\"peers\": [{}]}", 2, "expected a string");
-        check_refused("a.json", "[1]", 1, "invalid JSON");
+        check_rejected("a.toml", "shards = 2\nbind = \n", 2, "invalid TOML");
+        check_rejected("a.toml", "shards = 2\nshards = 3\n", 2, "invalid TOML");
+        check_rejected("a.toml", "x = 1\nday = 2020-01-01\n", 2, "expected a string");
+        check_rejected("a.json", "{\n\"shards\": 2,\n}", 3, "invalid JSON");
+        check_rejected("a.json", "{\n\"shards\": 2,\n\"shards\": 3}", 3, "appears twice");
+        check_rejected("a.json", "{\n\"peers\": [{}]}", 2, "expected a string");
+        check_rejected("a.json", "[1]", 1, "invalid JSON");
     }
 }

@@ -33,13 +33,13 @@ pub use address::ANY_ORIGIN;
 pub use address::Address;
 pub use address::{parse_bind, parse_peers, show_peers};
 pub use choice::{
-    ClientCertificates, ClusterMode, CompressionChoice, Consistency, DamageChoice, DriverChoice,
-    LogFormat, LogLevel, ReadPreference, SyncChoice,
+    ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
+    LogFormat, LogLevel, ReadPreference, RecoveryMode,
 };
 pub use error::{ConfigError, Origin};
 pub use error::{distance, nearest};
 pub use events::EventClasses;
-pub use load::{Action, INVITATION, Loaded};
+pub use load::{Action, INVITATION_VAR, Loaded};
 pub use save::{SaveRule, SaveRules};
 pub use settings::DATABASES_MAX;
 pub use size::MemoryLimit;
@@ -53,7 +53,7 @@ pub const RESERVE_BYTES: u64 = 32 << 20;
 const PEER_PORT: u16 = 7946;
 
 /// Derives a node's peer port from its HTTP port.
-const fn peer_port_beside(http_port: u16) -> u16 {
+const fn peer_port_from_http(http_port: u16) -> u16 {
     match http_port.checked_add(10_000) {
         Some(port) => port,
         None => http_port - 10_000,
@@ -185,11 +185,11 @@ pub struct Config {
     /// Whether the append-only log is enabled.
     pub appendonly: bool,
     /// The fsync policy of the append-only log.
-    pub appendfsync: SyncChoice,
+    pub appendfsync: FsyncPolicy,
     /// The snapshot schedule.
     pub save: SaveRules,
     /// What to do if the append-only log is corrupt.
-    pub recover: DamageChoice,
+    pub recover: RecoveryMode,
     /// The server log's format.
     pub log_format: LogFormat,
     /// The server log's minimum severity.
@@ -262,9 +262,9 @@ impl Default for Config {
             health_check_interval_ms: 300,
             data_dir: None,
             appendonly: false,
-            appendfsync: SyncChoice::EverySec,
+            appendfsync: FsyncPolicy::EverySec,
             save: SaveRules::default(),
-            recover: DamageChoice::Refuse,
+            recover: RecoveryMode::Refuse,
             log_format: LogFormat::Auto,
             log_level: LogLevel::Info,
             alerts: Thresholds::default(),
@@ -283,7 +283,7 @@ impl Config {
 
     /// The compression settings for the engines.
     pub fn compression(&self) -> Compression {
-        let level = |own| self.compression_level.unwrap_or(own);
+        let level = |default_level| self.compression_level.unwrap_or(default_level);
         let codec = match self.compression {
             CompressionChoice::None => Codec::None,
             CompressionChoice::Lz4 => Codec::Lz4,
@@ -295,16 +295,18 @@ impl Config {
 
     /// The memory limit for all client buffers, given the limit for data (`memory_bytes`) and the
     /// total available to the process (`available_bytes`).
-    pub fn client_memory_bytes_max(&self, memory_bytes: u64, room_bytes: u64) -> u64 {
-        let left_bytes = room_bytes.saturating_sub(memory_bytes).saturating_sub(RESERVE_BYTES);
-        let auto_bytes = (memory_bytes / 10).max(64 << 20).min(left_bytes.max(8 << 20));
+    pub fn client_memory_bytes_max(&self, memory_bytes: u64, available_bytes: u64) -> u64 {
+        let remaining_bytes =
+            available_bytes.saturating_sub(memory_bytes).saturating_sub(RESERVE_BYTES);
+        let auto_bytes = (memory_bytes / 10).max(64 << 20).min(remaining_bytes.max(8 << 20));
         self.client_memory.bytes(memory_bytes).unwrap_or(auto_bytes)
     }
 
     /// The effective alert thresholds. The memory alert is disabled if the policy can always evict,
     /// because such a cache is expected to be full.
     pub fn alert_thresholds(&self) -> Thresholds {
-        let memory_permille = if self.eviction.refuses() { self.alerts.memory_permille } else { 0 };
+        let memory_permille =
+            if self.eviction.can_reject_writes() { self.alerts.memory_permille } else { 0 };
         Thresholds { memory_permille, ..self.alerts }
     }
 
@@ -318,26 +320,27 @@ impl Config {
     pub fn peer_port(&self) -> u16 {
         let nodes = || self.peers.iter().chain(&self.join);
         // If the only local URL is this node's own and the rest are remote, the host is not shared.
-        let is_apart = nodes().any(|node| !node.is_local())
+        let is_only_local_node = nodes().any(|node| !node.is_local())
             && nodes().all(|node| !node.is_local() || node.http_port == Some(self.http_port));
-        let has_neighbours =
-            self.http_port != 0 && !is_apart && nodes().any(|node| node.http_port.is_some());
+        let shares_host = self.http_port != 0
+            && !is_only_local_node
+            && nodes().any(|node| node.http_port.is_some());
         match self.peer_port {
             Some(port) => port,
-            None if has_neighbours => peer_port_beside(self.http_port),
+            None if shares_host => peer_port_from_http(self.http_port),
             None => PEER_PORT,
         }
     }
 
     /// The number of nodes on this host, inferred from the local URLs in `peers` and `join`.
-    pub fn nodes_here(&self) -> u64 {
+    pub fn local_node_count(&self) -> u64 {
         let nodes = self.peers.iter().chain(&self.join);
         let is_other = |node: &&Address| node.http_port.is_some_and(|port| port != self.http_port);
         1 + nodes.filter(is_other).count() as u64
     }
 
     /// The peer address at which other nodes on this host reach this node.
-    pub fn own_peer(&self) -> Address {
+    pub fn local_peer_address(&self) -> Address {
         let host = self.bind.iter().find(|ip| ip.is_loopback());
         let host = host.map_or("localhost".into(), IpAddr::to_string);
         Address { host, port: Some(self.peer_port()), http_port: None }
@@ -346,7 +349,7 @@ impl Config {
     /// The `HOST:PORT` of another node's peer listener.
     pub fn peer_address(&self, node: &Address) -> String {
         match node.http_port {
-            Some(port) if port != self.http_port => node.with_port(peer_port_beside(port)),
+            Some(port) if port != self.http_port => node.with_port(peer_port_from_http(port)),
             _ => node.with_port(self.peer_port()),
         }
     }
@@ -354,7 +357,7 @@ impl Config {
     /// Whether the node reports cluster mode to every client, including those that only probe for
     /// it. A standalone node does so with `--port-per-core`, because only cluster clients can
     /// discover the per-shard ports.
-    pub fn is_openly_clustered(&self) -> bool {
+    pub fn advertises_cluster_mode(&self) -> bool {
         self.cluster_mode != ClusterMode::Off && (self.is_clustered() || self.port_per_core)
     }
 
@@ -371,14 +374,14 @@ impl Config {
     /// Whether the data is persisted. A cluster node also needs `appendonly` or `save` for that,
     /// because its data directory may be meant for the Raft state only.
     pub fn is_durable(&self) -> bool {
-        let is_wanted = !self.is_clustered() || self.appendonly || !self.save.0.is_empty();
-        self.data_dir.is_some() && is_wanted
+        let is_requested = !self.is_clustered() || self.appendonly || !self.save.0.is_empty();
+        self.data_dir.is_some() && is_requested
     }
 
     /// Whether a corrupt append-only log is truncated at the corruption instead of failing
     /// start-up.
-    pub fn cuts_damage(&self) -> bool {
-        self.recover == DamageChoice::Truncate
+    pub fn truncates_corrupt_aof(&self) -> bool {
+        self.recover == RecoveryMode::Truncate
     }
 
     /// The port advertised to standalone clients: the TLS port if the plaintext port is disabled.
@@ -465,7 +468,7 @@ mod tests {
             assert_eq!(config.peer_port(), http_port + 10_000);
             assert_eq!(config.peer_addresses(), ["localhost:18080", "localhost:18081"]);
         }
-        assert_eq!(config.nodes_here(), 3);
+        assert_eq!(config.local_node_count(), 3);
         (config.http_port, config.peer_port) = (8080, Some(7000));
         assert_eq!(config.peer_addresses(), ["localhost:7000", "localhost:18081"]);
         config.peers = address::parse_peers("http://a:3001,http://b:3001").unwrap();

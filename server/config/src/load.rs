@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 use super::args::{self, Arguments};
 use super::error::nearest;
 use super::error::{ConfigError, Origin};
-use super::redis_conf::{self, Meaning};
+use super::redis_conf::{self, Translation};
 use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
 use super::{Config, file, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
-pub const INVITATION: &str = "VELODROME_INVITATION";
+pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
 
 /// The environment variable that names the configuration file.
-const FILE: &str = "VELODROME_CONFIG";
+const CONFIG_FILE_VAR: &str = "VELODROME_CONFIG";
 /// `VELODROME_*` variables that are not settings. The last five are used by tests.
-const VARIABLES: [&str; 8] = [
-    FILE,
-    INVITATION,
+const NON_SETTING_VARS: [&str; 8] = [
+    CONFIG_FILE_VAR,
+    INVITATION_VAR,
     "VELODROME_LOCAL_PARENT",
     "VELODROME_BINARY",
     "VELODROME_SEED",
@@ -59,7 +59,7 @@ pub struct Loaded {
     /// What to do with it.
     pub action: Action,
     /// Informational messages for the server log.
-    pub notes: Vec<String>,
+    pub notices: Vec<String>,
     /// Warnings for the server log about probable mistakes.
     pub warnings: Vec<String>,
     /// The path of the configuration file; empty if there is none.
@@ -86,15 +86,15 @@ impl Config {
     ///
     /// # Errors
     /// See `load`.
-    pub fn load_here() -> Result<Loaded, ConfigError> {
+    pub fn load_from_process() -> Result<Loaded, ConfigError> {
         Config::load(std::env::args_os(), environment(), &read_to_limit)
     }
 
     /// The configuration that a node started in this environment would have, from the variables and
     /// the file that they name. Invalid values are ignored.
-    pub fn of_environment() -> Config {
+    pub fn from_environment() -> Config {
         let mut layers = Layers::new();
-        layers.lay_all(&environment(), None, &read_to_limit);
+        layers.apply_file_and_environment(&environment(), None, &read_to_limit);
         layers.close_default_ports(false);
         layers.config
     }
@@ -114,18 +114,18 @@ impl Config {
         if let Some(text) = arguments.print {
             return Ok(layers.loaded(Action::Print(text)));
         }
-        layers.lay_all(&env, arguments.file.clone(), read_file);
-        layers.name_unknown(&env);
-        layers.lay_flags(&arguments);
+        layers.apply_file_and_environment(&env, arguments.file.clone(), read_file);
+        layers.warn_unknown_variables(&env);
+        layers.apply_flags(&arguments);
         layers.close_default_ports(arguments.has_port_zero);
-        layers.name_unused("the command line", arguments.without_effect.clone());
-        if let Some(nodes) = env.get(INVITATION) {
+        layers.report_ignored("the command line", arguments.ignored.clone());
+        if let Some(nodes) = env.get(INVITATION_VAR) {
             let (peers, _) = settings::find("peers").expect("the setting exists");
-            layers.lay(peers, nodes, Origin::Environment(INVITATION.into()));
+            layers.apply(peers, nodes, Origin::Environment(INVITATION_VAR.into()));
             layers.config.join.clear();
         }
         layers.read_secret(read_file);
-        layers.problems.extend(rules::broken(&layers.config));
+        layers.problems.extend(rules::violations(&layers.config));
         if !layers.problems.is_empty() {
             return Err(ConfigError { problems: layers.problems });
         }
@@ -154,8 +154,10 @@ fn environment() -> Environment {
 /// Whether this is a service-link variable, which Kubernetes and Docker inject with the address of
 /// each service.
 fn is_service_link(name: &str, text: &str) -> bool {
-    let parts = ["_SERVICE_HOST", "_SERVICE_PORT", "_TCP_", "_UDP_"];
-    text.contains("://") || parts.iter().any(|part| name.contains(part)) || name.ends_with("_TCP")
+    let markers = ["_SERVICE_HOST", "_SERVICE_PORT", "_TCP_", "_UDP_"];
+    text.contains("://")
+        || markers.iter().any(|fragment| name.contains(fragment))
+        || name.ends_with("_TCP")
 }
 
 /// A configuration while its sources are applied.
@@ -163,7 +165,7 @@ struct Layers {
     config: Config,
     file: String,
     origins: Vec<Origin>,
-    notes: Vec<String>,
+    notices: Vec<String>,
     warnings: Vec<String>,
     problems: Vec<String>,
 }
@@ -174,19 +176,19 @@ impl Layers {
             config: Config::default(),
             file: String::new(),
             origins: vec![Origin::Default; settings::all().count()],
-            notes: Vec::new(),
+            notices: Vec::new(),
             warnings: Vec::new(),
             problems: Vec::new(),
         }
     }
 
     fn loaded(self, action: Action) -> Loaded {
-        let Layers { config, file, notes, warnings, origins, .. } = self;
-        Loaded { config, action, notes, warnings, file, origins }
+        let Layers { config, file, notices, warnings, origins, .. } = self;
+        Loaded { config, action, notices, warnings, file, origins }
     }
 
     /// Applies the file, then the environment. `file` overrides `VELODROME_CONFIG`.
-    fn lay_all(
+    fn apply_file_and_environment(
         &mut self,
         env: &Environment,
         file: Option<String>,
@@ -194,42 +196,43 @@ impl Layers {
     ) {
         // An empty variable counts as not set, because compose files often pass one.
         let env = |name: &str| env.get(name).filter(|text| !text.trim().is_empty()).cloned();
-        if let Some(path) = file.or_else(|| env(FILE)) {
-            self.lay_file(&path, read_file);
+        if let Some(path) = file.or_else(|| env(CONFIG_FILE_VAR)) {
+            self.apply_file(&path, read_file);
             self.file = path;
         }
-        self.lay_environment(&env);
+        self.apply_environment(&env);
     }
 
     /// Warns about `VELODROME_*` variables that match no setting.
-    fn name_unknown(&mut self, env: &Environment) {
+    fn warn_unknown_variables(&mut self, env: &Environment) {
         let names = settings::all().flat_map(|(_, setting)| {
-            setting.also.iter().map(|alias| env_name(alias.name)).chain([setting.env_name()])
+            setting.aliases.iter().map(|alias| env_name(alias.name)).chain([setting.env_name()])
         });
-        let known: Vec<String> = names.chain(VARIABLES.map(str::to_owned)).collect();
+        let known: Vec<String> = names.chain(NON_SETTING_VARS.map(str::to_owned)).collect();
         let is_unknown = |(name, text): &(&String, &String)| {
             name.starts_with("VELODROME_") && !known.contains(name) && !is_service_link(name, text)
         };
         for (name, _) in env.iter().filter(is_unknown) {
-            let near = nearest(name, known.iter().map(String::as_str));
-            let cure =
-                near.map_or("see velodrome --help".into(), |it| format!("did you mean {it}?"));
-            self.warnings.push(format!("environment {name} is not a known setting: {cure}"));
+            let suggestion = nearest(name, known.iter().map(String::as_str));
+            let hint = suggestion
+                .map_or("see velodrome --help".into(), |it| format!("did you mean {it}?"));
+            self.warnings.push(format!("environment {name} is not a known setting: {hint}"));
         }
     }
 
     /// Reports the settings from `source` that were accepted and ignored.
-    fn name_unused(&mut self, place: &str, mut names: Vec<String>) {
+    fn report_ignored(&mut self, source: &str, mut names: Vec<String>) {
         names.sort();
         names.dedup();
         if !names.is_empty() {
-            self.notes.push(format!("{place} has settings that are ignored: {}", names.join(", ")));
+            self.notices
+                .push(format!("{source} has settings that are ignored: {}", names.join(", ")));
         }
     }
 
-    fn lay(&mut self, setting: &Setting, text: &str, origin: Origin) {
+    fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
         if let Err(reason) = (setting.set)(&mut self.config, text) {
-            self.problems.push(origin.refuse(&reason));
+            self.problems.push(origin.error_message(&reason));
             return;
         }
         *self.origin_mut(setting.name) = origin;
@@ -246,20 +249,24 @@ impl Layers {
     /// unless a Unix socket or a TLS port is configured.
     fn close_default_ports(&mut self, has_port_zero: bool) {
         let Config { resp_port, tls_port, memcached_tls_port, .. } = self.config;
-        let has_other =
+        let has_socket_or_tls =
             self.config.unix_socket.is_some() || tls_port != 0 || memcached_tls_port != 0;
         let origin = match self.origin_mut("resp-port") {
             Origin::File { key, .. } if key == "port" && resp_port == 0 => {
                 self.origin_mut("resp-port").clone()
             }
-            Origin::Default if has_port_zero && has_other => Origin::Flag("port".into()),
+            Origin::Default if has_port_zero && has_socket_or_tls => Origin::Flag("port".into()),
             Origin::Flag(_) if has_port_zero && resp_port == 0 => Origin::Flag("port".into()),
-            _ => return self.warn_of_default_ports(),
+            _ => return self.warn_open_default_ports(),
         };
         for name in DEFAULT_PORTS {
             if *self.origin_mut(name) == Origin::Default {
-                self.lay(settings::find(name).expect("the setting exists").0, "0", origin.clone());
-                self.notes.push(format!(
+                self.apply(
+                    settings::find(name).expect("the setting exists").0,
+                    "0",
+                    origin.clone(),
+                );
+                self.notices.push(format!(
                     "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
                 ));
             }
@@ -268,7 +275,7 @@ impl Layers {
 
     /// Warns if RESP is restricted to a Unix socket or TLS while a default plaintext port bypasses
     /// that protection.
-    fn warn_of_default_ports(&mut self) {
+    fn warn_open_default_ports(&mut self) {
         let Config { resp_port, tls_port, .. } = self.config;
         if resp_port != 0 || self.config.unix_socket.is_none() && tls_port == 0 {
             return;
@@ -282,7 +289,7 @@ impl Layers {
         }
     }
 
-    fn lay_file(&mut self, path: &str, read_file: &dyn Fn(&Path) -> io::Result<String>) {
+    fn apply_file(&mut self, path: &str, read_file: &dyn Fn(&Path) -> io::Result<String>) {
         let text = match read_file(Path::new(path)) {
             Ok(text) => text,
             Err(error) => {
@@ -290,9 +297,9 @@ impl Layers {
                 return;
             }
         };
-        let is_named = path.ends_with(".toml") || path.ends_with(".json");
-        if !is_named && text.len() <= FILE_LEN_MAX && redis_conf::is_one(&text) {
-            return self.lay_redis(path, &text, read_file);
+        let has_known_extension = path.ends_with(".toml") || path.ends_with(".json");
+        if !has_known_extension && text.len() <= FILE_LEN_MAX && redis_conf::is_redis_conf(&text) {
+            return self.apply_redis_conf(path, &text, read_file);
         }
         let mut entries = match file::entries(path, &text) {
             Ok(entries) => entries,
@@ -306,30 +313,32 @@ impl Layers {
         if entries.iter().any(|entry| entry.key.contains('.')) {
             // Apply `*.enabled` first, so that a section's other keys refine it.
             entries.sort_by_key(|entry| !entry.key.ends_with(".enabled"));
-            return self.lay_sections(path, &entries);
+            return self.apply_sections(path, &entries);
         }
         let mut seen: Vec<(&'static str, usize)> = Vec::new();
         for entry in entries {
             let origin =
                 Origin::File { path: path.to_string(), line: entry.line, key: entry.key.clone() };
             let Some((setting, unit)) = settings::find(&entry.key.replace('_', "-")) else {
-                self.problems.push(origin.refuse(&unknown_key(&entry.key)));
+                self.problems.push(origin.error_message(&unknown_key(&entry.key)));
                 continue;
             };
             if let Some((_, line)) = seen.iter().find(|(name, _)| *name == setting.name) {
                 let key = setting.file_key();
-                self.problems.push(origin.refuse(&format!("{key} is already set on line {line}")));
+                self.problems
+                    .push(origin.error_message(&format!("{key} is already set on line {line}")));
                 continue;
             }
             seen.push((setting.name, entry.line));
-            self.lay(setting, &args::with_unit(&entry.text, unit), origin);
+            self.apply(setting, &args::with_unit(&entry.text, unit), origin);
         }
     }
 
     /// Applies a nested file written for another cache. Unknown keys are reported, not rejected.
-    fn lay_sections(&mut self, path: &str, entries: &[file::Entry]) {
+    fn apply_sections(&mut self, path: &str, entries: &[file::Entry]) {
         let mut unused = Vec::new();
-        let off = entries.iter().filter_map(|entry| sections::turned_off(&entry.key, &entry.text));
+        let off =
+            entries.iter().filter_map(|entry| sections::disabled_section(&entry.key, &entry.text));
         let off: Vec<String> = off.map(|section| format!("{section}.")).collect();
         for entry in entries {
             let is_off = off.iter().any(|section| entry.key.starts_with(section));
@@ -337,19 +346,20 @@ impl Layers {
                 Some(_) if is_off && !entry.key.ends_with(".enabled") => {}
                 Some((setting, unit)) => {
                     let (path, key) = (path.to_string(), entry.key.clone());
-                    let text = args::with_unit(&sections::text_of(setting, &entry.text), unit);
-                    self.lay(setting, &text, Origin::File { path, line: entry.line, key });
+                    let text =
+                        args::with_unit(&sections::translate_value(setting, &entry.text), unit);
+                    self.apply(setting, &text, Origin::File { path, line: entry.line, key });
                 }
                 None if entry.key.ends_with(".enabled") => {}
                 None => unused.push(entry.key.clone()),
             }
         }
-        self.name_unused(path, unused);
+        self.report_ignored(path, unused);
     }
 
     /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
     /// eviction, and snapshots.
-    fn lay_redis(
+    fn apply_redis_conf(
         &mut self,
         path: &str,
         text: &str,
@@ -359,20 +369,20 @@ impl Layers {
         let (mut unused, mut save) = (Vec::new(), None);
         for directive in redis_conf::read(path, text, read_file, &mut self.problems) {
             let origin = directive.origin;
-            match redis_conf::meaning(&directive.name, &directive.words) {
+            match redis_conf::translate(&directive.name, &directive.words) {
                 // `save` lines accumulate, and an empty one clears the earlier rules.
-                Meaning::Sets("save", rules) => {
+                Translation::Sets("save", rules) => {
                     let all: &mut String = save.get_or_insert_default();
                     *all = if rules.is_empty() { rules } else { format!("{all} {rules}") };
                     let all = all.clone();
-                    self.lay(settings::find("save").expect("the setting exists").0, &all, origin);
+                    self.apply(settings::find("save").expect("the setting exists").0, &all, origin);
                 }
-                Meaning::Sets(name, text) => {
+                Translation::Sets(name, text) => {
                     let (setting, _) = settings::find(name).expect("the setting exists");
-                    self.lay(setting, &text, origin);
+                    self.apply(setting, &text, origin);
                 }
-                Meaning::Nothing => unused.push(directive.name),
-                Meaning::Refused(reason) => self.problems.push(origin.refuse(&reason)),
+                Translation::Ignored => unused.push(directive.name),
+                Translation::Rejected(reason) => self.problems.push(origin.error_message(&reason)),
             }
         }
         let config = &mut self.config;
@@ -383,21 +393,21 @@ impl Layers {
         if config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty()) {
             config.data_dir = Some(PathBuf::from("."));
         }
-        self.name_unused(path, unused);
+        self.report_ignored(path, unused);
     }
 
-    fn lay_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
+    fn apply_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
         for (_, setting) in settings::all() {
             for alias in setting.env {
                 if let Some(text) = env(alias.name) {
                     let origin = Origin::Environment(alias.name.to_string());
-                    self.lay(setting, &args::with_unit(&text, alias.unit), origin);
+                    self.apply(setting, &args::with_unit(&text, alias.unit), origin);
                 }
             }
-            for alias in setting.also {
+            for alias in setting.aliases {
                 let name = env_name(alias.name);
                 if let Some(text) = env(&name).filter(|text| !is_service_link(&name, text)) {
-                    self.lay(
+                    self.apply(
                         setting,
                         &args::with_unit(&text, alias.unit),
                         Origin::Environment(name),
@@ -408,17 +418,17 @@ impl Layers {
             let Some(text) = env(&name) else { continue };
             // Kubernetes sets such variables in every container if a service has a matching name.
             if setting.name.ends_with("-port") && text.starts_with("tcp://") {
-                self.notes.push(format!("{name}={text} is a service link, not a port: ignored"));
+                self.notices.push(format!("{name}={text} is a service link, not a port: ignored"));
                 continue;
             }
-            self.lay(setting, &text, Origin::Environment(name));
+            self.apply(setting, &text, Origin::Environment(name));
         }
     }
 
     /// Reads the cluster secret from `cluster-secret-file`, if that is set.
     fn read_secret(&mut self, read_file: &dyn Fn(&Path) -> io::Result<String>) {
         let Some(path) = self.config.cluster_secret_file.clone() else { return };
-        let place = path.display();
+        let shown_path = path.display();
         if self.config.cluster_secret.is_some() {
             let both = "cluster-secret and cluster-secret-file are both set: expected one of them";
             return self.problems.push(both.into());
@@ -426,18 +436,20 @@ impl Layers {
         let secret = read_file(&path).map_err(|error| format!("cannot be read: {error}"));
         match secret.and_then(|text| settings::cluster_secret(&text)) {
             Ok(Some(secret)) => self.config.cluster_secret = Some(secret),
-            Ok(None) => self.problems.push(format!("cluster-secret-file: {place} is empty")),
-            Err(reason) => self.problems.push(format!("cluster-secret-file: {place}: {reason}")),
+            Ok(None) => self.problems.push(format!("cluster-secret-file: {shown_path} is empty")),
+            Err(reason) => {
+                self.problems.push(format!("cluster-secret-file: {shown_path}: {reason}"))
+            }
         }
     }
 
-    fn lay_flags(&mut self, arguments: &Arguments) {
+    fn apply_flags(&mut self, arguments: &Arguments) {
         for (name, text) in &arguments.values {
             let (setting, _) =
                 settings::find(name).expect("flags are generated from the settings table");
-            self.lay(setting, text, Origin::Flag(name.to_string()));
+            self.apply(setting, text, Origin::Flag(name.to_string()));
             if setting.kind == Kind::Secret {
-                self.notes.push(format!(
+                self.notices.push(format!(
                     "--{name} is visible to other users of this host: prefer the configuration file or {}",
                     setting.env_name()
                 ));
@@ -449,7 +461,7 @@ impl Layers {
 fn unknown_key(key: &str) -> String {
     let keys: Vec<String> = settings::all().map(|(_, setting)| setting.file_key()).collect();
     match nearest(&key.replace('-', "_"), keys.iter().map(String::as_str)) {
-        Some(near) => format!("unknown key: did you mean {near}?"),
+        Some(suggestion) => format!("unknown key: did you mean {suggestion}?"),
         None => "unknown key: keys are the flags in velodrome --help, with _ instead of -".into(),
     }
 }
@@ -505,11 +517,11 @@ mod tests {
         Config::load(args.into_iter().map(OsString::from), env, &read_file)
     }
 
-    fn check_refused(flags: &[&str], env: &[(&str, &str)], file: Option<&str>, expected: &[&str]) {
+    fn check_rejected(flags: &[&str], env: &[(&str, &str)], file: Option<&str>, expected: &[&str]) {
         let problems = load(flags, env, file).unwrap_err().problems;
         assert_eq!(problems.len(), expected.len(), "{problems:#?}");
-        for (problem, part) in problems.iter().zip(expected) {
-            assert!(problem.contains(part), "{part} is not in {problem}");
+        for (problem, fragment) in problems.iter().zip(expected) {
+            assert!(problem.contains(fragment), "{fragment} is not in {problem}");
         }
     }
 
@@ -633,7 +645,7 @@ mod tests {
             Some(PathBuf::from(".")),
             "Redis stores its data in the working directory"
         );
-        assert!(loaded.notes[0].contains("ignored: daemonize"), "{:?}", loaded.notes);
+        assert!(loaded.notices[0].contains("ignored: daemonize"), "{:?}", loaded.notices);
         let config = load(&[], &[], Some("dir /data\n")).unwrap().config;
         assert_eq!(config.save.show(), redis_conf::SAVE_DEFAULT);
         let config = load(&[], &[], Some("save 900 1\nsave \"\"\n")).unwrap().config;
@@ -646,7 +658,7 @@ mod tests {
             "node.conf line 2: replicaof: a node cannot replicate",
             "node.conf line 4: maxmemroy: unknown setting: did you mean maxmemory?",
         ];
-        check_refused(&[], &[], Some(file), &expected);
+        check_rejected(&[], &[], Some(file), &expected);
     }
 
     #[test]
@@ -675,7 +687,7 @@ mod tests {
             assert_eq!(ports, expected, "{flags} {file:?}");
             assert_eq!(config.cluster_port() == 0, config.resp_port == 0, "{flags} {file:?}");
         }
-        check_refused(&[], &[], Some("port 0\n"), &["every port is 0"]);
+        check_rejected(&[], &[], Some("port 0\n"), &["every port is 0"]);
         let warnings = load(&["--resp-port=0", "--unix-socket=s"], &[], None).unwrap().warnings;
         assert!(warnings[1].contains("http-port is open"), "{warnings:?}");
     }
@@ -702,9 +714,9 @@ mod tests {
             (false, &None, 100)
         );
         assert!(
-            loaded.notes[0].ends_with("ignored: security.apiKeys, server.readTimeout"),
+            loaded.notices[0].ends_with("ignored: security.apiKeys, server.readTimeout"),
             "{:?}",
-            loaded.notes
+            loaded.notices
         );
     }
 
@@ -724,8 +736,8 @@ mod tests {
 
     #[test]
     fn every_problem_names_its_source() {
-        check_refused(&["--shards", "0"], &[], None, &["--shards: '0' is invalid"]);
-        check_refused(&[], &[("PORT", "x")], None, &["environment PORT: 'x' is not a port"]);
+        check_rejected(&["--shards", "0"], &[], None, &["--shards: '0' is invalid"]);
+        check_rejected(&[], &[("PORT", "x")], None, &["environment PORT: 'x' is not a port"]);
         let file = "shard = 1\n\nmax_memory = 'lots'\nresp_port = 70000\nmaxmemory = '1gb'\n";
         let expected = [
             "node.conf line 1: shard: unknown key: did you mean shards?",
@@ -733,17 +745,17 @@ mod tests {
             "node.conf line 4: resp_port: '70000' is not a port",
             "node.conf line 5: maxmemory: max_memory is already set on line 3",
         ];
-        check_refused(&[], &[], Some(file), &expected);
-        check_refused(&[], &[], Some("shards = \n"), &["node.conf line 1: invalid TOML"]);
+        check_rejected(&[], &[], Some(file), &expected);
+        check_rejected(&[], &[], Some("shards = \n"), &["node.conf line 1: invalid TOML"]);
         let missing = [("VELODROME_CONFIG", "missing.toml")];
-        check_refused(&[], &missing, None, &["missing.toml: the file cannot be read"]);
-        check_refused(&["--bind", "0.0.0.0"], &[], None, &["there is no password"]);
-        check_refused(&["--resp-port", "8080"], &[], None, &["resp-port and http-port"]);
-        check_refused(&["--eviction", "best"], &[], None, &["'best' is not a policy"]);
+        check_rejected(&[], &missing, None, &["missing.toml: the file cannot be read"]);
+        check_rejected(&["--bind", "0.0.0.0"], &[], None, &["there is no password"]);
+        check_rejected(&["--resp-port", "8080"], &[], None, &["resp-port and http-port"]);
+        check_rejected(&["--eviction", "best"], &[], None, &["'best' is not a policy"]);
         let secret = [("VELODROME_CLUSTER_SECRET", "short")];
-        check_refused(&[], &secret, None, &["VELODROME_CLUSTER_SECRET: the secret must be 16"]);
+        check_rejected(&[], &secret, None, &["VELODROME_CLUSTER_SECRET: the secret must be 16"]);
         let missing = ["--cluster-secret-file", "missing"];
-        check_refused(&missing, &[], None, &["missing: cannot be read"]);
+        check_rejected(&missing, &[], None, &["missing: cannot be read"]);
     }
 
     #[test]
@@ -751,7 +763,7 @@ mod tests {
         let env = [("PORT", ""), ("VELODROME_RESP_PORT", "tcp://10.0.0.7:6379")];
         let loaded = load(&[], &env, None).unwrap();
         assert_eq!(loaded.config, Config::default());
-        assert!(loaded.notes[0].contains("is a service link"), "{:?}", loaded.notes);
+        assert!(loaded.notices[0].contains("is a service link"), "{:?}", loaded.notices);
     }
 
     #[test]
@@ -769,7 +781,7 @@ mod tests {
         let help = load(&["--help"], &[("VELODROME_SHARDS", "none")], None).unwrap();
         assert!(matches!(help.action, Action::Print(text) if text.contains("--max-memory")));
         let password = load(&["--requirepass", "hunter2"], &[], None).unwrap();
-        assert!(password.notes[0].contains("visible"), "{:?}", password.notes);
+        assert!(password.notices[0].contains("visible"), "{:?}", password.notices);
         assert!(!password.table().contains("hunter2"));
     }
 

@@ -15,13 +15,13 @@ use super::settings;
 
 /// How a Redis directive is translated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Meaning {
+pub(crate) enum Translation {
     /// Sets the named setting to this value.
     Sets(&'static str, String),
     /// Accepted, but has no effect.
-    Nothing,
+    Ignored,
     /// Cannot be honoured, for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// One line of a redis.conf.
@@ -38,9 +38,9 @@ pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
 const INCLUDES_MAX: usize = 8;
 
 /// Unsupported directives and their alternatives. `no`, `0` and an empty value are always accepted.
-const REFUSED: &[(&str, &str)] = &[
-    ("replicaof", REPLICA),
-    ("slaveof", REPLICA),
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("replicaof", REPLICAOF_HINT),
+    ("slaveof", REPLICAOF_HINT),
     (
         "cluster-enabled",
         "clustering is configured with a peer list: remove this line and set VELODROME_PEERS",
@@ -48,8 +48,8 @@ const REFUSED: &[(&str, &str)] = &[
     ("rename-command", "commands cannot be renamed: restrict them with ACL rules in an aclfile"),
     ("loadmodule", "Redis modules are not supported: remove this line"),
     ("user", "ACL users belong in a separate file: move these lines there and set aclfile"),
-    ("min-replicas-to-write", COPIES),
-    ("min-slaves-to-write", COPIES),
+    ("min-replicas-to-write", MIN_REPLICAS_HINT),
+    ("min-slaves-to-write", MIN_REPLICAS_HINT),
     (
         "tls-ca-cert-dir",
         "CA directories are not supported: concatenate the files and set tls-ca-cert-file",
@@ -58,13 +58,14 @@ const REFUSED: &[(&str, &str)] = &[
     ("tls-client-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
     ("sentinel", "Sentinel mode is not supported: a cluster fails over automatically"),
 ];
-const REPLICA: &str = "a node cannot replicate from a Redis server: import its keys with \
+const REPLICAOF_HINT: &str = "a node cannot replicate from a Redis server: import its keys with \
                        `velodrome data import`, and set VELODROME_PEERS for replication between \
                        nodes";
-const COPIES: &str = "set the number of write acknowledgements with VELODROME_CONSISTENCY";
+const MIN_REPLICAS_HINT: &str =
+    "set the number of write acknowledgements with VELODROME_CONSISTENCY";
 
 /// Whether `text` looks like a redis.conf: its first directive is `name value`, without `=`.
-pub(crate) fn is_one(text: &str) -> bool {
+pub(crate) fn is_redis_conf(text: &str) -> bool {
     let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#');
     let first = text.trim_start_matches('\u{feff}').lines().map(str::trim).find(is_setting);
     let (name, value) = first.and_then(|line| line.split_once([' ', '\t'])).unwrap_or_default();
@@ -80,15 +81,15 @@ pub(crate) fn read(
     problems: &mut Vec<String>,
 ) -> Vec<Directive> {
     let mut found = Vec::new();
-    add(path, text, read_file, &mut (INCLUDES_MAX, problems), &mut found);
+    parse_into(path, text, read_file, &mut (INCLUDES_MAX, problems), &mut found);
     found
 }
 
-fn add(
+fn parse_into(
     path: &str,
     text: &str,
     read_file: &dyn Fn(&Path) -> io::Result<String>,
-    (left, problems): &mut (usize, &mut Vec<String>),
+    (includes_left, problems): &mut (usize, &mut Vec<String>),
     found: &mut Vec<Directive>,
 ) {
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
@@ -108,37 +109,37 @@ fn add(
             found.push(Directive { name, words, origin });
             continue;
         }
-        let other = words.join(" ");
-        let beside = Path::new(path).parent().unwrap_or(Path::new("")).join(&other);
-        let text = read_file(Path::new(&other)).or_else(|error| {
-            if Path::new(&other).is_absolute() { Err(error) } else { read_file(&beside) }
+        let included = words.join(" ");
+        let relative_path = Path::new(path).parent().unwrap_or(Path::new("")).join(&included);
+        let text = read_file(Path::new(&included)).or_else(|error| {
+            if Path::new(&included).is_absolute() { Err(error) } else { read_file(&relative_path) }
         });
         match text {
-            Ok(_) if *left == 0 => {
-                problems.push(origin.refuse("too many includes; check for a cycle"))
+            Ok(_) if *includes_left == 0 => {
+                problems.push(origin.error_message("too many includes; check for a cycle"))
             }
             Ok(text) => {
-                *left -= 1;
-                add(&other, &text, read_file, &mut (*left, problems), found);
+                *includes_left -= 1;
+                parse_into(&included, &text, read_file, &mut (*includes_left, problems), found);
             }
-            Err(error) => {
-                problems.push(origin.refuse(&format!("'{other}' cannot be read: {error}")))
-            }
+            Err(error) => problems
+                .push(origin.error_message(&format!("'{included}' cannot be read: {error}"))),
         }
     }
 }
 
 /// Whether `name` is a Redis directive that this crate recognises.
 pub(crate) fn is_known(name: &str) -> bool {
-    redis_names::find(name).is_some() || REFUSED.iter().any(|(refused, _)| *refused == name)
+    redis_names::find(name).is_some()
+        || UNSUPPORTED.iter().any(|(unsupported, _)| *unsupported == name)
 }
 
 /// Translates a directive and its values.
-pub(crate) fn meaning(name: &str, words: &[String]) -> Meaning {
+pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
     let text = words.join(" ");
     let is_off = ["", "0", "no", "no one"].contains(&&*text.to_ascii_lowercase());
-    if let Some((_, reason)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
-        return if is_off { Meaning::Nothing } else { Meaning::Refused((*reason).into()) };
+    if let Some((_, reason)) = UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name) {
+        return if is_off { Translation::Ignored } else { Translation::Rejected((*reason).into()) };
     }
     match name {
         // A `-` before an address means that it need not exist, and `::*` is all of IPv6.
@@ -147,35 +148,37 @@ pub(crate) fn meaning(name: &str, words: &[String]) -> Meaning {
                 "::*" => "::",
                 address => address,
             });
-            Meaning::Sets("bind", addresses.collect::<Vec<_>>().join(","))
+            Translation::Sets("bind", addresses.collect::<Vec<_>>().join(","))
         }
-        "protected-mode" => Meaning::Sets("insecure", if is_off { "yes" } else { "no" }.into()),
+        "protected-mode" => Translation::Sets("insecure", if is_off { "yes" } else { "no" }.into()),
         "loglevel" => match redis_names::parse_level(&text) {
-            Ok(level) => Meaning::Sets("log-level", level.name().into()),
-            Err(reason) => Meaning::Refused(reason),
+            Ok(level) => Translation::Sets("log-level", level.name().into()),
+            Err(reason) => Translation::Rejected(reason),
         },
         // `io-threads` corresponds to `shards`, but the shard count is better derived from the
         // host. The others only resemble our settings by name.
-        "io-threads" | "cluster-port" | "pidfile" | "rdbcompression" => Meaning::Nothing,
+        "io-threads" | "cluster-port" | "pidfile" | "rdbcompression" => Translation::Ignored,
         _ => match redis_names::find(name) {
-            Some(Parameter::Live(setting) | Parameter::Start(setting)) => {
-                Meaning::Sets(setting, text)
+            Some(Parameter::Mutable(setting) | Parameter::Immutable(setting)) => {
+                Translation::Sets(setting, text)
             }
-            Some(Parameter::Only(_)) => Meaning::Nothing,
-            None => unknown(name, text),
+            Some(Parameter::Fixed(_)) => Translation::Ignored,
+            None => translate_unknown(name, text),
         },
     }
 }
 
 /// Translates an unrecognised name: one of our own settings, a typo of a Redis directive, or a
 /// Redis directive that has no effect here.
-fn unknown(name: &str, text: String) -> Meaning {
+fn translate_unknown(name: &str, text: String) -> Translation {
     if let Some((setting, unit)) = settings::find(name) {
-        return Meaning::Sets(setting.name, super::args::with_unit(&text, unit));
+        return Translation::Sets(setting.name, super::args::with_unit(&text, unit));
     }
     match nearest(name, redis_names::settings()) {
-        Some(near) => Meaning::Refused(format!("unknown setting: did you mean {near}?")),
-        None => Meaning::Nothing,
+        Some(suggestion) => {
+            Translation::Rejected(format!("unknown setting: did you mean {suggestion}?"))
+        }
+        None => Translation::Ignored,
     }
 }
 
@@ -183,15 +186,15 @@ fn unknown(name: &str, text: String) -> Meaning {
 mod tests {
     use super::*;
 
-    fn check(line: &str, expected: Meaning) {
+    fn check(line: &str, expected: Translation) {
         let mut words = line.split(' ').map(str::to_owned);
         let name = words.next().unwrap();
-        assert_eq!(meaning(&name, &words.collect::<Vec<_>>()), expected, "{line}");
+        assert_eq!(translate(&name, &words.collect::<Vec<_>>()), expected, "{line}");
     }
 
     #[test]
     fn redis_directives_map_to_settings() {
-        let sets = |name, text: &str| Meaning::Sets(name, text.into());
+        let sets = |name, text: &str| Translation::Sets(name, text.into());
         check("port 7000", sets("resp-port", "7000"));
         check("bind 127.0.0.1 -::1", sets("bind", "127.0.0.1,::1"));
         check("bind * -::*", sets("bind", "*,::"));
@@ -199,15 +202,18 @@ mod tests {
         check("maxmemory 100mb", sets("max-memory", "100mb"));
         check("loglevel notice", sets("log-level", "info"));
         check("http-port 0", sets("http-port", "0"));
-        check("daemonize yes", Meaning::Nothing);
-        check("replicaof no one", Meaning::Nothing);
-        check("cluster-enabled no", Meaning::Nothing);
-        check("maxmemroy 1gb", Meaning::Refused("unknown setting: did you mean maxmemory?".into()));
+        check("daemonize yes", Translation::Ignored);
+        check("replicaof no one", Translation::Ignored);
+        check("cluster-enabled no", Translation::Ignored);
+        check(
+            "maxmemroy 1gb",
+            Translation::Rejected("unknown setting: did you mean maxmemory?".into()),
+        );
         for line in ["replicaof 10.0.0.1 6379", "rename-command FLUSHALL x", "cluster-enabled yes"]
         {
             let name = line.split(' ').next().unwrap();
             let words: Vec<_> = line.split(' ').skip(1).map(str::to_owned).collect();
-            assert!(matches!(meaning(name, &words), Meaning::Refused(_)), "{line}");
+            assert!(matches!(translate(name, &words), Translation::Rejected(_)), "{line}");
         }
     }
 
@@ -231,17 +237,17 @@ mod tests {
             tls-session-caching tls-protocols client-query-buffer-limit server_cpulist crash-log-enabled \
             enable-debug-command propagation-error-behavior ignore-warnings locale-collate";
         for name in names.split_whitespace() {
-            assert_eq!(meaning(name, &["1".into()]), Meaning::Nothing, "{name}");
+            assert_eq!(translate(name, &["1".into()]), Translation::Ignored, "{name}");
         }
     }
 
     #[test]
     fn redis_conf_is_distinguished_from_toml_and_json() {
         for text in ["\u{feff}# Redis\r\n\r\nport 6379\r\n", "save \"\"", "bind\t::1"] {
-            assert!(is_one(text), "{text}");
+            assert!(is_redis_conf(text), "{text}");
         }
         for text in ["", "# x", "port = 1", "port=1", "[server]\nport = 1", "{\"port\": 1}"] {
-            assert!(!is_one(text), "{text}");
+            assert!(!is_redis_conf(text), "{text}");
         }
     }
 }

@@ -1,84 +1,84 @@
 //! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
 
 use super::setting::Setting;
-use super::settings::{self, any_memory};
+use super::settings::{self, max_memory_without_minimum};
 use super::{Config, LogLevel, address, rules, size};
 
 /// What a CONFIG parameter maps to.
 #[derive(Clone, Copy)]
 pub enum Parameter {
     /// The named setting, which CONFIG SET can change.
-    Live(&'static str),
+    Mutable(&'static str),
     /// The named setting, which can change only with a restart.
-    Start(&'static str),
+    Immutable(&'static str),
     /// A fixed value, reported because clients and tools query it.
-    Only(&'static str),
+    Fixed(&'static str),
 }
 
-use Parameter::{Live, Only, Start};
+use Parameter::{Fixed, Immutable, Mutable};
 
 static PARAMETERS: &[(&str, Parameter)] = &[
-    ("maxmemory", Live("max-memory")),
-    ("maxmemory-policy", Live("eviction")),
-    ("maxmemory-clients", Live("client-memory-max")),
-    ("client-memory-max", Live("client-memory-max")),
-    ("maxclients", Live("maxclients")),
-    ("timeout", Live("timeout")),
-    ("requirepass", Live("requirepass")),
-    ("proto-max-bulk-len", Live("value-len-max")),
-    ("max-items", Live("max-items")),
-    ("compression", Live("compression")),
-    ("compression-level", Live("compression-level")),
-    ("compression-threshold", Live("compression-threshold")),
-    ("default-ttl", Live("default-ttl")),
-    ("slowlog-log-slower-than", Live("slowlog-log-slower-than")),
-    ("slowlog-max-len", Live("slowlog-max-len")),
-    ("latency-monitor-threshold", Live("latency-monitor-threshold")),
-    ("loglevel", Live("log-level")),
-    ("appendonly", Live("appendonly")),
-    ("appendfsync", Live("appendfsync")),
-    ("save", Live("save")),
-    ("alert-hit-ratio", Live("alert-hit-ratio")),
-    ("alert-p99-ms", Live("alert-p99-ms")),
-    ("alert-memory", Live("alert-memory")),
-    ("alert-node-down", Live("alert-node-down")),
-    ("alert-rebalance", Live("alert-rebalance")),
-    ("bind", Start("bind")),
-    ("port", Start("resp-port")),
-    ("memcached-port", Start("memcached-port")),
-    ("http-port", Start("http-port")),
-    ("unixsocket", Start("unix-socket")),
-    ("databases", Start("databases")),
-    ("io-threads", Start("shards")),
-    ("cluster-mode", Start("cluster-mode")),
-    ("dir", Start("data-dir")),
-    ("protected-mode", Start("insecure")),
-    ("tls-port", Start("tls-port")),
-    ("memcached-tls-port", Start("memcached-tls-port")),
-    ("http-tls-port", Start("http-tls-port")),
-    ("tls-cluster", Start("tls-cluster")),
-    ("tls-cert-file", Live("tls-cert-file")),
-    ("tls-key-file", Live("tls-key-file")),
-    ("tls-ca-cert-file", Live("tls-ca-cert-file")),
-    ("tls-auth-clients", Live("tls-auth-clients")),
-    ("unixsocketperm", Only("600")),
-    ("cluster-enabled", Only("no")),
-    ("daemonize", Only("no")),
-    ("tcp-keepalive", Only("300")),
-    ("tcp-backlog", Only("511")),
-    ("supervised", Only("no")),
-    ("logfile", Only("")),
-    ("dbfilename", Only("")),
-    ("replicaof", Only("")),
-    ("slaveof", Only("")),
-    ("aclfile", Start("aclfile")),
-    ("tracking-table-max-keys", Live("tracking-table-max-keys")),
-    ("notify-keyspace-events", Live("notify-keyspace-events")),
-    ("replica-read-only", Only("yes")),
-    ("slave-read-only", Only("yes")),
-    ("activedefrag", Only("no")),
-    ("maxmemory-samples", Only("5")),
-    ("hz", Only("10")),
+    ("maxmemory", Mutable("max-memory")),
+    ("maxmemory-policy", Mutable("eviction")),
+    ("maxmemory-clients", Mutable("client-memory-max")),
+    ("client-memory-max", Mutable("client-memory-max")),
+    ("maxclients", Mutable("maxclients")),
+    ("timeout", Mutable("timeout")),
+    ("requirepass", Mutable("requirepass")),
+    ("proto-max-bulk-len", Mutable("value-len-max")),
+    ("max-items", Mutable("max-items")),
+    ("compression", Mutable("compression")),
+    ("compression-level", Mutable("compression-level")),
+    ("compression-threshold", Mutable("compression-threshold")),
+    ("default-ttl", Mutable("default-ttl")),
+    ("slowlog-log-slower-than", Mutable("slowlog-log-slower-than")),
+    ("slowlog-max-len", Mutable("slowlog-max-len")),
+    ("latency-monitor-threshold", Mutable("latency-monitor-threshold")),
+    ("loglevel", Mutable("log-level")),
+    ("appendonly", Mutable("appendonly")),
+    ("appendfsync", Mutable("appendfsync")),
+    ("save", Mutable("save")),
+    ("alert-hit-ratio", Mutable("alert-hit-ratio")),
+    ("alert-p99-ms", Mutable("alert-p99-ms")),
+    ("alert-memory", Mutable("alert-memory")),
+    ("alert-node-down", Mutable("alert-node-down")),
+    ("alert-rebalance", Mutable("alert-rebalance")),
+    ("bind", Immutable("bind")),
+    ("port", Immutable("resp-port")),
+    ("memcached-port", Immutable("memcached-port")),
+    ("http-port", Immutable("http-port")),
+    ("unixsocket", Immutable("unix-socket")),
+    ("databases", Immutable("databases")),
+    ("io-threads", Immutable("shards")),
+    ("cluster-mode", Immutable("cluster-mode")),
+    ("dir", Immutable("data-dir")),
+    ("protected-mode", Immutable("insecure")),
+    ("tls-port", Immutable("tls-port")),
+    ("memcached-tls-port", Immutable("memcached-tls-port")),
+    ("http-tls-port", Immutable("http-tls-port")),
+    ("tls-cluster", Immutable("tls-cluster")),
+    ("tls-cert-file", Mutable("tls-cert-file")),
+    ("tls-key-file", Mutable("tls-key-file")),
+    ("tls-ca-cert-file", Mutable("tls-ca-cert-file")),
+    ("tls-auth-clients", Mutable("tls-auth-clients")),
+    ("unixsocketperm", Fixed("600")),
+    ("cluster-enabled", Fixed("no")),
+    ("daemonize", Fixed("no")),
+    ("tcp-keepalive", Fixed("300")),
+    ("tcp-backlog", Fixed("511")),
+    ("supervised", Fixed("no")),
+    ("logfile", Fixed("")),
+    ("dbfilename", Fixed("")),
+    ("replicaof", Fixed("")),
+    ("slaveof", Fixed("")),
+    ("aclfile", Immutable("aclfile")),
+    ("tracking-table-max-keys", Mutable("tracking-table-max-keys")),
+    ("notify-keyspace-events", Mutable("notify-keyspace-events")),
+    ("replica-read-only", Fixed("yes")),
+    ("slave-read-only", Fixed("yes")),
+    ("activedefrag", Fixed("no")),
+    ("maxmemory-samples", Fixed("5")),
+    ("hz", Fixed("10")),
 ];
 
 /// Looks up a parameter by its Redis name.
@@ -89,41 +89,40 @@ pub fn find(name: &str) -> Option<&'static Parameter> {
 
 /// The Redis names of all parameters that map to a setting.
 pub fn settings() -> impl Iterator<Item = &'static str> {
-    let is_setting = |parameter: &Parameter| !matches!(parameter, Only(_));
+    let is_setting = |parameter: &Parameter| !matches!(parameter, Fixed(_));
     PARAMETERS.iter().filter(move |(_, parameter)| is_setting(parameter)).map(|(name, _)| *name)
 }
 
 /// Looks up a parameter by its Redis name or, failing that, by its flag.
 fn row(name: &str) -> Option<(&'static str, Parameter)> {
     let known = PARAMETERS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    let of_flag = || {
+    let by_flag = || {
         let flag = settings::find(&name.to_ascii_lowercase())?.0.name;
-        let is_it =
-            |(_, it): &&(&str, Parameter)| matches!(it, Live(name) | Start(name) if *name == flag);
-        Some(PARAMETERS.iter().find(is_it).copied().unwrap_or((flag, Start(flag))))
+        let maps_to_setting = |(_, it): &&(&str, Parameter)| matches!(it, Mutable(name) | Immutable(name) if *name == flag);
+        Some(PARAMETERS.iter().find(maps_to_setting).copied().unwrap_or((flag, Immutable(flag))))
     };
-    known.copied().or_else(of_flag)
+    known.copied().or_else(by_flag)
 }
 
 /// Every parameter whose lower-case name `matches`, with its value, in table order. The caller must
 /// first resolve the memory limit in `config` to bytes, because Redis clients expect a number.
 pub fn get(config: &Config, matches: &mut dyn FnMut(&str) -> bool) -> Vec<(&'static str, String)> {
-    let wanted = PARAMETERS.iter().filter(|(name, _)| matches(name));
-    wanted.map(|(name, parameter)| (*name, show(config, name, parameter))).collect()
+    let matching = PARAMETERS.iter().filter(|(name, _)| matches(name));
+    matching.map(|(name, parameter)| (*name, show(config, name, parameter))).collect()
 }
 
 /// Looks up a flag that is not also a Redis parameter name, and returns its value in the flag's
 /// format. Secrets are never returned.
 pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
     let (setting, _) = settings::find(&name.to_ascii_lowercase())?;
-    let is_other = find(name).is_none() && !setting.kind.is_secret();
-    is_other.then(|| (setting.name, (setting.show)(config)))
+    let is_flag_only = find(name).is_none() && !setting.kind.is_secret();
+    is_flag_only.then(|| (setting.name, (setting.show)(config)))
 }
 
 /// Formats a value as Redis would.
 fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
-    let (Live(setting) | Start(setting)) = parameter else {
-        let Only(value) = parameter else { unreachable!("the other variants name a setting") };
+    let (Mutable(setting) | Immutable(setting)) = parameter else {
+        let Fixed(value) = parameter else { unreachable!("the other variants name a setting") };
         return (*value).into();
     };
     let text = || (setting_of(setting).show)(config);
@@ -136,7 +135,9 @@ fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
         "timeout" => config.timeout_ms.div_ceil(1000).to_string(),
         "default-ttl" => config.default_ttl_ms.div_ceil(1000).to_string(),
         "maxmemory" | "maxmemory-clients" | "client-memory-max" if text() == "auto" => "0".into(),
-        _ if matches!(parameter, Live(_)) => size::parse(&text()).map_or(text(), |n| n.to_string()),
+        _ if matches!(parameter, Mutable(_)) => {
+            size::parse(&text()).map_or(text(), |n| n.to_string())
+        }
         _ => text(),
     }
 }
@@ -146,9 +147,10 @@ fn setting_of(name: &str) -> &'static Setting {
 }
 
 /// The name under which CONFIG SET changes a setting; `None` if that needs a restart.
-pub fn live_name(setting: &str) -> Option<&'static str> {
-    let is_it = |parameter: &Parameter| matches!(parameter, Live(name) if *name == setting);
-    PARAMETERS.iter().find(|(_, parameter)| is_it(parameter)).map(|(name, _)| *name)
+pub fn mutable_name(setting: &str) -> Option<&'static str> {
+    let maps_to_setting =
+        |parameter: &Parameter| matches!(parameter, Mutable(name) if *name == setting);
+    PARAMETERS.iter().find(|(_, parameter)| maps_to_setting(parameter)).map(|(name, _)| *name)
 }
 
 /// Applies all pairs of one CONFIG SET atomically. The error is the text of the error reply.
@@ -166,31 +168,34 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
         if pairs[..index].iter().any(|(other, _)| other.eq_ignore_ascii_case(name)) {
             return Err(failed(name, "duplicate parameter"));
         }
-        let done = match (known, parameter) {
+        let result = match (known, parameter) {
             // No minimum here: test suites set a tiny limit to provoke OOM errors.
-            ("maxmemory", _) => any_memory(value).map(|limit| next.max_memory = limit),
-            ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
-            (_, Live(setting)) => {
-                let is_number = |text: &str| text.parse::<i64>().is_ok();
-                let wrong = is_number(&show(config, known, &parameter)) && !is_number(value);
-                let set = (setting_of(setting).set)(&mut next, value);
-                set.map_err(|reason| if wrong { NO_INTEGER.into() } else { reason })
+            ("maxmemory", _) => {
+                max_memory_without_minimum(value).map(|limit| next.max_memory = limit)
             }
-            (_, Start(_)) => Err("can't set immutable config".into()),
-            (_, Only(only)) if *value == only => Ok(()),
-            (_, Only(only)) => Err(format!("the only supported value is '{only}'")),
+            ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
+            (_, Mutable(setting)) => {
+                let is_number = |text: &str| text.parse::<i64>().is_ok();
+                let is_type_error =
+                    is_number(&show(config, known, &parameter)) && !is_number(value);
+                let set = (setting_of(setting).set)(&mut next, value);
+                set.map_err(|reason| if is_type_error { NO_INTEGER.into() } else { reason })
+            }
+            (_, Immutable(_)) => Err("can't set immutable config".into()),
+            (_, Fixed(fixed)) if *value == fixed => Ok(()),
+            (_, Fixed(fixed)) => Err(format!("the only supported value is '{fixed}'")),
         };
-        done.map_err(|reason| failed(name, &reason))?;
+        result.map_err(|reason| failed(name, &reason))?;
     }
     // If `requirepass` was never set, the start-up check was satisfied by the ACL file.
     let has_password = next.requirepass.is_some() || config.requirepass.is_none();
-    if let Some(reason) = rules::exposed(&next.bind, has_password, next.insecure) {
+    if let Some(reason) = rules::exposed_without_password(&next.bind, has_password, next.insecure) {
         return Err(failed("requirepass", &reason));
     }
-    if let Some(reason) = rules::no_certificate(&next) {
+    if let Some(reason) = rules::missing_certificate(&next) {
         return Err(failed("tls-cert-file", &reason));
     }
-    if let Some(reason) = rules::no_such_level(&next) {
+    if let Some(reason) = rules::invalid_compression_level(&next) {
         return Err(failed("compression-level", &reason));
     }
     *config = next;
@@ -321,8 +326,8 @@ mod tests {
     fn the_password_of_an_exposed_node_cannot_be_removed() {
         let bind = vec!["10.0.0.1".parse().unwrap()];
         let mut config = Config { bind, requirepass: Some("secret".into()), ..Config::default() };
-        let refusal = set(&mut config, &[("requirepass", "")]).unwrap_err();
-        assert!(refusal.contains("no password"), "{refusal}");
+        let error = set(&mut config, &[("requirepass", "")]).unwrap_err();
+        assert!(error.contains("no password"), "{error}");
         assert_eq!(set(&mut config, &[("requirepass", "other")]), Ok(()));
     }
 }

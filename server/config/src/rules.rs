@@ -7,10 +7,14 @@ use velodrome_engine::Codec;
 use super::{ClientCertificates, CompressionChoice, Config};
 
 /// How long a node may take to acknowledge a health check. The check interval must be longer.
-pub const HEALTH_ANSWER_MS_MAX: u64 = 100;
+pub const HEALTH_REPLY_MS_MAX: u64 = 100;
 
 /// Binding a non-loopback address requires a password or `--insecure`.
-pub fn exposed(bind: &[IpAddr], has_password: bool, insecure: bool) -> Option<String> {
+pub fn exposed_without_password(
+    bind: &[IpAddr],
+    has_password: bool,
+    insecure: bool,
+) -> Option<String> {
     if has_password || insecure {
         return None;
     }
@@ -22,7 +26,7 @@ pub fn exposed(bind: &[IpAddr], has_password: bool, insecure: bool) -> Option<St
 }
 
 /// A cluster node that is reachable from other hosts requires a cluster secret.
-pub fn no_secret(config: &Config) -> Option<String> {
+pub fn missing_cluster_secret(config: &Config) -> Option<String> {
     let open = config.bind.iter().find(|address| !address.to_canonical().is_loopback())?;
     (config.is_clustered() && config.cluster_secret.is_none()).then(|| {
         format!(
@@ -44,31 +48,31 @@ pub fn both_peers_and_join(config: &Config) -> Option<String> {
 
 /// Peer addresses must be distinct, so nodes that share a host need explicit ports. Otherwise each
 /// would mistake the others for itself and form a single-node cluster.
-pub fn same_peer(config: &Config) -> Option<String> {
+pub fn duplicate_peer(config: &Config) -> Option<String> {
     let peers = config.peer_addresses();
-    let twin = (1..peers.len()).find(|&at| peers[..at].contains(&peers[at]))?;
+    let duplicate = (1..peers.len()).find(|&index| peers[..index].contains(&peers[index]))?;
     Some(format!(
         "peers: {} is listed twice: give each node's peer-port, such as \
          VELODROME_PEERS=localhost:7946,localhost:7947. The port in a URL is the HTTP port, and \
          distinguishes nodes only on this host",
-        peers[twin]
+        peers[duplicate]
     ))
 }
 
 /// The health check interval must exceed the time that each check waits for its acknowledgement.
-pub fn hasty_checks(config: &Config) -> Option<String> {
+pub fn health_interval_too_short(config: &Config) -> Option<String> {
     let interval_ms = config.health_check_interval_ms;
-    (config.is_clustered() && interval_ms <= HEALTH_ANSWER_MS_MAX).then(|| {
+    (config.is_clustered() && interval_ms <= HEALTH_REPLY_MS_MAX).then(|| {
         format!(
             "health-check-interval: {interval_ms} is too short: the unit is milliseconds, and a \
-             reply may take up to {HEALTH_ANSWER_MS_MAX} ms. The default is 300; write 1s for one \
+             reply may take up to {HEALTH_REPLY_MS_MAX} ms. The default is 300; write 1s for one \
              second"
         )
     })
 }
 
 /// No two listeners may share a port.
-pub fn same_port(config: &Config) -> Option<String> {
+pub fn duplicate_port(config: &Config) -> Option<String> {
     let ports = [
         ("resp-port", config.resp_port),
         ("memcached-port", config.memcached_port),
@@ -79,8 +83,8 @@ pub fn same_port(config: &Config) -> Option<String> {
         ("peer-port", if config.is_clustered() { config.peer_port() } else { 0 }),
     ];
     for (index, (name, port)) in ports.iter().enumerate() {
-        let twin = ports[..index].iter().find(|(_, other)| other == port && *port != 0);
-        if let Some((other, _)) = twin {
+        let duplicate = ports[..index].iter().find(|(_, other)| other == port && *port != 0);
+        if let Some((other, _)) = duplicate {
             return Some(format!("{other} and {name} are both {port}: expected different ports"));
         }
     }
@@ -88,16 +92,18 @@ pub fn same_port(config: &Config) -> Option<String> {
 }
 
 /// At least one listener must be enabled.
-pub fn nothing_listens(config: &Config) -> Option<String> {
+pub fn no_listener(config: &Config) -> Option<String> {
     let plain = [config.resp_port, config.memcached_port, config.http_port];
     let tls = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
-    let silent = plain.iter().chain(&tls).all(|port| *port == 0) && config.unix_socket.is_none();
-    silent.then(|| "every port is 0 and unix-socket is not set: enable at least one".to_string())
+    let all_disabled =
+        plain.iter().chain(&tls).all(|port| *port == 0) && config.unix_socket.is_none();
+    all_disabled
+        .then(|| "every port is 0 and unix-socket is not set: enable at least one".to_string())
 }
 
 /// TLS requires a certificate and its key; verifying peers or clients also requires CA
 /// certificates.
-pub fn no_certificate(config: &Config) -> Option<String> {
+pub fn missing_certificate(config: &Config) -> Option<String> {
     let files = &config.tls;
     let ports = [config.tls_port, config.memcached_tls_port, config.http_tls_port];
     let is_on = config.tls_cluster || ports.iter().any(|port| *port != 0);
@@ -107,30 +113,29 @@ pub fn no_certificate(config: &Config) -> Option<String> {
             "TLS needs a certificate and its key: set tls-cert-file and tls-key-file".into(),
         );
     }
-    let asks = config.tls_cluster || files.client_certificates() != ClientCertificates::No;
-    (asks && files.authorities.is_none()).then(|| {
+    let verifies_peers =
+        config.tls_cluster || files.client_certificates() != ClientCertificates::No;
+    (verifies_peers && files.ca_certificates.is_none()).then(|| {
         "tls-auth-clients and tls-cluster require CA certificates: set tls-ca-cert-file".into()
     })
 }
 
 /// The codec must support the configured compression level.
-pub fn no_such_level(config: &Config) -> Option<String> {
+pub fn invalid_compression_level(config: &Config) -> Option<String> {
     let level = config.compression_level?;
     let levels = match config.compression {
         CompressionChoice::Zstd => Codec::ZSTD_LEVELS,
         CompressionChoice::Gzip => Codec::GZIP_LEVELS,
         CompressionChoice::None | CompressionChoice::Lz4 => return None,
     };
-    let (name, least, most) = (config.compression.name(), levels.start(), levels.end());
+    let (name, min, max) = (config.compression.name(), levels.start(), levels.end());
     (!levels.contains(&level)).then(|| {
-        format!(
-            "compression-level: {name} has no level {level}: expected {least} to {most} or auto"
-        )
+        format!("compression-level: {name} has no level {level}: expected {min} to {max} or auto")
     })
 }
 
 /// The append-only log and snapshots require a data directory.
-pub fn no_log(config: &Config) -> Option<String> {
+pub fn missing_data_dir(config: &Config) -> Option<String> {
     let name = match config.appendonly {
         true => "appendonly",
         false if !config.save.0.is_empty() => "save",
@@ -143,20 +148,20 @@ pub fn no_log(config: &Config) -> Option<String> {
 }
 
 /// One message for each rule that `config` violates.
-pub fn broken(config: &Config) -> Vec<String> {
+pub fn violations(config: &Config) -> Vec<String> {
     // Whether the ACL file sets a password is checked when that file is loaded.
     let password = config.requirepass.is_some() || config.acl_file.is_some();
     let rules = [
-        exposed(&config.bind, password, config.insecure),
-        no_secret(config),
+        exposed_without_password(&config.bind, password, config.insecure),
+        missing_cluster_secret(config),
         both_peers_and_join(config),
-        same_peer(config),
-        hasty_checks(config),
-        same_port(config),
-        nothing_listens(config),
-        no_certificate(config),
-        no_such_level(config),
-        no_log(config),
+        duplicate_peer(config),
+        health_interval_too_short(config),
+        duplicate_port(config),
+        no_listener(config),
+        missing_certificate(config),
+        invalid_compression_level(config),
+        missing_data_dir(config),
     ];
     rules.into_iter().flatten().collect()
 }
@@ -180,45 +185,52 @@ mod tests {
         ];
         for (address, password, insecure, allowed) in cases {
             let address: IpAddr = address.parse().unwrap();
-            assert_eq!(exposed(&[address], password, insecure).is_none(), allowed, "{address}");
+            assert_eq!(
+                exposed_without_password(&[address], password, insecure).is_none(),
+                allowed,
+                "{address}"
+            );
         }
         let mixed = ["127.0.0.1".parse().unwrap(), "10.0.0.1".parse().unwrap()];
-        assert!(exposed(&mixed, false, false).unwrap().contains("10.0.0.1"));
+        assert!(exposed_without_password(&mixed, false, false).unwrap().contains("10.0.0.1"));
     }
 
     #[test]
     fn a_multi_host_cluster_requires_a_secret() {
         let bind = vec!["10.0.0.1".parse().unwrap()];
         let mut config = Config { bind, insecure: true, ..Config::default() };
-        assert_eq!(broken(&config), Vec::<String>::new());
+        assert_eq!(violations(&config), Vec::<String>::new());
         config.peers =
             vec![super::super::Address { host: "a".into(), port: None, http_port: None }];
-        let refusal = broken(&config).join("");
-        assert!(refusal.contains("VELODROME_CLUSTER_SECRET"), "{refusal}");
+        let error = violations(&config).join("");
+        assert!(error.contains("VELODROME_CLUSTER_SECRET"), "{error}");
         config.cluster_secret = Some("a secret of some length".into());
-        assert_eq!(broken(&config), Vec::<String>::new());
+        assert_eq!(violations(&config), Vec::<String>::new());
         config.health_check_interval_ms = 1;
-        assert!(broken(&config).join("").contains("milliseconds"));
+        assert!(violations(&config).join("").contains("milliseconds"));
         config.join = config.peers.clone();
         assert!(both_peers_and_join(&config).is_some());
     }
 
     #[test]
     fn duplicate_peers_are_rejected() {
-        let broken = |peers: &str| {
+        let violations = |peers: &str| {
             let peers = super::super::address::parse_peers(peers).unwrap();
-            same_peer(&Config { peers, ..Config::default() })
+            duplicate_peer(&Config { peers, ..Config::default() })
         };
-        assert!(broken("http://a:3001,http://b:3001,a:7947").is_none());
+        assert!(violations("http://a:3001,http://b:3001,a:7947").is_none());
         for peers in ["http://a:3001,http://b:3001,http://a:3002", "a,a:7946"] {
-            assert!(broken(peers).unwrap().contains("peers: a:7946 is listed twice"), "{peers}");
+            assert!(
+                violations(peers).unwrap().contains("peers: a:7946 is listed twice"),
+                "{peers}"
+            );
         }
     }
 
     #[test]
     fn the_compression_level_must_suit_the_codec() {
         use CompressionChoice::{Gzip, Lz4, Zstd};
-        for (compression, level, possible) in [
+        for (compression, level, valid) in [
             (Gzip, Some(9), true),
             (Gzip, Some(10), false),
             (Zstd, Some(19), true),
@@ -227,24 +239,24 @@ mod tests {
             (Lz4, Some(30), true),
         ] {
             let config = Config { compression, compression_level: level, ..Config::default() };
-            let broken = broken(&config).join("");
-            assert_eq!(broken.is_empty(), possible, "{compression:?} {level:?} {broken}");
-            assert!(possible || broken.contains("expected 1 to"), "{broken}");
+            let violations = violations(&config).join("");
+            assert_eq!(violations.is_empty(), valid, "{compression:?} {level:?} {violations}");
+            assert!(valid || violations.contains("expected 1 to"), "{violations}");
         }
     }
 
     #[test]
     fn ports_must_differ_and_one_listener_must_be_enabled() {
         let mut config = Config::default();
-        assert_eq!(broken(&config), Vec::<String>::new());
+        assert_eq!(violations(&config), Vec::<String>::new());
         config.http_port = config.resp_port;
-        assert!(same_port(&config).unwrap().contains("resp-port and http-port are both 6379"));
+        assert!(duplicate_port(&config).unwrap().contains("resp-port and http-port are both 6379"));
         config.resp_port = 0;
         config.memcached_port = 0;
         config.http_port = 0;
-        assert!(same_port(&config).is_none());
-        assert!(nothing_listens(&config).is_some());
+        assert!(duplicate_port(&config).is_none());
+        assert!(no_listener(&config).is_some());
         config.unix_socket = Some("/run/velodrome.sock".into());
-        assert!(nothing_listens(&config).is_none());
+        assert!(no_listener(&config).is_none());
     }
 }

@@ -20,16 +20,16 @@ const RULES_MAX: usize = 16;
 impl SaveRules {
     /// Parses pairs of seconds and changes, such as `3600 1 300 100`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let refusal = || {
+        let invalid = || {
             format!(
                 "'{text}' is invalid: expected pairs of seconds and changes, such as '3600 1 300 100'"
             )
         };
         let numbers = text.split_whitespace().map(str::parse).collect::<Result<Vec<u64>, _>>();
-        let numbers = numbers.map_err(|_| refusal())?;
+        let numbers = numbers.map_err(|_| invalid())?;
         let (pairs, rest) = numbers.as_chunks::<2>();
         if !rest.is_empty() || pairs.len() > RULES_MAX || numbers.contains(&0) {
-            return Err(refusal());
+            return Err(invalid());
         }
         Ok(Self(
             pairs

@@ -7,7 +7,7 @@ use super::setting::Setting;
 use super::settings;
 
 /// Foreign key names, with or without a section prefix, and the settings that they map to.
-const NAMES: &[(&str, &str)] = &[
+const FOREIGN_NAMES: &[(&str, &str)] = &[
     ("host", "bind"),
     ("address", "bind"),
     ("addr", "bind"),
@@ -58,16 +58,16 @@ const NAMES: &[(&str, &str)] = &[
 pub(crate) fn find(key: &str) -> Option<(&'static Setting, &'static str)> {
     let (sections, name) = key.rsplit_once('.').unwrap_or(("", key));
     let section = sections.rsplit('.').next().unwrap_or_default();
-    let alone = in_dashes(name);
-    let names = [format!("{}-{alone}", in_dashes(section)), alone];
+    let unprefixed = kebab_case(name);
+    let names = [format!("{}-{unprefixed}", kebab_case(section)), unprefixed];
     names.iter().map(String::as_str).find_map(|name| {
-        let other = NAMES.iter().find(|(known, _)| *known == name);
+        let other = FOREIGN_NAMES.iter().find(|(known, _)| *known == name);
         settings::find(other.map_or(name, |(_, setting)| *setting))
     })
 }
 
 /// Translates a foreign value. A boolean `compression` selects lz4 or no compression.
-pub(crate) fn text_of(setting: &Setting, text: &str) -> String {
+pub(crate) fn translate_value(setting: &Setting, text: &str) -> String {
     match (setting.name, text) {
         ("compression", "true") => "lz4".into(),
         ("compression", "false") => "none".into(),
@@ -76,20 +76,22 @@ pub(crate) fn text_of(setting: &Setting, text: &str) -> String {
 }
 
 /// The section that `key` disables, if any.
-pub(crate) fn turned_off<'a>(key: &'a str, text: &str) -> Option<&'a str> {
+pub(crate) fn disabled_section<'a>(key: &'a str, text: &str) -> Option<&'a str> {
     key.strip_suffix(".enabled").filter(|_| text.eq_ignore_ascii_case("false"))
 }
 
 /// Converts `maxItems`, `MaxItems` and `max_items` to `max-items`.
-fn in_dashes(name: &str) -> String {
+fn kebab_case(name: &str) -> String {
     let mut dashed = String::new();
-    let mut before = '-';
+    let mut previous = '-';
     for letter in name.chars() {
-        if letter.is_ascii_uppercase() && (before.is_ascii_lowercase() || before.is_ascii_digit()) {
+        if letter.is_ascii_uppercase()
+            && (previous.is_ascii_lowercase() || previous.is_ascii_digit())
+        {
             dashed.push('-');
         }
         dashed.push(if letter == '_' { '-' } else { letter.to_ascii_lowercase() });
-        before = letter;
+        previous = letter;
     }
     dashed
 }
@@ -120,6 +122,9 @@ mod tests {
         for key in ["server.readTimeout", "cluster.enabled", "security.apiKeys", "cache.shards.x"] {
             assert!(find(key).is_none(), "{key}");
         }
-        assert_eq!(turned_off("cache.compression.enabled", "false"), Some("cache.compression"));
+        assert_eq!(
+            disabled_section("cache.compression.enabled", "false"),
+            Some("cache.compression")
+        );
     }
 }

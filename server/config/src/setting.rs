@@ -18,7 +18,7 @@ pub struct Alias {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// One value.
-    One,
+    Single,
     /// Several values: the flag may be repeated, and its values are joined by commas.
     List,
     /// The bare flag means `yes`.
@@ -45,7 +45,7 @@ pub struct Setting {
     pub help: &'static str,
     pub kind: Kind,
     /// Alternative flags and file keys.
-    pub also: &'static [Alias],
+    pub aliases: &'static [Alias],
     /// Alternative environment variables. The one derived from `name` takes precedence.
     pub env: &'static [Alias],
     /// Parses the text into the configuration. The error states what was expected.
@@ -73,7 +73,7 @@ impl Setting {
         set: fn(&mut Config, &str) -> Result<(), String>,
         show: fn(&Config) -> String,
     ) -> Setting {
-        Setting { name, value, help, kind: Kind::One, also: &[], env: &[], set, show }
+        Setting { name, value, help, kind: Kind::Single, aliases: &[], env: &[], set, show }
     }
 
     pub const fn kind(mut self, kind: Kind) -> Setting {
@@ -81,8 +81,8 @@ impl Setting {
         self
     }
 
-    pub const fn also(mut self, also: &'static [Alias]) -> Setting {
-        self.also = also;
+    pub const fn aliases(mut self, aliases: &'static [Alias]) -> Setting {
+        self.aliases = aliases;
         self
     }
 
@@ -106,7 +106,7 @@ impl Setting {
         if name == self.name {
             return Some("");
         }
-        self.also.iter().find(|alias| alias.name == name).map(|alias| alias.unit)
+        self.aliases.iter().find(|alias| alias.name == name).map(|alias| alias.unit)
     }
 
     /// The current value, with secrets redacted.

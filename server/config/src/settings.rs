@@ -12,38 +12,38 @@ use super::address::{
     parse_port, show_bind, show_peers,
 };
 use super::choice::{
-    self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DamageChoice,
-    DriverChoice, LogFormat, LogLevel, ReadPreference, SyncChoice,
+    self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
+    FsyncPolicy, LogFormat, LogLevel, ReadPreference, RecoveryMode,
 };
 use super::events::EventClasses;
 use super::save::SaveRules;
 use super::setting::{Alias, Kind, Setting, plain};
 use super::size::{self, MemoryLimit};
 use super::size::{parse_ms, show_seconds};
-use super::thresholds::{parse_fine_ms, parse_share, show_fine_ms, show_share};
+use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
 
 /// The kernel's upper limit on the busy-poll timeout.
 const BUSY_POLL_US_MAX: u32 = 10_000;
 
 /// A heading in `--help` and the settings under it.
-pub type Group = (&'static str, &'static [Setting]);
+pub type HelpSection = (&'static str, &'static [Setting]);
 
 /// All sections, in `--help` order.
-pub const GROUPS: [Group; 9] = [
+pub const HELP_SECTIONS: [HelpSection; 9] = [
     ("Network", &NETWORK),
     ("TLS", &TLS),
     ("HTTP", &HTTP),
     ("Clients and authentication", &CLIENTS),
     ("Memory, eviction and compression", &MEMORY),
-    ("CPU and I/O", &PROCESSORS),
+    ("CPU and I/O", &CPU),
     ("Cluster and replication", &CLUSTER),
-    ("Persistence", &FILES),
-    ("Logging, alerts and metrics", &LOGS),
+    ("Persistence", &PERSISTENCE),
+    ("Logging, alerts and metrics", &OBSERVABILITY),
 ];
 
 /// All settings with their headings.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static Setting)> {
-    GROUPS.iter().flat_map(|(heading, settings)| settings.iter().map(move |s| (*heading, s)))
+    HELP_SECTIONS.iter().flat_map(|(heading, settings)| settings.iter().map(move |s| (*heading, s)))
 }
 
 /// Looks up a setting by flag or file key (with dashes). Also returns the unit that this name
@@ -84,7 +84,7 @@ const NETWORK: [Setting; 6] = [
         |c, text| parse_port(text).map(|port| c.http_port = port),
         |c| c.http_port.to_string(),
     )
-    .also(&[plain("port")])
+    .aliases(&[plain("port")])
     .env(&[plain("PORT")]),
     Setting::new(
         "unix-socket",
@@ -93,13 +93,13 @@ const NETWORK: [Setting; 6] = [
         |c, text| path(text).map(|path| c.unix_socket = path),
         |c| show_path(&c.unix_socket),
     )
-    .also(&[plain("unixsocket")]),
+    .aliases(&[plain("unixsocket")]),
     Setting::new(
         "insecure",
         "",
         "Allow listening on non-loopback addresses without a password, like protected-mode no in \
          Redis",
-        |c, text| switch(text).map(|on| c.insecure = on),
+        |c, text| parse_bool(text).map(|on| c.insecure = on),
         |c| if c.insecure { "yes".into() } else { "no".into() },
     )
     .kind(Kind::Switch),
@@ -147,8 +147,8 @@ const TLS: [Setting; 8] = [
         "tls-ca-cert-file",
         "FILE",
         "CA certificates (PEM) used to verify clients and other nodes",
-        |c, text| path(text).map(|path| c.tls.authorities = path),
-        |c| show_path(&c.tls.authorities),
+        |c, text| path(text).map(|path| c.tls.ca_certificates = path),
+        |c| show_path(&c.tls.ca_certificates),
     ),
     Setting::new(
         "tls-auth-clients",
@@ -156,7 +156,7 @@ const TLS: [Setting; 8] = [
         "Require client certificates (mutual TLS): yes, no, optional, or auto, which means yes if \
          --tls-ca-cert-file is set",
         |c, text| {
-            optional(text, ClientCertificates::parse).map(|choice| c.tls.auth_clients = choice)
+            auto_or(text, ClientCertificates::parse).map(|choice| c.tls.auth_clients = choice)
         },
         |c| c.tls.auth_clients.map_or("auto", ClientCertificates::name).into(),
     ),
@@ -165,7 +165,7 @@ const TLS: [Setting; 8] = [
         "CHOICE",
         "Use mutual TLS between cluster nodes: yes or no. Every node needs a certificate signed \
          by a CA in --tls-ca-cert-file",
-        |c, text| switch(text).map(|on| c.tls_cluster = on),
+        |c, text| parse_bool(text).map(|on| c.tls_cluster = on),
         |c| if c.tls_cluster { "yes".into() } else { "no".into() },
     ),
 ];
@@ -184,7 +184,7 @@ const HTTP: [Setting; 3] = [
         "http-rate-max",
         "N",
         "Rate limit in requests per second per client address; 0 means unlimited",
-        |c, text| count(text, 0, u32::MAX).map(|n| c.http_rate_max = n),
+        |c, text| parse_integer(text, 0, u32::MAX).map(|n| c.http_rate_max = n),
         |c| c.http_rate_max.to_string(),
     ),
     Setting::new(
@@ -218,10 +218,10 @@ const CLIENTS: [Setting; 12] = [
         "maxclients",
         "N",
         "Maximum number of concurrent client connections",
-        |c, text| count(text, 1, CLIENTS_MAX).map(|n| c.maxclients = n),
+        |c, text| parse_integer(text, 1, CLIENTS_MAX).map(|n| c.maxclients = n),
         |c| c.maxclients.to_string(),
     )
-    .also(&[plain("max-clients")]),
+    .aliases(&[plain("max-clients")]),
     Setting::new(
         "timeout",
         "SECONDS",
@@ -250,7 +250,7 @@ const CLIENTS: [Setting; 12] = [
         "databases",
         "N",
         "Number of logical databases (SELECT), up to 16",
-        |c, text| count(text, 1, DATABASES_MAX).map(|n| c.databases = n),
+        |c, text| parse_integer(text, 1, DATABASES_MAX).map(|n| c.databases = n),
         |c| c.databases.to_string(),
     ),
     Setting::new(
@@ -258,14 +258,14 @@ const CLIENTS: [Setting; 12] = [
         "US",
         "Record commands slower than this many microseconds in the slow log (SLOWLOG); 0 records \
          every command, -1 disables it",
-        |c, text| count(text, -1, i64::MAX).map(|n| c.slowlog_slower_than_us = n),
+        |c, text| parse_integer(text, -1, i64::MAX).map(|n| c.slowlog_slower_than_us = n),
         |c| c.slowlog_slower_than_us.to_string(),
     ),
     Setting::new(
         "slowlog-max-len",
         "N",
         "Maximum number of slow log entries",
-        |c, text| count(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.slowlog_entries_max = n),
+        |c, text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.slowlog_entries_max = n),
         |c| c.slowlog_entries_max.to_string(),
     ),
     Setting::new(
@@ -273,7 +273,7 @@ const CLIENTS: [Setting; 12] = [
         "MS",
         "Record commands and event-loop iterations slower than this many milliseconds in the \
          latency monitor (LATENCY); 0 disables it",
-        |c, text| count(text, 0, DURATION_MS_MAX).map(|n| c.latency_threshold_ms = n),
+        |c, text| parse_integer(text, 0, DURATION_MS_MAX).map(|n| c.latency_threshold_ms = n),
         |c| c.latency_threshold_ms.to_string(),
     ),
     Setting::new(
@@ -281,7 +281,7 @@ const CLIENTS: [Setting; 12] = [
         "N",
         "Maximum number of keys tracked for client-side caching (CLIENT TRACKING); 0 means \
          unlimited. The table never uses more than a quarter of --client-memory-max",
-        |c, text| count(text, 0, usize::MAX).map(|n| c.tracking_keys_max = n),
+        |c, text| parse_integer(text, 0, usize::MAX).map(|n| c.tracking_keys_max = n),
         |c| c.tracking_keys_max.to_string(),
     ),
     Setting::new(
@@ -303,7 +303,7 @@ const MEMORY: [Setting; 8] = [
         |c, text| max_memory(text).map(|limit| c.max_memory = limit),
         |c| c.max_memory.show(),
     )
-    .also(&[
+    .aliases(&[
         plain("maxmemory"),
         plain("max-size-bytes"),
         plain("max-memory-bytes"),
@@ -314,10 +314,12 @@ const MEMORY: [Setting; 8] = [
         "max-items",
         "N",
         "Maximum number of keys; 0 means unlimited",
-        |c, text| count(text, 0, u64::MAX).map(|n| c.max_items = Some(n).filter(|n| *n > 0)),
+        |c, text| {
+            parse_integer(text, 0, u64::MAX).map(|n| c.max_items = Some(n).filter(|n| *n > 0))
+        },
         |c| c.max_items.unwrap_or(0).to_string(),
     )
-    .also(&[plain("capacity"), plain("max-size")])
+    .aliases(&[plain("capacity"), plain("max-size")])
     .env(&[plain("MAX_SIZE")]),
     Setting::new(
         "eviction",
@@ -328,7 +330,7 @@ const MEMORY: [Setting; 8] = [
         |c, text| choice::policy(text).map(|eviction| c.eviction = eviction),
         |c| c.eviction.name().into(),
     )
-    .also(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
+    .aliases(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
     Setting::new(
         "default-ttl",
         "SECONDS",
@@ -344,7 +346,7 @@ const MEMORY: [Setting; 8] = [
         |c, text| value_len(text).map(|len| c.value_len_max = len),
         |c| size::show(c.value_len_max as u64),
     )
-    .also(&[plain("proto-max-bulk-len")]),
+    .aliases(&[plain("proto-max-bulk-len")]),
     Setting::new(
         "compression",
         "CODEC",
@@ -370,20 +372,20 @@ const MEMORY: [Setting; 8] = [
     ),
 ];
 
-const PROCESSORS: [Setting; 4] = [
+const CPU: [Setting; 4] = [
     Setting::new(
         "shards",
         "N",
         "Number of shards. Each is one thread that owns a partition of the keyspace; auto starts \
          one per CPU and, on a multi-core host, leaves one CPU free",
-        |c, text| optional(text, |text| count(text, 1, SHARDS_MAX)).map(|n| c.shards = n),
+        |c, text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)).map(|n| c.shards = n),
         |c| c.shards.map_or("auto".into(), |n| n.to_string()),
     ),
     Setting::new(
         "cores",
         "LIST",
         "CPUs to run the shards on, such as 0,2-5; auto uses every CPU available to the process",
-        |c, text| optional(text, parse_cores).map(|cores| c.cores = cores),
+        |c, text| auto_or(text, parse_cores).map(|cores| c.cores = cores),
         |c| c.cores.clone().unwrap_or("auto".into()),
     )
     .kind(Kind::List),
@@ -399,7 +401,7 @@ const PROCESSORS: [Setting; 4] = [
         "N",
         "Microseconds that an idle shard busy-polls the NIC before it sleeps, such as 50; 0 \
          disables busy polling. Requires io_uring and Linux 6.9 or later",
-        |c, text| count(text, 0, BUSY_POLL_US_MAX).map(|us| c.busy_poll_us = us),
+        |c, text| parse_integer(text, 0, BUSY_POLL_US_MAX).map(|us| c.busy_poll_us = us),
         |c| c.busy_poll_us.to_string(),
     ),
 ];
@@ -415,7 +417,7 @@ const CLUSTER: [Setting; 17] = [
         |c| show_peers(&c.peers),
     )
     .kind(Kind::List)
-    .also(&[plain("cache-nodes")])
+    .aliases(&[plain("cache-nodes")])
     .env(&[plain("CACHE_NODES")]),
     Setting::new(
         "join",
@@ -430,7 +432,7 @@ const CLUSTER: [Setting; 17] = [
         "PORT",
         "TCP and UDP port for node-to-node traffic, used only with --peers or --join; 0 forces \
          standalone mode. auto is 7946, or --http-port + 10000 if --peers lists local URLs",
-        |c, text| optional(text, parse_port).map(|port| c.peer_port = port),
+        |c, text| auto_or(text, parse_port).map(|port| c.peer_port = port),
         |c| c.peer_port.map_or("auto".into(), |port| port.to_string()),
     ),
     Setting::new(
@@ -463,7 +465,7 @@ const CLUSTER: [Setting; 17] = [
         "N",
         "Replication factor: the number of nodes that store each key, including the primary; 1 to \
          7. Read when the cluster is bootstrapped",
-        |c, text| count(text, 1, REPLICAS_MAX).map(|n| c.replicas = n),
+        |c, text| parse_integer(text, 1, REPLICAS_MAX).map(|n| c.replicas = n),
         |c| c.replicas.to_string(),
     ),
     Setting::new(
@@ -479,7 +481,7 @@ const CLUSTER: [Setting; 17] = [
         "MODE",
         "Where to serve reads that may be stale (at consistency one, or after READONLY): primary, \
          or nearest to use this node's replica if it has one",
-        |c, text| ReadPreference::parse(text).map(|who| c.read_preference = who),
+        |c, text| ReadPreference::parse(text).map(|preference| c.read_preference = preference),
         |c| c.read_preference.name().into(),
     ),
     Setting::new(
@@ -511,7 +513,7 @@ const CLUSTER: [Setting; 17] = [
         "PORT",
         "Port advertised to Redis Cluster clients, on which a node serves only its own slots. \
          auto is --resp-port + 10000; 0 advertises --resp-port instead",
-        |c, text| optional(text, parse_port).map(|port| c.cluster_client_port = port),
+        |c, text| auto_or(text, parse_port).map(|port| c.cluster_client_port = port),
         |c| c.cluster_client_port.map_or("auto".into(), |port| port.to_string()),
     ),
     Setting::new(
@@ -519,7 +521,7 @@ const CLUSTER: [Setting; 17] = [
         "",
         "Give each shard its own port and advertise it to Redis Cluster clients, which avoids \
          forwarding requests between shards",
-        |c, text| switch(text).map(|on| c.port_per_core = on),
+        |c, text| parse_bool(text).map(|on| c.port_per_core = on),
         |c| if c.port_per_core { "yes".into() } else { "no".into() },
     )
     .kind(Kind::Switch),
@@ -528,7 +530,9 @@ const CLUSTER: [Setting; 17] = [
         "PORT",
         "First of the consecutive ports used by --port-per-core. auto is 27900 for --resp-port \
          6379, 28000 for 6380, and so on",
-        |c, text| optional(text, |text| count(text, 1, CORE_PORT_MAX)).map(|n| c.core_port = n),
+        |c, text| {
+            auto_or(text, |text| parse_integer(text, 1, CORE_PORT_MAX)).map(|n| c.core_port = n)
+        },
         |c| c.core_port.map_or("auto".into(), |port| port.to_string()),
     ),
     Setting::new(
@@ -536,7 +540,7 @@ const CLUSTER: [Setting; 17] = [
         "N",
         "Virtual nodes per node on the consistent-hashing ring. Read when the cluster is \
          bootstrapped",
-        |c, text| count(text, 1, VIRTUAL_NODES_MAX).map(|n| c.virtual_nodes = n),
+        |c, text| parse_integer(text, 1, VIRTUAL_NODES_MAX).map(|n| c.virtual_nodes = n),
         |c| c.virtual_nodes.to_string(),
     )
     .env(&[plain("VIRTUAL_NODES")]),
@@ -551,7 +555,7 @@ const CLUSTER: [Setting; 17] = [
     .env(&[plain("HEALTH_CHECK_INTERVAL")]),
 ];
 
-const FILES: [Setting; 5] = [
+const PERSISTENCE: [Setting; 5] = [
     Setting::new(
         "data-dir",
         "PATH",
@@ -560,12 +564,12 @@ const FILES: [Setting; 5] = [
         |c, text| path(text).map(|path| c.data_dir = path),
         |c| show_path(&c.data_dir),
     )
-    .also(&[plain("dir")]),
+    .aliases(&[plain("dir")]),
     Setting::new(
         "appendonly",
         "",
         "Write every change to an append-only log (AOF) in --data-dir, and replay it on restart",
-        |c, text| switch(text).map(|on| c.appendonly = on),
+        |c, text| parse_bool(text).map(|on| c.appendonly = on),
         |c| if c.appendonly { "yes".into() } else { "no".into() },
     )
     .kind(Kind::Switch),
@@ -574,7 +578,7 @@ const FILES: [Setting; 5] = [
         "POLICY",
         "When to fsync the append-only log: always (before replying to a write), everysec, or no \
          (left to the operating system)",
-        |c, text| SyncChoice::parse(text).map(|sync| c.appendfsync = sync),
+        |c, text| FsyncPolicy::parse(text).map(|sync| c.appendfsync = sync),
         |c| c.appendfsync.name().into(),
     ),
     Setting::new(
@@ -590,12 +594,12 @@ const FILES: [Setting; 5] = [
         "MODE",
         "What to do if the append-only log is corrupt: refuse (do not start) or truncate (discard \
          everything from the first corrupt frame). Cluster nodes always truncate",
-        |c, text| DamageChoice::parse(text).map(|how| c.recover = how),
+        |c, text| RecoveryMode::parse(text).map(|mode| c.recover = mode),
         |c| c.recover.name().into(),
     ),
 ];
 
-const LOGS: [Setting; 9] = [
+const OBSERVABILITY: [Setting; 9] = [
     Setting::new(
         "log-format",
         "FORMAT",
@@ -614,24 +618,24 @@ const LOGS: [Setting; 9] = [
         "alert-hit-ratio",
         "RATIO",
         "Alert if the hit ratio falls below this value, such as 0.9 or 90%; 0 disables the alert",
-        |c, text| parse_share(text).map(|share| c.alerts.hit_ratio_permille = share),
-        |c| show_share(c.alerts.hit_ratio_permille),
+        |c, text| parse_ratio(text).map(|ratio| c.alerts.hit_ratio_permille = ratio),
+        |c| show_ratio(c.alerts.hit_ratio_permille),
     ),
     Setting::new(
         "alert-p99-ms",
         "MS",
         "Alert if p99 latency, including queueing time, exceeds this many milliseconds; 0 \
          disables the alert",
-        |c, text| parse_fine_ms(text).map(|us| c.alerts.p99_us = us),
-        |c| show_fine_ms(c.alerts.p99_us),
+        |c, text| parse_fractional_ms(text).map(|us| c.alerts.p99_us = us),
+        |c| show_fractional_ms(c.alerts.p99_us),
     ),
     Setting::new(
         "alert-memory",
         "RATIO",
         "Alert if memory usage exceeds this fraction of --max-memory, under noeviction or a \
          volatile-* policy; 0 disables the alert",
-        |c, text| parse_share(text).map(|share| c.alerts.memory_permille = share),
-        |c| show_share(c.alerts.memory_permille),
+        |c, text| parse_ratio(text).map(|ratio| c.alerts.memory_permille = ratio),
+        |c| show_ratio(c.alerts.memory_permille),
     ),
     Setting::new(
         "alert-node-down",
@@ -652,26 +656,26 @@ const LOGS: [Setting; 9] = [
         "yes|no",
         "Also export metrics under the names used by redis_exporter and memcached_exporter, for \
          existing dashboards",
-        |c, text| switch(text).map(|on| c.metrics_redis_names = on),
+        |c, text| parse_bool(text).map(|on| c.metrics_redis_names = on),
         |c| if c.metrics_redis_names { "yes".into() } else { "no".into() },
     ),
     Setting::new(
         "metrics-key-names",
         "yes|no",
         "Label hot-key metrics with key names; no labels them by rank instead",
-        |c, text| switch(text).map(|on| c.metrics_key_names = on),
+        |c, text| parse_bool(text).map(|on| c.metrics_key_names = on),
         |c| if c.metrics_key_names { "yes".into() } else { "no".into() },
     ),
 ];
 
 /// Parses an integer in `min..=max`.
-pub(super) fn count<N>(text: &str, least: N, most: N) -> Result<N, String>
+pub(super) fn parse_integer<N>(text: &str, min: N, max: N) -> Result<N, String>
 where
     N: std::str::FromStr + PartialOrd + Copy + std::fmt::Display,
 {
     match text.trim().parse::<N>() {
-        Ok(number) if number >= least && number <= most => Ok(number),
-        _ => Err(format!("'{text}' is invalid: expected an integer from {least} to {most}")),
+        Ok(number) if number >= min && number <= max => Ok(number),
+        _ => Err(format!("'{text}' is invalid: expected an integer from {min} to {max}")),
     }
 }
 
@@ -685,7 +689,7 @@ fn body_max(text: &str) -> Result<u64, String> {
 
 /// Parses the memory limit for data; rejects a limit too small to start a node.
 fn max_memory(text: &str) -> Result<MemoryLimit, String> {
-    match any_memory(text)? {
+    match max_memory_without_minimum(text)? {
         MemoryLimit::Bytes(bytes @ 1..) if bytes < MEMORY_BYTES_MIN => Err(format!(
             "'{text}' is too small: expected at least {}",
             size::show(MEMORY_BYTES_MIN)
@@ -696,7 +700,7 @@ fn max_memory(text: &str) -> Result<MemoryLimit, String> {
 
 /// Parses the memory limit for CONFIG SET. There is no minimum, because test suites set a tiny
 /// limit to provoke OOM errors.
-pub fn any_memory(text: &str) -> Result<MemoryLimit, String> {
+pub fn max_memory_without_minimum(text: &str) -> Result<MemoryLimit, String> {
     match MemoryLimit::parse(text)? {
         MemoryLimit::Bytes(bytes) if bytes > MEMORY_BYTES_MAX => {
             Err(format!("'{text}' is too large: expected at most 64tb"))
@@ -714,7 +718,7 @@ fn value_len(text: &str) -> Result<usize, String> {
 
 /// Parses a compression level. `rules` checks that the chosen codec supports it.
 pub(super) fn compression_level(text: &str) -> Result<Option<u8>, String> {
-    optional(text, |text| count(text, 1, *Codec::ZSTD_LEVELS.end()))
+    auto_or(text, |text| parse_integer(text, 1, *Codec::ZSTD_LEVELS.end()))
 }
 
 /// Parses the size above which values are compressed.
@@ -725,14 +729,14 @@ pub(super) fn threshold(text: &str) -> Result<usize, String> {
     }
 }
 
-fn optional<T>(
+fn auto_or<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<Option<T>, String> {
     if text.trim().eq_ignore_ascii_case("auto") { Ok(None) } else { parse(text).map(Some) }
 }
 
-fn switch(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Ok(true),
         "no" | "false" | "off" | "0" => Ok(false),

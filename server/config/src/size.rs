@@ -75,11 +75,11 @@ impl MemoryLimit {
     }
 
     /// The limit in bytes if 100 % is `whole_bytes`; `None` if it is automatic.
-    pub fn bytes(self, whole_bytes: u64) -> Option<u64> {
+    pub fn bytes(self, total_bytes: u64) -> Option<u64> {
         match self {
             MemoryLimit::Auto | MemoryLimit::Bytes(0) => None,
             MemoryLimit::Percent(percent) => {
-                Some((u128::from(whole_bytes) * u128::from(percent) / 100) as u64)
+                Some((u128::from(total_bytes) * u128::from(percent) / 100) as u64)
             }
             MemoryLimit::Bytes(bytes) => Some(bytes),
         }
@@ -105,8 +105,8 @@ pub fn parse_ms(text: &str, bare_ms: u64) -> Result<u64, String> {
     let parts = lower.split_inclusive(|letter: char| letter.is_ascii_alphabetic());
     if parts.clone().count() > 1 && !lower.ends_with("ms") {
         let mut parts = parts.map(|part| parse_ms(part, bare_ms).ok());
-        let whole = parts.try_fold(0, |sum: u64, part| sum.checked_add(part?));
-        return whole.filter(|ms| *ms <= DURATION_MS_MAX).ok_or_else(|| {
+        let total = parts.try_fold(0, |sum: u64, part| sum.checked_add(part?));
+        return total.filter(|ms| *ms <= DURATION_MS_MAX).ok_or_else(|| {
             format!(
                 "'{text}' is not a duration: expected, for example, 500ms, 30s, 5m, 2h, 7d or 1h30m"
             )
@@ -123,16 +123,20 @@ pub fn parse_ms(text: &str, bare_ms: u64) -> Result<u64, String> {
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
         return Err(expected());
     }
-    let span_ms = number.parse::<u64>().ok().and_then(|n| n.checked_mul(scale));
-    match span_ms {
-        Some(span_ms) if span_ms <= DURATION_MS_MAX => Ok(span_ms),
+    let duration_ms = number.parse::<u64>().ok().and_then(|n| n.checked_mul(scale));
+    match duration_ms {
+        Some(duration_ms) if duration_ms <= DURATION_MS_MAX => Ok(duration_ms),
         _ => Err(format!("'{text}' is longer than 100 years")),
     }
 }
 
 /// Formats a duration: whole seconds without a unit, anything else in `ms`.
-pub fn show_seconds(span_ms: u64) -> String {
-    if span_ms.is_multiple_of(1000) { (span_ms / 1000).to_string() } else { format!("{span_ms}ms") }
+pub fn show_seconds(duration_ms: u64) -> String {
+    if duration_ms.is_multiple_of(1000) {
+        (duration_ms / 1000).to_string()
+    } else {
+        format!("{duration_ms}ms")
+    }
 }
 
 #[cfg(test)]

@@ -28,25 +28,25 @@ impl Default for Thresholds {
 }
 
 /// Parses a ratio such as `0.9` or `90%` as thousandths.
-pub(crate) fn parse_share(text: &str) -> Result<u16, String> {
-    let (number, whole) = match text.trim().strip_suffix('%') {
+pub(crate) fn parse_ratio(text: &str) -> Result<u16, String> {
+    let (number, scale) = match text.trim().strip_suffix('%') {
         Some(number) => (number.trim_end(), 100.0),
         None => (text.trim(), 1.0),
     };
-    let share = number.parse::<f64>().ok().map(|number| number / whole);
-    match share.filter(|share| (0.0..=1.0).contains(share)) {
-        Some(share) => Ok((share * 1000.0).round() as u16),
+    let ratio = number.parse::<f64>().ok().map(|number| number / scale);
+    match ratio.filter(|ratio| (0.0..=1.0).contains(ratio)) {
+        Some(ratio) => Ok((ratio * 1000.0).round() as u16),
         None => Err(format!("'{text}' is not a ratio: expected 0 to 1, or 0% to 100%")),
     }
 }
 
 /// The inverse of [`parse_ratio`].
-pub(crate) fn show_share(permille: u16) -> String {
+pub(crate) fn show_ratio(permille: u16) -> String {
     (f64::from(permille) / 1000.0).to_string()
 }
 
 /// Parses fractional milliseconds into microseconds.
-pub(crate) fn parse_fine_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_fractional_ms(text: &str) -> Result<u64, String> {
     let number = text.trim().trim_end_matches("ms").trim_end().parse::<f64>().ok();
     match number.filter(|ms| (0.0..=MS_MAX).contains(ms)) {
         Some(ms) => Ok((ms * 1000.0).round() as u64),
@@ -55,7 +55,7 @@ pub(crate) fn parse_fine_ms(text: &str) -> Result<u64, String> {
 }
 
 /// The inverse of [`parse_fractional_ms`].
-pub(crate) fn show_fine_ms(us: u64) -> String {
+pub(crate) fn show_fractional_ms(us: u64) -> String {
     (us as f64 / 1000.0).to_string()
 }
 
@@ -71,16 +71,16 @@ mod tests {
         for (text, permille) in
             [("0.9", 900), ("90%", 900), ("0", 0), ("1", 1000), (" 99.9 % ", 999)]
         {
-            assert_eq!(parse_share(text), Ok(permille), "{text}");
-            assert_eq!(parse_share(&show_share(permille)), Ok(permille));
+            assert_eq!(parse_ratio(text), Ok(permille), "{text}");
+            assert_eq!(parse_ratio(&show_ratio(permille)), Ok(permille));
         }
         for (text, us) in [("5", 5_000), ("0.25", 250), ("1.5ms", 1_500)] {
-            assert_eq!(parse_fine_ms(text), Ok(us), "{text}");
-            assert_eq!(parse_fine_ms(&show_fine_ms(us)), Ok(us));
+            assert_eq!(parse_fractional_ms(text), Ok(us), "{text}");
+            assert_eq!(parse_fractional_ms(&show_fractional_ms(us)), Ok(us));
         }
         for text in ["", "-1", "90", "NaN", "inf", "1,5"] {
-            assert!(parse_share(text).is_err(), "{text}");
+            assert!(parse_ratio(text).is_err(), "{text}");
         }
-        assert!(parse_fine_ms("-1").is_err() && parse_fine_ms("NaN").is_err());
+        assert!(parse_fractional_ms("-1").is_err() && parse_fractional_ms("NaN").is_err());
     }
 }

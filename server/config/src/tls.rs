@@ -12,7 +12,7 @@ pub struct TlsFiles {
     /// The certificate's private key.
     pub key: Option<PathBuf>,
     /// Trusted CA certificates.
-    pub authorities: Option<PathBuf>,
+    pub ca_certificates: Option<PathBuf>,
     /// Whether clients must present a certificate; see `client_certificates`.
     pub auth_clients: Option<ClientCertificates>,
 }
@@ -21,7 +21,7 @@ impl TlsFiles {
     /// The effective client authentication mode. As in Redis, certificates are required by default,
     /// but only if there are CA certificates to verify them against.
     pub fn client_certificates(&self) -> ClientCertificates {
-        self.auth_clients.unwrap_or(match self.authorities {
+        self.auth_clients.unwrap_or(match self.ca_certificates {
             Some(_) => ClientCertificates::Yes,
             None => ClientCertificates::No,
         })

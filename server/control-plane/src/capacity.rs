@@ -7,7 +7,7 @@ use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 #[derive(Clone, Copy, Debug)]
 pub struct NodeMemory {
     /// Non-evictable data, of primaries and replicas together.
-    pub kept_bytes: u64,
+    pub unevictable_bytes: u64,
     /// The usage at which writes are rejected.
     pub usable_bytes: u64,
 }
@@ -20,20 +20,20 @@ pub(crate) fn check_leave(
     memory_of: impl Fn(NodeId) -> Option<NodeMemory>,
 ) -> Result<(), String> {
     let groups = || 0..GROUP_COUNT as u16;
-    let holds = |node, group| cluster.holders(group).any(|holder| holder.node == node);
+    let has_replica = |node, group| cluster.holders(group).any(|holder| holder.node == node);
     let known: Vec<_> =
         cluster.nodes.keys().filter_map(|it| Some((*it, memory_of(*it)?))).collect();
     let replicas: usize =
-        known.iter().map(|(node, _)| groups().filter(|it| holds(*node, *it)).count()).sum();
-    let kept_bytes: u64 = known.iter().map(|(_, memory)| memory.kept_bytes).sum();
-    let group_bytes = kept_bytes / replicas.max(1) as u64;
+        known.iter().map(|(node, _)| groups().filter(|it| has_replica(*node, *it)).count()).sum();
+    let unevictable_bytes: u64 = known.iter().map(|(_, memory)| memory.unevictable_bytes).sum();
+    let group_bytes = unevictable_bytes / replicas.max(1) as u64;
     let mut after = cluster.clone();
     after.apply(Change::Leave(leaver));
-    for (node, NodeMemory { kept_bytes, usable_bytes }) in known {
+    for (node, NodeMemory { unevictable_bytes, usable_bytes }) in known {
         let gains =
-            |it: &u16| after.placement.group_owners(*it).contains(&node) && !holds(node, *it);
-        let needed_bytes = kept_bytes + group_bytes * groups().filter(gains).count() as u64;
-        if needed_bytes > usable_bytes.max(kept_bytes) {
+            |it: &u16| after.placement.group_owners(*it).contains(&node) && !has_replica(node, *it);
+        let needed_bytes = unevictable_bytes + group_bytes * groups().filter(gains).count() as u64;
+        if needed_bytes > usable_bytes.max(unevictable_bytes) {
             let (name, needed, usable) = (
                 &cluster.nodes[&node].info.name,
                 needed_bytes.div_ceil(1 << 20),
@@ -74,13 +74,14 @@ mod tests {
 
     #[test]
     fn leave_is_rejected_if_it_would_overfill_other_nodes() {
-        let check = |nodes, kept_mib: u64| {
-            let memory = NodeMemory { kept_bytes: kept_mib << 20, usable_bytes: 100 << 20 };
+        let check = |nodes, unevictable_mib: u64| {
+            let memory =
+                NodeMemory { unevictable_bytes: unevictable_mib << 20, usable_bytes: 100 << 20 };
             check_leave(&cluster_of(nodes), NodeId(1), |_| Some(memory))
         };
         assert_eq!(check(4, 70), Ok(()));
-        let refusal = check(4, 81).expect_err("three nodes need a third more each");
-        assert!(refusal.contains("and can use 100 MiB"), "{refusal}");
+        let error = check(4, 81).expect_err("three nodes need a third more each");
+        assert!(error.contains("and can use 100 MiB"), "{error}");
         assert_eq!(check(3, 101), Ok(()), "the other two already replicate every group");
         assert_eq!(
             check_leave(&cluster_of(4), NodeId(1), |_| None),

@@ -12,19 +12,21 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::features::Features;
-use crate::local::{Local, Seat};
+use crate::local::{LocalNode, RaftContext};
 use crate::message::{Request, Response};
 use crate::status::WAITING;
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Waits until the other nodes have applied this node's revision of the users and functions.
-pub(crate) async fn wait_for_others(local: &Arc<Local>, seat: &Seat) {
-    let cluster = seat.machine.cluster();
+pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContext) {
+    let cluster = context.machine.cluster();
     let mut calls = JoinSet::new();
     for node in cluster.nodes.values().filter(|node| !node.is_down) {
         let member = node.info.member;
-        if member.node != local.node() && local.all_know([member].into_iter(), Features::CATCH_UP) {
+        if member.node != local.node()
+            && local.all_support([member].into_iter(), Features::CATCH_UP)
+        {
             let peer = local.peer(member.node, &node.info.peer_address);
             let request = Request::CatchUp { revision: cluster.revision };
             calls.spawn(async move { timeout(WAIT_MAX, peer.call(request)).await });
@@ -35,15 +37,15 @@ pub(crate) async fn wait_for_others(local: &Arc<Local>, seat: &Seat) {
 
 /// Responds once the users and functions of this cluster revision are visible to this node's
 /// shards.
-pub(crate) async fn answer(local: &Local, revision: u64) -> Response {
-    let Some(seat) = local.seat() else { return Response::Failed(WAITING.to_owned()) };
-    let mut changes = seat.machine.changes();
-    let applied = changes.wait_for(|_| seat.machine.cluster().revision >= revision);
+pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
+    let Some(context) = local.context() else { return Response::Failed(WAITING.to_owned()) };
+    let mut changes = context.machine.changes();
+    let applied = changes.wait_for(|_| context.machine.cluster().revision >= revision);
     if !matches!(timeout(WAIT_MAX, applied).await, Ok(Ok(_))) {
         return Response::Failed("this node has not applied that revision yet".to_owned());
     }
-    let cluster = seat.machine.cluster();
-    local.setup.users.follow(&cluster.users);
-    local.setup.programs.follow(&cluster.programs);
+    let cluster = context.machine.cluster();
+    local.setup.users.apply_cluster_list(&cluster.users);
+    local.setup.scripts.sync_from(&cluster.programs);
     Response::Done
 }

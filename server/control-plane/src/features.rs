@@ -24,31 +24,31 @@ impl Features {
     /// Nodes exchange clock readings and translate expiry times: `Message::Clock`.
     pub const CLOCK: Features = Features(1);
     /// Large payloads are sent in chunks, in frames addressed to `lane::CHUNK`.
-    pub const PIECES: Features = Features(1 << 1);
+    pub const CHUNKS: Features = Features(1 << 1);
     /// Replicas grant read leases to primaries: `Message::LeaseRequest`.
     pub const LEASES: Features = Features(1 << 2);
     /// Nodes relay connections between peers that cannot reach each other: `relay.rs`.
     pub const RELAYS: Features = Features(1 << 3);
     /// SCAN takes the option SLOT.
-    pub const SLOTWISE: Features = Features(1 << 4);
+    pub const SCAN_SLOT: Features = Features(1 << 4);
     /// Collection edits are replicated, and clients can block on remote keys: `Change::Edited`,
     /// `Message::Block`.
     pub const COLLECTIONS: Features = Features(1 << 5);
     /// Hash fields can expire. Implies `COLLECTIONS`.
-    pub const FIELDS: Features = Features(1 << 6);
+    pub const FIELD_EXPIRY: Features = Features(1 << 6);
     /// Functions and scripts are part of the cluster state: `Change::Teach`.
-    pub const PROGRAMS: Features = Features(1 << 7);
+    pub const SCRIPTS: Features = Features(1 << 7);
     /// Several effects can be replicated as one change: `Change::compound`. Implies `FIELD_EXPIRY`.
-    pub const TOGETHER: Features = Features(1 << 8);
+    pub const COMPOUND_CHANGES: Features = Features(1 << 8);
     /// Nodes report per-group load, and the leader rebalances primaries: `Request::Costs`,
     /// `Change::Lead`.
-    pub const COSTS: Features = Features(1 << 9);
+    pub const GROUP_LOAD: Features = Features(1 << 9);
     /// Large collections are sent in slices: `Message::Slice`.
     pub const SLICES: Features = Features(1 << 10);
     /// ACL users may have the rule `rate=`.
-    pub const RATES: Features = Features(1 << 11);
+    pub const RATE_LIMITS: Features = Features(1 << 11);
     /// Nodes exchange metrics: `Request::Metrics`.
-    pub const FIGURES: Features = Features(1 << 12);
+    pub const METRICS: Features = Features(1 << 12);
     /// An unknown command gets an error reply instead of closing the link: the server's
     /// `cluster/old_commands.rs`.
     pub const ANY_COMMAND: Features = Features(1 << 13);
@@ -57,22 +57,22 @@ impl Features {
     /// Changes of users and functions wait for all nodes: `Request::CatchUp`.
     pub const CATCH_UP: Features = Features(1 << 15);
     /// The features of this release: all of the above.
-    pub const OWN: Features = Features((1 << 16) - 1);
+    pub const SUPPORTED: Features = Features((1 << 16) - 1);
 
     /// The features of both sets.
     #[must_use]
-    pub const fn and(self, other: Features) -> Features {
+    pub const fn union(self, other: Features) -> Features {
         Features(self.0 | other.0)
     }
 
     /// Whether all `required` features are in this set.
-    pub fn include(self, wanted: Features) -> bool {
-        self.0 & wanted.0 == wanted.0
+    pub fn contains(self, required: Features) -> bool {
+        self.0 & required.0 == required.0
     }
 
     /// Appends the set to an encoded `Hello`.
-    pub fn write(self, greeting: Vec<u8>) -> postcard::Result<Vec<u8>> {
-        postcard::to_extend(&self.0, greeting)
+    pub fn write(self, hello: Vec<u8>) -> postcard::Result<Vec<u8>> {
+        postcard::to_extend(&self.0, hello)
     }
 
     /// Decodes the set from the bytes after a `Hello`. Trailing bytes from later releases are

@@ -19,89 +19,89 @@ use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
-use velodrome_config::rules::HEALTH_ANSWER_MS_MAX;
+use velodrome_config::rules::HEALTH_REPLY_MS_MAX;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use super::handshake::keyed;
-use super::local::{Local, Seat};
+use super::handshake::new_hmac;
+use super::local::{LocalNode, RaftContext};
 
-const PROOF_BYTES: usize = 16;
-const HEAD_BYTES: usize = PROOF_BYTES + 8;
+const MAC_BYTES: usize = 16;
+const HEADER_BYTES: usize = MAC_BYTES + 8;
 /// Maximum message size, chosen to avoid IP fragmentation.
 const MESSAGE_BYTES_MAX: usize = 1300;
 /// How long a probed node has to respond.
-const ROUND_TRIP: Duration = Duration::from_millis(HEALTH_ANSWER_MS_MAX);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(HEALTH_REPLY_MS_MAX);
 /// How long a suspected node has to refute the suspicion.
-const SUSPICION: Duration = Duration::from_millis(800);
+const SUSPICION_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A node's identity in gossip. A node that was declared down rejoins with a higher generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Known {
+pub(super) struct GossipId {
     node: NodeId,
-    life: u64,
+    generation: u64,
 }
 
-impl From<Member> for Known {
-    fn from(member: Member) -> Known {
+impl From<Member> for GossipId {
+    fn from(member: Member) -> GossipId {
         // Allows 65,536 generations per incarnation.
-        Known { node: member.node, life: member.incarnation << 16 }
+        GossipId { node: member.node, generation: member.incarnation << 16 }
     }
 }
 
-impl Identity for Known {
+impl Identity for GossipId {
     type Addr = NodeId;
 
-    fn renew(&self) -> Option<Known> {
-        Some(Known { life: self.life + 1, ..self.clone() })
+    fn renew(&self) -> Option<GossipId> {
+        Some(GossipId { generation: self.generation + 1, ..self.clone() })
     }
 
     fn addr(&self) -> NodeId {
         self.node
     }
 
-    fn win_addr_conflict(&self, adversary: &Known) -> bool {
-        self.life > adversary.life
+    fn win_addr_conflict(&self, adversary: &GossipId) -> bool {
+        self.generation > adversary.generation
     }
 }
 
 struct Gossip {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     cluster: u128,
     socket: Arc<UdpSocket>,
-    foca: Foca<Known, PostcardCodec, UnwrapErr<SysRng>, foca::NoCustomBroadcast>,
-    runtime: AccumulatingRuntime<Known>,
-    timers: BinaryHeap<Reverse<(Instant, Timer<Known>)>>,
+    foca: Foca<GossipId, PostcardCodec, UnwrapErr<SysRng>, foca::NoCustomBroadcast>,
+    runtime: AccumulatingRuntime<GossipId>,
+    timers: BinaryHeap<Reverse<(Instant, Timer<GossipId>)>>,
     members: Vec<Member>,
 }
 
 /// Runs gossip for as long as this node is a cluster member.
-pub(crate) async fn run(local: Arc<Local>, seat: Seat, socket: Arc<UdpSocket>) {
+pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc<UdpSocket>) {
     let config = foca::Config {
         probe_period: local.setup.probe_interval,
-        probe_rtt: ROUND_TRIP,
-        suspect_to_down_after: SUSPICION,
+        probe_rtt: PROBE_TIMEOUT,
+        suspect_to_down_after: SUSPICION_TIMEOUT,
         max_packet_size: NonZeroUsize::new(MESSAGE_BYTES_MAX).expect("it is not zero"),
         // Updates piggyback on probes; `drain_runtime` sends urgent ones immediately.
         periodic_gossip: None,
         periodic_announce: None,
         ..foca::Config::new_lan(NonZeroU32::new(32).expect("it is not zero"))
     };
-    let foca = Foca::new(seat.member.into(), config, UnwrapErr(SysRng), PostcardCodec);
+    let foca = Foca::new(context.member.into(), config, UnwrapErr(SysRng), PostcardCodec);
     let mut gossip = Gossip {
         local,
-        cluster: seat.cluster,
+        cluster: context.cluster,
         socket,
         foca,
         runtime: AccumulatingRuntime::new(),
         timers: BinaryHeap::new(),
-        members: vec![seat.member],
+        members: vec![context.member],
     };
-    let mut changes = seat.machine.changes();
+    let mut changes = context.machine.changes();
     changes.mark_changed();
     let socket = gossip.socket.clone();
-    let mut datagram = [0; HEAD_BYTES + MESSAGE_BYTES_MAX];
+    let mut datagram = [0; HEADER_BYTES + MESSAGE_BYTES_MAX];
     loop {
         let wake = gossip.timers.peek().map(|Reverse((at, _))| *at);
         let timer = async {
@@ -111,19 +111,19 @@ pub(crate) async fn run(local: Arc<Local>, seat: Seat, socket: Arc<UdpSocket>) {
             }
         };
         tokio::select! {
-            () = timer => gossip.take_timers(),
+            () = timer => gossip.fire_timers(),
             Ok((len, from)) = socket.recv_from(&mut datagram) => {
                 gossip.receive(&datagram[..len], from);
             }
-            Ok(()) = changes.changed() => gossip.follow(&seat.machine.cluster()),
+            Ok(()) = changes.changed() => gossip.sync_members(&context.machine.cluster()),
         }
-        gossip.react();
+        gossip.drain_runtime();
     }
 }
 
 impl Gossip {
     /// Updates the gossip membership from the cluster state.
-    fn follow(&mut self, cluster: &Cluster) {
+    fn sync_members(&mut self, cluster: &Cluster) {
         let members: Vec<Member> = cluster.nodes.values().map(|node| node.info.member).collect();
         if members == self.members {
             return;
@@ -134,49 +134,49 @@ impl Gossip {
         let others = members.iter().filter(|member| member.node != own);
         let present = others.map(|&member| foca::Member::alive(member.into()));
         let updates: Vec<_> = gone.chain(present).collect();
-        report(self.foca.apply_many(updates.into_iter(), false, &mut self.runtime));
+        log_error(self.foca.apply_many(updates.into_iter(), false, &mut self.runtime));
         self.members = members;
     }
 
-    fn take_timers(&mut self) {
+    fn fire_timers(&mut self) {
         let now = Instant::now();
         while let Some(Reverse((at, _))) = self.timers.peek()
             && *at <= now
         {
             let Some(Reverse((_, timer))) = self.timers.pop() else { return };
-            report(self.foca.handle_timer(timer, &mut self.runtime));
+            log_error(self.foca.handle_timer(timer, &mut self.runtime));
         }
     }
 
     fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
-        let Some((proof, signed)) = datagram.split_at_checked(PROOF_BYTES) else { return };
+        let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
-        if self.prove(signed).verify_truncated_left(proof).is_err() {
+        if self.compute_mac(signed).verify_truncated_left(mac).is_err() {
             tracing::debug!(%from, "dropped a datagram: wrong cluster or secret");
             return;
         }
         let sender = NodeId(u64::from_le_bytes(*sender));
         if self.members.iter().any(|member| member.node == sender) {
-            self.local.locate(sender, from);
+            self.local.set_location(sender, from);
         }
-        report(self.foca.handle_data(message, &mut self.runtime));
+        log_error(self.foca.handle_data(message, &mut self.runtime));
     }
 
-    fn prove(&self, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
-        let mut proof = keyed(&self.local.secret);
-        proof.update(&self.cluster.to_le_bytes());
-        proof.update(signed);
-        proof
+    fn compute_mac(&self, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
+        let mut mac = new_hmac(&self.local.secret);
+        mac.update(&self.cluster.to_le_bytes());
+        mac.update(signed);
+        mac
     }
 
     /// Processes foca's pending notifications, timers and datagrams.
-    fn react(&mut self) {
+    fn drain_runtime(&mut self) {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(known) => self.local.suspect(known.node, false),
-                OwnedNotification::MemberDown(known) => {
-                    self.local.suspect(known.node, true);
-                    report(self.foca.gossip(&mut self.runtime));
+                OwnedNotification::MemberUp(id) => self.local.set_suspect(id.node, false),
+                OwnedNotification::MemberDown(id) => {
+                    self.local.set_suspect(id.node, true);
+                    log_error(self.foca.gossip(&mut self.runtime));
                 }
                 _ => {}
             }
@@ -189,7 +189,8 @@ impl Gossip {
             let Some(address) = self.local.location(to.node) else { continue };
             let mut signed = self.local.node().0.to_le_bytes().to_vec();
             signed.extend_from_slice(&message);
-            let mut datagram = self.prove(&signed).finalize().into_bytes()[..PROOF_BYTES].to_vec();
+            let mut datagram =
+                self.compute_mac(&signed).finalize().into_bytes()[..MAC_BYTES].to_vec();
             datagram.extend_from_slice(&signed);
             // Ignore errors: gossip tolerates lost datagrams.
             let _ = self.socket.try_send_to(&datagram, address);
@@ -198,7 +199,7 @@ impl Gossip {
 }
 
 /// All foca errors are recoverable, so they are only logged.
-fn report(result: Result<(), foca::Error>) {
+fn log_error(result: Result<(), foca::Error>) {
     if let Err(error) = result {
         tracing::debug!(%error, "gossip");
     }

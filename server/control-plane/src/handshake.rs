@@ -32,13 +32,13 @@ const VERSION: u16 = 4;
 const MAGIC: [u8; 4] = *b"VELO";
 /// Maximum size of a `Hello`. Larger ones are rejected before they are read.
 const HELLO_BYTES_MAX: usize = 1024;
-const PROOF_BYTES: usize = 32;
+const MAC_BYTES: usize = 32;
 /// TLS record types: the first byte that a node with TLS sends to one without.
 const TLS_ALERT: u8 = 21;
 const TLS_HANDSHAKE: u8 = 22;
 /// Maximum clock skew between a cluster and a joining node. With a wrong clock, EXPIREAT and
 /// similar commands would expire keys too early or too late.
-const CLOCKS_APART_MS_MAX: u64 = 5000;
+const CLOCK_SKEW_MS_MAX: u64 = 5000;
 
 /// What a node sends about itself before it is authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub(crate) enum Purpose {
 
 /// Why a connection between two nodes failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum HandshakeError {
     #[error("it has another secret: give all nodes the same cluster secret")]
     Secret,
     #[error("it runs an incompatible version of Velodrome: upgrade one of the two nodes")]
@@ -84,147 +84,154 @@ pub(crate) enum Refusal {
     #[error(
         "its clock is more than 5 seconds off: synchronize the clocks, for example with chrony"
     )]
-    Clocks,
+    ClockSkew,
     #[error(
         "it belongs to another cluster than this node: check --peers and --join, or choose an empty --data-dir"
     )]
     Cluster,
     #[error("it does not know this node yet")]
-    NotYet,
+    UnknownMember,
     #[error("{0}")]
-    Broken(String),
+    Transport(String),
 }
 
-impl Refusal {
-    const CODES: [Refusal; 5] =
-        [Refusal::Secret, Refusal::Version, Refusal::Clocks, Refusal::Cluster, Refusal::NotYet];
+impl HandshakeError {
+    const CODES: [HandshakeError; 5] = [
+        HandshakeError::Secret,
+        HandshakeError::Version,
+        HandshakeError::ClockSkew,
+        HandshakeError::Cluster,
+        HandshakeError::UnknownMember,
+    ];
 
     /// Whether the error persists until an operator intervenes.
-    pub(crate) fn is_lasting(&self) -> bool {
-        !matches!(self, Refusal::NotYet | Refusal::Broken(_))
+    pub(crate) fn is_permanent(&self) -> bool {
+        !matches!(self, HandshakeError::UnknownMember | HandshakeError::Transport(_))
     }
 
     fn code(&self) -> u8 {
-        let at = Refusal::CODES.iter().position(|known| known == self);
+        let at = HandshakeError::CODES.iter().position(|known| known == self);
         at.map_or(u8::MAX, |at| at as u8 + 1)
     }
 
-    fn of_code(code: u8) -> Result<(), Refusal> {
+    fn of_code(code: u8) -> Result<(), HandshakeError> {
         let Some(at) = usize::from(code).checked_sub(1) else { return Ok(()) };
-        let unknown =
-            || Refusal::Broken("it rejected the connection for an unknown reason".to_owned());
-        Err(Refusal::CODES.get(at).cloned().unwrap_or_else(unknown))
+        let unknown = || {
+            HandshakeError::Transport("it rejected the connection for an unknown reason".to_owned())
+        };
+        Err(HandshakeError::CODES.get(at).cloned().unwrap_or_else(unknown))
     }
 }
 
-impl From<io::Error> for Refusal {
-    fn from(error: io::Error) -> Refusal {
-        Refusal::Broken(error.to_string())
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> HandshakeError {
+        HandshakeError::Transport(error.to_string())
     }
 }
 
 /// Performs the initiator's side of the handshake. Returns the peer's `Hello`.
-pub(crate) async fn call(
+pub(crate) async fn initiate(
     stream: &mut PeerStream,
     secret: &[u8],
     own: &Hello,
-) -> Result<Hello, Refusal> {
+) -> Result<Hello, HandshakeError> {
     let secret = &bound_secret(secret, stream)?;
-    let greeting = encode(own)?;
-    stream.write_all(&greeting).await?;
+    let hello_bytes = encode(own)?;
+    stream.write_all(&hello_bytes).await?;
     stream.flush().await?;
-    let (other, answer) = receive(stream).await?;
-    let mut proof = [0; PROOF_BYTES];
-    stream.read_exact(&mut proof).await?;
-    let ours = prove(secret, b"caller", &greeting, &answer);
+    let (other, reply) = receive(stream).await?;
+    let mut mac = [0; MAC_BYTES];
+    stream.read_exact(&mut mac).await?;
+    let ours = compute_mac(secret, b"caller", &hello_bytes, &reply);
     // Send our MAC even if the peer's is wrong, so that both sides detect the mismatch.
     stream.write_all(&ours.finalize().into_bytes()).await?;
     stream.flush().await?;
-    let theirs = prove(secret, b"answerer", &greeting, &answer);
-    theirs.verify_slice(&proof).map_err(|_| Refusal::Secret)?;
-    Refusal::of_code(stream.read_u8().await?)?;
+    let theirs = compute_mac(secret, b"answerer", &hello_bytes, &reply);
+    theirs.verify_slice(&mac).map_err(|_| HandshakeError::Secret)?;
+    HandshakeError::of_code(stream.read_u8().await?)?;
     check(own, &other)?;
     Ok(other)
 }
 
 /// Performs the responder's side of the handshake. `authorise` may reject the peer.
-pub(crate) async fn answer(
+pub(crate) async fn reply(
     stream: &mut PeerStream,
     secret: &[u8],
     own: &Hello,
-    judge: impl FnOnce(&Hello) -> Result<(), Refusal>,
-) -> Result<Hello, Refusal> {
+    authorise: impl FnOnce(&Hello) -> Result<(), HandshakeError>,
+) -> Result<Hello, HandshakeError> {
     let secret = &bound_secret(secret, stream)?;
     let received = receive(stream).await;
-    let answer = encode(own)?;
-    stream.write_all(&answer).await?;
+    let reply = encode(own)?;
+    stream.write_all(&reply).await?;
     stream.flush().await?;
     // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
-    let (other, greeting) = received?;
-    let ours = prove(secret, b"answerer", &greeting, &answer);
+    let (other, hello_bytes) = received?;
+    let ours = compute_mac(secret, b"answerer", &hello_bytes, &reply);
     stream.write_all(&ours.finalize().into_bytes()).await?;
     stream.flush().await?;
-    let mut proof = [0; PROOF_BYTES];
-    stream.read_exact(&mut proof).await?;
-    let theirs = prove(secret, b"caller", &greeting, &answer);
-    let verdict = match theirs.verify_slice(&proof) {
-        Ok(()) => check(own, &other).and_then(|()| judge(&other)),
-        Err(_) => Err(Refusal::Secret),
+    let mut mac = [0; MAC_BYTES];
+    stream.read_exact(&mut mac).await?;
+    let theirs = compute_mac(secret, b"caller", &hello_bytes, &reply);
+    let status = match theirs.verify_slice(&mac) {
+        Ok(()) => check(own, &other).and_then(|()| authorise(&other)),
+        Err(_) => Err(HandshakeError::Secret),
     };
-    stream.write_u8(verdict.as_ref().map_or_else(Refusal::code, |()| 0)).await?;
+    stream.write_u8(status.as_ref().map_or_else(HandshakeError::code, |()| 0)).await?;
     stream.flush().await?;
-    verdict.map(|()| other)
+    status.map(|()| other)
 }
 
 /// Checks that two nodes are compatible.
-fn check(own: &Hello, other: &Hello) -> Result<(), Refusal> {
+fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
     // Clock skew is checked only on joining; it never splits an existing cluster.
     let joining = own.cluster == 0 || other.cluster == 0;
     if !joining && own.cluster != other.cluster {
-        return Err(Refusal::Cluster);
+        return Err(HandshakeError::Cluster);
     }
-    if joining && own.wall_ms.abs_diff(other.wall_ms) > CLOCKS_APART_MS_MAX {
-        return Err(Refusal::Clocks);
+    if joining && own.wall_ms.abs_diff(other.wall_ms) > CLOCK_SKEW_MS_MAX {
+        return Err(HandshakeError::ClockSkew);
     }
     Ok(())
 }
 
-fn encode(hello: &Hello) -> Result<Vec<u8>, Refusal> {
+fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
     let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
-    let body = body.map_err(|error| Refusal::Broken(error.to_string()))?;
-    let mut greeting = Vec::with_capacity(8 + body.len());
-    greeting.extend_from_slice(&MAGIC);
-    greeting.extend_from_slice(&VERSION.to_le_bytes());
-    greeting.extend_from_slice(&(body.len() as u16).to_le_bytes());
-    greeting.extend_from_slice(&body);
-    Ok(greeting)
+    let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
+    let mut hello_bytes = Vec::with_capacity(8 + body.len());
+    hello_bytes.extend_from_slice(&MAGIC);
+    hello_bytes.extend_from_slice(&VERSION.to_le_bytes());
+    hello_bytes.extend_from_slice(&(body.len() as u16).to_le_bytes());
+    hello_bytes.extend_from_slice(&body);
+    Ok(hello_bytes)
 }
 
 /// Receives a `Hello`, and returns it with its raw bytes.
-async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), Refusal> {
-    let mut head = [0; 8];
-    stream.read_exact(&mut head).await?;
-    let [m0, m1, m2, m3, v0, v1, l0, l1] = head;
+async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeError> {
+    let mut header = [0; 8];
+    stream.read_exact(&mut header).await?;
+    let [m0, m1, m2, m3, v0, v1, l0, l1] = header;
     if [m0, m1, m2, m3] != MAGIC {
         let text = match m0 {
             TLS_ALERT | TLS_HANDSHAKE => "it speaks TLS: set --tls-cluster on all nodes or on none",
             _ => "it is not a Velodrome peer port",
         };
-        return Err(Refusal::Broken(text.to_owned()));
+        return Err(HandshakeError::Transport(text.to_owned()));
     }
     if u16::from_le_bytes([v0, v1]) != VERSION {
-        return Err(Refusal::Version);
+        return Err(HandshakeError::Version);
     }
     let len = usize::from(u16::from_le_bytes([l0, l1]));
     if len > HELLO_BYTES_MAX {
-        return Err(Refusal::Broken("its handshake is too long".to_owned()));
+        return Err(HandshakeError::Transport("its handshake is too long".to_owned()));
     }
-    let mut greeting = head.to_vec();
-    greeting.resize(head.len() + len, 0);
-    stream.read_exact(&mut greeting[head.len()..]).await?;
-    let hello = decode(&greeting[head.len()..]);
-    let hello = hello.map_err(|_| Refusal::Broken("its handshake is malformed".to_owned()))?;
-    Ok((hello, greeting))
+    let mut hello_bytes = header.to_vec();
+    hello_bytes.resize(header.len() + len, 0);
+    stream.read_exact(&mut hello_bytes[header.len()..]).await?;
+    let hello = decode(&hello_bytes[header.len()..]);
+    let hello =
+        hello.map_err(|_| HandshakeError::Transport("its handshake is malformed".to_owned()))?;
+    Ok((hello, hello_bytes))
 }
 
 fn decode(body: &[u8]) -> postcard::Result<Hello> {
@@ -232,17 +239,17 @@ fn decode(body: &[u8]) -> postcard::Result<Hello> {
     Ok(Hello { features: Features::read(rest)?, ..hello })
 }
 
-fn prove(secret: &[u8], role: &[u8], greeting: &[u8], answer: &[u8]) -> Hmac<Sha256> {
-    let mut proof = keyed(secret);
-    for part in [role, greeting, answer] {
-        proof.update(&(part.len() as u64).to_le_bytes());
-        proof.update(part);
+fn compute_mac(secret: &[u8], role: &[u8], hello_bytes: &[u8], reply: &[u8]) -> Hmac<Sha256> {
+    let mut mac = new_hmac(secret);
+    for part in [role, hello_bytes, reply] {
+        mac.update(&(part.len() as u64).to_le_bytes());
+        mac.update(part);
     }
-    proof
+    mac
 }
 
 /// An HMAC keyed with the cluster secret.
-pub(crate) fn keyed(secret: &[u8]) -> Hmac<Sha256> {
+pub(crate) fn new_hmac(secret: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(secret).expect("an HMAC takes keys of any length")
 }
 
@@ -263,13 +270,18 @@ mod tests {
             nonce: [11; 16],
             features: Features::UNKNOWN,
         };
-        let of_before =
+        let previous_release =
             [b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02", &[11; 16][..]].concat();
-        let greeting = encode(&hello).expect("it is plain data");
-        let body = greeting.strip_prefix(b"VELO\x04\x00\x28\x00").expect("magic, version, length");
+        let hello_bytes = encode(&hello).expect("it is plain data");
+        let body =
+            hello_bytes.strip_prefix(b"VELO\x04\x00\x28\x00").expect("magic, version, length");
         assert_eq!(decode(body), Ok(hello.clone()));
-        assert_eq!(body.strip_prefix(&of_before[..]).map(<[u8]>::len), Some(10), "the rest is new");
+        assert_eq!(
+            body.strip_prefix(&previous_release[..]).map(<[u8]>::len),
+            Some(10),
+            "the rest is new"
+        );
         let features = Features::default();
-        assert_eq!(decode(&of_before), Ok(Hello { features, ..hello }));
+        assert_eq!(decode(&previous_release), Ok(Hello { features, ..hello }));
     }
 }

@@ -19,21 +19,21 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 const FILE: &str = "cluster.log";
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 /// Disk space preallocated beyond the content of a new file.
 const RESERVE_BYTES: u64 = 4 << 20;
 /// The delay between write attempts, for example while the disk is full.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A handle to the writer thread, which exits when the handle is dropped.
 pub(crate) struct Journal {
-    orders: Sender<Order>,
+    ops: Sender<WriteOp>,
 }
 
 /// Called once all preceding bytes are durable.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-enum Order {
+enum WriteOp {
     Append(Vec<u8>, Option<Done>),
     Replace(Vec<u8>),
     Erase,
@@ -41,38 +41,38 @@ enum Order {
 
 impl Journal {
     /// Creates a new file and starts its writer thread.
-    pub(crate) fn create(folder: &Path, content: &[u8]) -> io::Result<Journal> {
-        fs::create_dir_all(folder)?;
-        let path = folder.join(FILE);
+    pub(crate) fn create(directory: &Path, content: &[u8]) -> io::Result<Journal> {
+        fs::create_dir_all(directory)?;
+        let path = directory.join(FILE);
         let file = replace(&path, content)?;
-        sync_folder(&path)?;
-        let (orders, incoming) = channel();
+        sync_parent_dir(&path)?;
+        let (ops, incoming) = channel();
         let thread = std::thread::Builder::new().name("cluster-log".to_owned());
         let len = content.len() as u64;
         thread.spawn(move || write(file, len, &path, &incoming))?;
-        Ok(Journal { orders })
+        Ok(Journal { ops })
     }
 
     /// Appends frames.
     pub(crate) fn append(&self, frames: Vec<u8>, done: Option<Done>) {
-        self.order(Order::Append(frames, done));
+        self.submit(WriteOp::Append(frames, done));
     }
 
     /// Replaces the whole file by `content`.
     pub(crate) fn replace(&self, content: Vec<u8>) {
-        self.order(Order::Replace(content));
+        self.submit(WriteOp::Replace(content));
     }
 
     /// Deletes the file and stops the writer thread.
     pub(crate) fn erase(&self) {
-        self.order(Order::Erase);
+        self.submit(WriteOp::Erase);
     }
 
-    fn order(&self, order: Order) {
+    fn submit(&self, op: WriteOp) {
         // The thread exits early only after `erase`. Fail the callback so that its waiter does not
         // hang.
-        if let Err(refused) = self.orders.send(order)
-            && let Order::Append(_, Some(done)) = refused.0
+        if let Err(unsent) = self.ops.send(op)
+            && let WriteOp::Append(_, Some(done)) = unsent.0
         {
             done(Err(io::Error::other("the file has been removed")));
         }
@@ -81,8 +81,8 @@ impl Journal {
 
 /// Reads the records of the file. Returns `None` if it is missing or corrupt; the node must then
 /// rejoin under a new Raft id, because it may have voted.
-pub(crate) fn read<T: for<'a> Deserialize<'a>>(folder: &Path) -> io::Result<Option<Vec<T>>> {
-    let path = folder.join(FILE);
+pub(crate) fn read<T: for<'a> Deserialize<'a>>(directory: &Path) -> io::Result<Option<Vec<T>>> {
+    let path = directory.join(FILE);
     let content = match fs::read(&path) {
         Ok(content) => content,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -102,10 +102,10 @@ pub(crate) fn read<T: for<'a> Deserialize<'a>>(folder: &Path) -> io::Result<Opti
 pub(crate) fn records<T: for<'a> Deserialize<'a>>(mut rest: &[u8]) -> Option<Vec<T>> {
     let mut records = Vec::new();
     // An incomplete tail was never synced, so it was never acknowledged.
-    while let Some((head, body)) = rest.split_at_checked(HEAD_BYTES)
+    while let Some((header, body)) = rest.split_at_checked(HEADER_BYTES)
         && rest.iter().any(|&byte| byte != 0)
     {
-        let (len, checksum) = head.split_at(4);
+        let (len, checksum) = header.split_at(4);
         let len = u32::from_le_bytes([len[0], len[1], len[2], len[3]]) as usize;
         let Some((record, next)) = body.split_at_checked(len) else { break };
         let record = Some(record).filter(|record| digest(record) == checksum)?;
@@ -130,25 +130,25 @@ fn digest(record: &[u8]) -> [u8; 8] {
 
 /// The writer thread. Raft stops permanently on a storage error, so failed writes are retried until
 /// they succeed. Meanwhile Raft waits and does not vote.
-fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
+fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>) {
     let (mut frames, mut waiting) = (Vec::new(), Vec::new());
     let (mut is_failing, mut is_renamed) = (false, false);
     loop {
-        let order = match is_failing {
-            true => orders.recv_timeout(RETRY_PAUSE),
-            false => orders.recv().map_err(RecvTimeoutError::from),
+        let op = match is_failing {
+            true => ops.recv_timeout(RETRY_DELAY),
+            false => ops.recv().map_err(RecvTimeoutError::from),
         };
-        if matches!(order, Err(RecvTimeoutError::Disconnected)) {
+        if matches!(op, Err(RecvTimeoutError::Disconnected)) {
             return;
         }
         // Group commit: everything queued so far shares one sync.
-        for order in order.into_iter().chain(orders.try_iter()) {
-            match order {
-                Order::Append(more, done) => {
+        for op in op.into_iter().chain(ops.try_iter()) {
+            match op {
+                WriteOp::Append(more, done) => {
                     frames.extend(more);
                     waiting.extend(done);
                 }
-                Order::Replace(content) => match replace(path, &content) {
+                WriteOp::Replace(content) => match replace(path, &content) {
                     // The new content includes all earlier frames.
                     Ok(new) => {
                         (file, len, is_renamed) = (new, content.len() as u64, true);
@@ -158,7 +158,7 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
                         tracing::warn!(%error, "{} could not be compacted", path.display());
                     }
                 },
-                Order::Erase => {
+                WriteOp::Erase => {
                     if let Err(error) = fs::remove_file(path) {
                         tracing::error!(%error, "{} could not be removed", path.display());
                     }
@@ -168,7 +168,7 @@ fn write(mut file: File, mut len: u64, path: &Path, orders: &Receiver<Order>) {
         }
         // A retry overwrites any partial write.
         let written = file.write_all_at(&frames, len).and_then(|()| file.sync_data());
-        match written.and_then(|()| if is_renamed { sync_folder(path) } else { Ok(()) }) {
+        match written.and_then(|()| if is_renamed { sync_parent_dir(path) } else { Ok(()) }) {
             Ok(()) => {
                 is_renamed = false;
                 if std::mem::replace(&mut is_failing, false) {
@@ -205,8 +205,8 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]
@@ -217,21 +217,21 @@ mod tests {
 
     #[test]
     fn writes_resume_after_the_disk_was_full() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=256k", "tmpfs"]).arg(folder.path());
+        mount.args(["-t", "tmpfs", "-o", "size=256k", "tmpfs"]).arg(directory.path());
         if !mount.status().is_ok_and(|status| status.success()) {
             return println!("skipped: this process may not mount a file system");
         }
-        let journal = Journal::create(folder.path(), &[]).expect("the disk has space");
-        let ballast = folder.path().join("ballast");
+        let journal = Journal::create(directory.path(), &[]).expect("the disk has space");
+        let ballast = directory.path().join("ballast");
         fs::write(&ballast, vec![1; 200 << 10]).expect("the disk has space");
         let mut frames = Vec::new();
         let records: Vec<Vec<u8>> = (0..100).map(|number| vec![number; 1000]).collect();
         records.iter().for_each(|record| frame(&mut frames, record));
         let (done, is_done) = channel();
         journal.append(frames, Some(Box::new(move |outcome| done.send(outcome).expect("a test"))));
-        let len = || fs::metadata(folder.path().join(FILE)).map_or(0, |file| file.len());
+        let len = || fs::metadata(directory.path().join(FILE)).map_or(0, |file| file.len());
         let deadline = std::time::Instant::now() + Duration::from_secs(10);
         while len() == 0 {
             assert!(std::time::Instant::now() < deadline, "nothing is written");
@@ -239,9 +239,9 @@ mod tests {
         }
         fs::remove_file(ballast).expect("it is there");
         let outcome = is_done.recv_timeout(Duration::from_secs(10));
-        let found = read::<Vec<u8>>(folder.path());
+        let found = read::<Vec<u8>>(directory.path());
         drop(journal);
-        let _ = Command::new("umount").arg("-l").arg(folder.path()).status();
+        let _ = Command::new("umount").arg("-l").arg(directory.path()).status();
         assert!(matches!(outcome, Ok(Ok(()))), "{outcome:?}");
         assert_eq!(found.expect("it can be read"), Some(records));
     }

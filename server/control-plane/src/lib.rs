@@ -24,32 +24,32 @@
 //! - A node that lost its Raft log rejoins with a new Raft id and a new incarnation.
 //! - All input is authenticated and length-checked before it is used.
 
+mod balance;
+mod bootstrap;
 mod capacity;
 mod catch_up;
-mod entry;
+mod event;
 pub mod features;
-mod figures;
 mod gossip;
 mod handshake;
 mod journal;
 mod leader;
 mod links;
 mod local;
-mod log;
-mod machine;
 mod message;
-mod news;
+mod metrics;
 mod operate;
 mod peer;
 mod port;
-pub mod programs;
 mod raft;
+mod raft_log;
 mod reach;
 mod recovery;
 mod relay;
 #[cfg(test)]
 mod released;
-mod spread;
+pub mod scripts;
+mod state_machine;
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -67,35 +67,35 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_access::users::LatestUsers;
-use velodrome_protocol::resp::Done;
+use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Layout, NodeInfo};
 use velodrome_ring::replication::Proposal;
 use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
+pub use self::event::{ControlEvent, ControlRequest, Operation};
 use self::links::Links;
-use self::local::{Local, Seat};
-use self::log::{Log, Owner};
-use self::message::Order;
-pub use self::news::{Ask, News, Operation};
-use self::programs::LatestPrograms;
-use self::recovery::Remedy;
+use self::local::{LocalNode, RaftContext};
+use self::message::LeaderCommand;
+use self::raft_log::{Owner, RaftLog};
+use self::recovery::RecoveryAction;
+use self::scripts::ScriptStore;
 
 /// Capacity of the queue of requests from shards. Further ones are dropped.
-const ASKS_MAX: usize = 1024;
+const REQUESTS_MAX: usize = 1024;
 /// Capacity of the queue of proposal batches. Shards resend lost proposals.
 const PROPOSALS_MAX: usize = 256;
 /// Maximum Raft entries with shard proposals in flight.
 const ENTRIES_MAX: usize = 8;
 /// How long to batch proposals into one Raft entry, and cluster changes into one event.
-const BATCH_PAUSE: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// How long to wait for Raft to shut down when the node stops.
-const STOP_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The configuration of the control thread.
 #[derive(Clone, Debug)]
-pub struct Setup {
+pub struct ControlConfig {
     /// This node, without its incarnation. A port of 0 in `peer_address` is replaced by the one
     /// that the OS assigns.
     pub info: NodeInfo,
@@ -119,7 +119,7 @@ pub struct Setup {
     pub users: Arc<LatestUsers>,
     /// This node's functions and scripts. Those of the node that creates a cluster become the
     /// cluster's.
-    pub programs: Arc<LatestPrograms>,
+    pub scripts: Arc<ScriptStore>,
     /// Used only by the node that creates the cluster.
     pub layout: Layout,
     /// How long a node may be down before its replicas are rebuilt on other nodes.
@@ -134,19 +134,19 @@ pub trait Shards: Send + Sync {
     fn count(&self) -> u16;
 
     /// Sends an event to a shard. Never blocks.
-    fn tell(&self, shard: u16, news: News);
+    fn notify(&self, shard: u16, event: ControlEvent);
 
     /// Reports the nodes that are unreachable while there is no leader to mark them down.
-    fn silent(&self, nodes: BTreeSet<NodeId>);
+    fn set_unreachable(&self, nodes: BTreeSet<NodeId>);
 
     /// Each group's CPU time on this node since startup, in microseconds.
     fn costs_us(&self) -> Vec<u64>;
 
     /// This node's metrics, in an encoding that every release can read.
-    fn figures(&self) -> Vec<u8>;
+    fn metrics(&self) -> Vec<u8>;
 
     /// Stores the metrics received from another node.
-    fn note_figures(&self, node: NodeId, figures: Vec<u8>);
+    fn record_metrics(&self, node: NodeId, metrics: Vec<u8>);
 
     /// A node's memory usage according to its latest metrics. `None` if there are none, or if all
     /// its keys are evictable.
@@ -154,12 +154,12 @@ pub trait Shards: Send + Sync {
 
     /// Called when the node has left the cluster on request, or with an error that explains why it
     /// can never join and what to change.
-    fn parted(&self, outcome: Result<(), String>);
+    fn on_exit(&self, outcome: Result<(), String>);
 }
 
 /// The running control thread.
 pub struct Control {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     runtime: Handle,
     stop: Arc<Notify>,
     thread: JoinHandle<()>,
@@ -167,18 +167,18 @@ pub struct Control {
 
 /// A non-blocking handle through which shards send requests to the control thread.
 #[derive(Clone)]
-pub struct Asks {
-    local: Arc<Local>,
+pub struct ControlHandle {
+    local: Arc<LocalNode>,
     runtime: Handle,
 }
 
-impl Asks {
+impl ControlHandle {
     /// Sends a request to the control thread.
     ///
     /// # Errors
     /// Returns the request if the queue is full.
-    pub fn send(&self, ask: Ask) -> Result<(), Ask> {
-        self.local.asks.try_send(ask).map_err(mpsc::error::TrySendError::into_inner)
+    pub fn send(&self, request: ControlRequest) -> Result<(), ControlRequest> {
+        self.local.requests.try_send(request).map_err(mpsc::error::TrySendError::into_inner)
     }
 
     /// Runs an administrative operation. `on_done` is called with the result on the control thread;
@@ -186,10 +186,10 @@ impl Asks {
     pub fn operate(
         &self,
         operation: Operation,
-        answer: impl FnOnce(Result<Done, String>) + Send + 'static,
+        on_done: impl FnOnce(Result<SimpleReply, String>) + Send + 'static,
     ) {
         let local = self.local.clone();
-        self.runtime.spawn(async move { answer(operate::run(&local, operation).await) });
+        self.runtime.spawn(async move { on_done(operate::run(&local, operation).await) });
     }
 }
 
@@ -197,7 +197,7 @@ impl Asks {
 ///
 /// # Errors
 /// Returns a one-line message for the operator.
-pub fn start(setup: Setup, shards: Arc<dyn Shards>) -> Result<Control, String> {
+pub fn start(setup: ControlConfig, shards: Arc<dyn Shards>) -> Result<Control, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
         runtime.map_err(|error| format!("the control thread could not start: {error}"))?;
@@ -207,14 +207,14 @@ pub fn start(setup: Setup, shards: Arc<dyn Shards>) -> Result<Control, String> {
     if let Some(host) = info.peer_address.strip_suffix(":0") {
         info.peer_address = format!("{host}:{}", ports.number);
     }
-    let (asks, asked) = mpsc::channel(ASKS_MAX);
-    let local = Arc::new(Local::new(setup, info, shards, asks)?);
-    let found = entry::load(&local)?;
+    let (requests, request_rx) = mpsc::channel(REQUESTS_MAX);
+    let local = Arc::new(LocalNode::new(setup, info, shards, requests)?);
+    let recovered = bootstrap::load(&local)?;
     let stop = Arc::new(Notify::new());
     let handle = runtime.handle().clone();
     let body = {
         let (local, stop) = (local.clone(), stop.clone());
-        move || run(&runtime, &local, ports, found, asked, &stop)
+        move || run(&runtime, &local, ports, recovered, request_rx, &stop)
     };
     let thread = std::thread::Builder::new().name("control".to_owned()).spawn(body);
     let thread = thread.map_err(|error| format!("the control thread could not start: {error}"))?;
@@ -224,8 +224,8 @@ pub fn start(setup: Setup, shards: Arc<dyn Shards>) -> Result<Control, String> {
 impl Control {
     /// A handle for the shards.
     #[must_use]
-    pub fn asks(&self) -> Asks {
-        Asks { local: self.local.clone(), runtime: self.runtime.clone() }
+    pub fn handle(&self) -> ControlHandle {
+        ControlHandle { local: self.local.clone(), runtime: self.runtime.clone() }
     }
 
     /// Starts joining the cluster. Call once the shards have loaded their data.
@@ -241,7 +241,7 @@ impl Control {
 
     /// Hands this node's primaries over to other nodes, then gives up its vote. Blocks until done
     /// or until `time_limit` has passed.
-    pub fn hand_over(&self, within: Duration) {
+    pub fn hand_over(&self, time_limit: Duration) {
         let (done, is_done) = blocking::channel();
         let local = self.local.clone();
         self.runtime.spawn(async move {
@@ -249,7 +249,7 @@ impl Control {
             // The receiver is gone after a timeout.
             let _ = done.send(());
         });
-        if is_done.recv_timeout(within).is_err() {
+        if is_done.recv_timeout(time_limit).is_err() {
             tracing::warn!("stopping before all groups have moved: the rest will fail over");
         }
     }
@@ -272,7 +272,7 @@ struct Ports {
 
 impl Ports {
     /// An OS-assigned TCP port may be in use for UDP, so this retries a few times.
-    async fn bind(setup: &Setup) -> Result<Ports, String> {
+    async fn bind(setup: &ControlConfig) -> Result<Ports, String> {
         let mut attempts = if setup.peer_port == 0 { 16 } else { 1 };
         loop {
             attempts -= 1;
@@ -284,7 +284,7 @@ impl Ports {
         }
     }
 
-    async fn try_bind(setup: &Setup) -> Result<Ports, String> {
+    async fn try_bind(setup: &ControlConfig) -> Result<Ports, String> {
         let mut number = setup.peer_port;
         let mut listeners = Vec::new();
         let mut gossip = None;
@@ -309,10 +309,10 @@ impl Ports {
 /// The main function of the control thread.
 fn run(
     runtime: &Runtime,
-    local: &Arc<Local>,
+    local: &Arc<LocalNode>,
     ports: Ports,
-    found: Option<(Owner, Log)>,
-    asks: mpsc::Receiver<Ask>,
+    recovered: Option<(Owner, RaftLog)>,
+    requests: mpsc::Receiver<ControlRequest>,
     stop: &Notify,
 ) {
     runtime.block_on(async {
@@ -322,57 +322,59 @@ fn run(
         }
         tokio::select! {
             () = stop.notified() => {}
-            outcome = take_part(local, &ports.gossip, found, asks) => {
-                local.shards.parted(outcome);
+            outcome = participate(local, &ports.gossip, recovered, requests) => {
+                local.shards.on_exit(outcome);
                 stop.notified().await;
             }
         }
-        if let Some(seat) = local.seat() {
+        if let Some(context) = local.context() {
             // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
             // runtime stops Raft anyway.
-            let _ = timeout(STOP_WITHIN, seat.raft.shutdown()).await;
+            let _ = timeout(SHUTDOWN_TIMEOUT, context.raft.shutdown()).await;
         }
     });
-    local.take_seat(None);
+    local.set_context(None);
 }
 
 /// Joins the cluster and serves it until the node leaves or hits a fatal error. The error tells the
 /// operator what to change.
-async fn take_part(
-    local: &Arc<Local>,
+async fn participate(
+    local: &Arc<LocalNode>,
     gossip: &Arc<UdpSocket>,
-    mut found: Option<(Owner, Log)>,
-    mut asks: mpsc::Receiver<Ask>,
+    mut recovered: Option<(Owner, RaftLog)>,
+    mut requests: mpsc::Receiver<ControlRequest>,
 ) -> Result<(), String> {
     local.is_loaded.notified().await;
     loop {
-        let entry = entry::enter(local, found.take());
-        tokio::pin!(entry);
-        let seat = loop {
+        let bootstrap = bootstrap::join_or_create(local, recovered.take());
+        tokio::pin!(bootstrap);
+        let context = loop {
             tokio::select! {
-                seat = &mut entry => break seat,
+                context = &mut bootstrap => break context,
                 // Discard shard requests until there is a cluster.
-                Some(_) = asks.recv() => {}
+                Some(_) = requests.recv() => {}
             }
         };
-        let mut seat = seat?;
-        local.take_seat(Some(seat.clone()));
+        let mut context = context?;
+        local.set_context(Some(context.clone()));
         loop {
-            match serve(local, &seat, gossip, &mut asks).await {
-                End::Without(Remedy::Join) => {
+            match serve(local, &context, gossip, &mut requests).await {
+                Exit::Recover(RecoveryAction::Rejoin) => {
                     tracing::warn!(
                         "this node was removed from the cluster: rejoining as a new member"
                     );
-                    entry::give_up(local, &seat).await;
+                    bootstrap::forget_cluster(local, &context).await;
                     break;
                 }
-                End::Without(Remedy::Continue) => {
-                    seat = recovery::continue_alone(local, &seat).await?;
+                Exit::Recover(RecoveryAction::ForceQuorum) => {
+                    context = recovery::force_quorum(local, &context).await?;
                 }
-                End::Without(Remedy::Restart) => seat = recovery::restart(local, &seat).await?,
-                End::Left => {
-                    entry::note_leaving(local);
-                    entry::give_up(local, &seat).await;
+                Exit::Recover(RecoveryAction::Restart) => {
+                    context = recovery::restart(local, &context).await?
+                }
+                Exit::Left => {
+                    bootstrap::write_left_marker(local);
+                    bootstrap::forget_cluster(local, &context).await;
                     return Ok(());
                 }
             }
@@ -381,80 +383,80 @@ async fn take_part(
 }
 
 /// Why `serve` returned.
-enum End {
+enum Exit {
     /// The node needs recovery before it can continue.
-    Without(Remedy),
+    Recover(RecoveryAction),
     /// The node was decommissioned and all its groups have migrated.
     Left,
 }
 
 /// Serves the shards for as long as this node is a functioning member.
 async fn serve(
-    local: &Arc<Local>,
-    seat: &Seat,
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
     gossip: &Arc<UdpSocket>,
-    asks: &mut mpsc::Receiver<Ask>,
-) -> End {
+    requests: &mut mpsc::Receiver<ControlRequest>,
+) -> Exit {
     let mut tasks = JoinSet::new();
-    tasks.spawn(leader::serve(local.clone(), seat.clone()));
-    tasks.spawn(gossip::run(local.clone(), seat.clone(), gossip.clone()));
-    tasks.spawn(figures::share(local.clone(), seat.clone()));
+    tasks.spawn(leader::serve(local.clone(), context.clone()));
+    tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
+    tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
     tasks.spawn(propose(local.clone(), proposed));
-    let mut links = Links::new(local.clone(), seat.clone());
-    let mut changes = seat.machine.changes();
+    let mut links = Links::new(local.clone(), context.clone());
+    let mut changes = context.machine.changes();
     changes.mark_changed();
-    let recovery = recovery::needed(local, seat);
+    let recovery = recovery::needed(local, context);
     tokio::pin!(recovery);
     let mut is_leaving = false;
     loop {
         tokio::select! {
-            remedy = &mut recovery => match remedy {
-                Remedy::Join if is_leaving => return End::Left,
-                remedy => return End::Without(remedy),
+            action = &mut recovery => match action {
+                RecoveryAction::Rejoin if is_leaving => return Exit::Left,
+                action => return Exit::Recover(action),
             },
             Ok(()) = changes.changed() => {
                 // Coalesce a burst of changes into one event.
-                tokio::time::sleep(BATCH_PAUSE).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 changes.mark_unchanged();
-                let cluster = seat.machine.cluster();
+                let cluster = context.machine.cluster();
                 match cluster.nodes.get(&local.node()) {
-                    Some(own) if own.info.member > seat.member => {
-                        return End::Without(Remedy::Join);
+                    Some(own) if own.info.member > context.member => {
+                        return Exit::Recover(RecoveryAction::Rejoin);
                     }
                     Some(own) => is_leaving = own.is_leaving,
-                    None if is_leaving => return End::Left,
+                    None if is_leaving => return Exit::Left,
                     None => {}
                 }
-                local.setup.users.follow(&cluster.users);
-                local.setup.programs.follow(&cluster.programs);
+                local.setup.users.apply_cluster_list(&cluster.users);
+                local.setup.scripts.sync_from(&cluster.programs);
                 for shard in 0..local.shards.count() {
-                    local.shards.tell(shard, News::Cluster { cluster: cluster.clone(), me: seat.member });
+                    local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
                 }
-                links.follow(&cluster);
-                local.keep_only(|node| cluster.nodes.contains_key(&node));
+                links.sync_members(&cluster);
+                local.retain_members(|node| cluster.nodes.contains_key(&node));
             }
-            Some(ask) = asks.recv() => match ask {
+            Some(request) = requests.recv() => match request {
                 // Dropping is safe: shards resend lost proposals.
-                Ask::Propose(commands) => _ = proposals.try_send(commands),
-                Ask::LinkLost { peer, link } => links.lost(peer, link),
+                ControlRequest::Propose(batch) => _ = proposals.try_send(batch),
+                ControlRequest::LinkLost { peer, link } => links.lost(peer, link),
             },
         }
     }
 }
 
 /// Commits the shards' proposals, batching many into one Raft entry.
-async fn propose(local: Arc<Local>, mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>) {
+async fn propose(local: Arc<LocalNode>, mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>) {
     let entries = Arc::new(Semaphore::new(ENTRIES_MAX));
-    while let Some(mut commands) = proposed.recv().await {
-        tokio::time::sleep(BATCH_PAUSE).await;
+    while let Some(mut batch) = proposed.recv().await {
+        tokio::time::sleep(BATCH_DELAY).await;
         while let Ok(more) = proposed.try_recv() {
-            commands.extend(more);
+            batch.extend(more);
         }
         let Ok(permit) = entries.clone().acquire_owned().await else { return };
         let local = local.clone();
         tokio::spawn(async move {
-            if let Err(error) = local.commit(vec![Change::Groups(commands)]).await {
+            if let Err(error) = local.commit(vec![Change::Groups(batch)]).await {
                 tracing::debug!(error, "could not commit proposals from shards");
             }
             drop(permit);
@@ -464,20 +466,20 @@ async fn propose(local: Arc<Local>, mut proposed: mpsc::Receiver<Vec<(u16, Propo
 
 /// Moves this node's primaries away, then gives up its vote if its Raft state will not survive the
 /// process.
-async fn hand_over(local: &Arc<Local>) {
-    let Some(seat) = local.seat() else { return };
-    let yields = Change::Yield { member: seat.member, is_yielding: true };
+async fn hand_over(local: &Arc<LocalNode>) {
+    let Some(context) = local.context() else { return };
+    let yields = Change::Yield { member: context.member, is_yielding: true };
     if let Err(error) = local.commit(vec![yields]).await {
         tracing::warn!(error, "could not hand over this node's primaries");
     }
-    let mut changes = seat.machine.changes();
-    while operate::can_yield(&seat.machine.cluster(), seat.member) {
+    let mut changes = context.machine.changes();
+    while operate::can_hand_over(&context.machine.cluster(), context.member) {
         if changes.changed().await.is_err() {
             return;
         }
     }
     // With a data directory, the node votes again after a restart.
     if local.setup.data_dir.is_none() {
-        local.lead(Order::Retire { raft_id: seat.raft_id }, false).await;
+        local.send_to_leader(LeaderCommand::Retire { raft_id: context.raft_id }, false).await;
     }
 }

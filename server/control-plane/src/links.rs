@@ -16,25 +16,25 @@ use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, into_parts, socket_of};
 
 use super::handshake::{Hello, Purpose};
-use super::local::{Local, Seat};
+use super::local::{LocalNode, RaftContext};
 use super::message::Request;
 use super::peer::connect;
-use super::reach::{HEAD_START, Reached, reach};
+use super::reach::{HEAD_START, PeerConnection, reach};
+use crate::event::ControlEvent;
 use crate::features::Features;
-use crate::news::News;
 
 /// The initial reconnection delay, which doubles up to `BACKOFF_MAX`.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How often a direct connection is retried while links are relayed.
-const RELAYED_LOOK: Duration = Duration::from_secs(5);
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The TCP user timeout for links: how long the peer's shard may take to read.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 
 /// The tasks that keep links open, one for each node that this one connects to.
 pub(crate) struct Links {
-    local: Arc<Local>,
-    seat: Seat,
+    local: Arc<LocalNode>,
+    context: RaftContext,
     connectors: HashMap<Member, Connector>,
 }
 
@@ -50,17 +50,17 @@ impl Drop for Connector {
 }
 
 impl Links {
-    pub(crate) fn new(local: Arc<Local>, seat: Seat) -> Links {
-        Links { local, seat, connectors: HashMap::new() }
+    pub(crate) fn new(local: Arc<LocalNode>, context: RaftContext) -> Links {
+        Links { local, context, connectors: HashMap::new() }
     }
 
     /// Connects to new members and drops the connectors of departed ones.
-    pub(crate) fn follow(&mut self, cluster: &Cluster) {
+    pub(crate) fn sync_members(&mut self, cluster: &Cluster) {
         let is_member = |member: &Member| {
             cluster.nodes.get(&member.node).is_some_and(|n| n.info.member == *member)
         };
         self.connectors.retain(|member, _| is_member(member));
-        if !is_member(&self.seat.member) {
+        if !is_member(&self.context.member) {
             return;
         }
         let own = self.local.node();
@@ -70,8 +70,8 @@ impl Links {
                 continue;
             }
             let (lost, losses) = mpsc::unbounded_channel();
-            let keeping = keep_open(self.local.clone(), self.seat.member, peer.clone(), losses);
-            let task = tokio::spawn(keeping);
+            let future = keep_open(self.local.clone(), self.context.member, peer.clone(), losses);
+            let task = tokio::spawn(future);
             self.connectors.insert(peer.member, Connector { lost, task });
         }
     }
@@ -84,12 +84,12 @@ impl Links {
             return;
         }
         // The peer is the initiator.
-        let cluster = self.seat.machine.cluster();
+        let cluster = self.context.machine.cluster();
         let Some(node) = cluster.nodes.get(&peer.node).filter(|n| n.info.member == peer) else {
             return;
         };
         let other = self.local.peer(peer.node, &node.info.peer_address);
-        let request = Request::LinkLost { from: self.seat.member, link };
+        let request = Request::LinkLost { from: self.context.member, link };
         // If this request is lost, the peer's shard detects the broken connection itself.
         tokio::spawn(async move { other.call(request).await });
     }
@@ -97,14 +97,14 @@ impl Links {
 
 /// Opens all links to a node, and reopens those that are lost.
 async fn keep_open(
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     own: Member,
     peer: NodeInfo,
     mut losses: mpsc::UnboundedReceiver<u16>,
 ) {
     let count = local.info.cores.max(peer.cores);
     let mut missing: BTreeSet<u16> = (0..count).collect();
-    let mut pause = PAUSE;
+    let mut backoff = BACKOFF_MIN;
     // Duplicate descriptors of relayed links. The shards own the links; these serve only to shut
     // them down.
     let mut relayed: Vec<OwnedFd> = Vec::new();
@@ -118,7 +118,7 @@ async fn keep_open(
                     let Some(link) = link else { return };
                     missing.extend(Some(link).filter(|&link| link < count));
                 }
-                () = tokio::time::sleep(RELAYED_LOOK), if !relayed.is_empty() => {
+                () = tokio::time::sleep(DIRECT_RETRY_INTERVAL), if !relayed.is_empty() => {
                     let address = &peer.peer_address;
                     if connect(&local, address, Purpose::Control).await.is_ok() {
                         // The shards detect the shutdown and request new links.
@@ -131,37 +131,37 @@ async fn keep_open(
         let purpose = Purpose::Link { number, from: own, to: peer.member };
         let head_start = if relayed.is_empty() { HEAD_START } else { Duration::ZERO };
         match reach(&local, peer.member.node, &peer.peer_address, purpose, head_start).await {
-            Ok(Reached { stream, hello: Hello { features, .. }, is_relayed }) => {
+            Ok(PeerConnection { stream, hello: Hello { features, .. }, is_relayed }) => {
                 missing.remove(&number);
-                pause = PAUSE;
+                backoff = BACKOFF_MIN;
                 let socket = is_relayed.then(|| socket_of(&stream).as_fd().try_clone_to_owned());
                 relayed.extend(socket.and_then(Result::ok));
-                hand_over(&local, (peer.member, features), number, stream);
+                pass_to_shard(&local, (peer.member, features), number, stream);
             }
-            Err(refusal) => {
-                tracing::debug!(peer = peer.name, number, %refusal, "could not open a link");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+            Err(error) => {
+                tracing::debug!(peer = peer.name, number, refusal = %error, "could not open a link");
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
             }
         }
     }
 }
 
 /// Passes a link to the shard that serves it.
-pub(crate) fn hand_over(
-    local: &Local,
+pub(crate) fn pass_to_shard(
+    local: &LocalNode,
     (peer, features): (Member, Features),
     link: u16,
     stream: PeerStream,
 ) {
-    local.note_features(peer, features);
+    local.record_features(peer, features);
     // On failure the shorter control timeout remains, which only drops the link sooner.
     let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     match into_parts(stream) {
         Ok((socket, session)) => {
             let session = session.map(Box::new);
-            let news = News::Link { peer, link, features, socket, session };
-            local.shards.tell(link % local.shards.count(), news);
+            let event = ControlEvent::Link { peer, link, features, socket, session };
+            local.shards.notify(link % local.shards.count(), event);
         }
         Err(error) => tracing::warn!(%error, "could not pass a link to its shard"),
     }

@@ -15,27 +15,27 @@ use velodrome_ring::cluster::{Change, NodeInfo};
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Process, Purpose};
-use super::log::Log;
-use super::machine::{Machine, Proposal, RaftNode, Types};
-use super::message::{Order, Request, Response};
+use super::message::{LeaderCommand, Request, Response};
 use super::peer::Peer;
-use super::{Setup, Shards, recovery};
+use super::raft_log::RaftLog;
+use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
+use super::{ControlConfig, Shards, recovery};
+use crate::event::ControlRequest;
 use crate::features::Features;
-use crate::news::Ask;
 
 /// The timeout for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct Local {
-    pub(crate) setup: Setup,
+pub(crate) struct LocalNode {
+    pub(crate) setup: ControlConfig,
     pub(crate) secret: Vec<u8>,
     pub(crate) process: Process,
     pub(crate) shards: Arc<dyn Shards>,
     /// This node's configured details; see `advertised_info`. Its incarnation is in the
     /// `RaftContext`.
     pub(crate) info: NodeInfo,
-    surroundings: Mutex<Surroundings>,
-    seat: Mutex<Option<Seat>>,
+    discovered: Mutex<Discovered>,
+    context: Mutex<Option<RaftContext>>,
     /// The id of the cluster for which this node has Raft state, or 0. Peers assume that a node
     /// reporting 0 never votes again under its old Raft id, so this is set before the peer port is
     /// served.
@@ -47,14 +47,14 @@ pub(crate) struct Local {
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
     /// Nodes that the operator declared permanently lost while no leader could commit that.
-    given_up: Mutex<BTreeSet<NodeId>>,
+    abandoned: Mutex<BTreeSet<NodeId>>,
     /// The queue of the task that serves the shards.
-    pub(crate) asks: mpsc::Sender<Ask>,
+    pub(crate) requests: mpsc::Sender<ControlRequest>,
     /// When the last Raft message from a leader arrived.
-    led: Mutex<Option<Instant>>,
+    leader_seen: Mutex<Option<Instant>>,
     /// Orders SCRIPT FLUSH (write lock) after script loads (read lock), which SCRIPT LOAD commits
     /// in the background.
-    pub(crate) keeping_scripts: tokio::sync::RwLock<()>,
+    pub(crate) script_load_lock: tokio::sync::RwLock<()>,
     /// Notified once the shards have loaded their data.
     pub(crate) is_loaded: Notify,
     /// Wakes the leader when gossip reports a change.
@@ -67,14 +67,14 @@ struct Contact {
     /// The resolved address of its peer port.
     location: Option<SocketAddr>,
     /// When it last sent something on a control connection.
-    heard: Option<Instant>,
+    last_seen: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
 }
 
 /// What this node has learned by connecting to peers.
 #[derive(Default)]
-struct Surroundings {
+struct Discovered {
     /// The node that responded at each address.
     nodes: HashMap<String, NodeId>,
     /// The host name under which `--peers` lists this node. Unlike its IP address, the name is
@@ -86,43 +86,43 @@ struct Surroundings {
 
 /// This node's membership in a cluster, with its running Raft instance.
 #[derive(Clone)]
-pub(crate) struct Seat {
+pub(crate) struct RaftContext {
     pub(crate) cluster: u128,
     pub(crate) member: Member,
     pub(crate) raft_id: u64,
     pub(crate) raft: Raft<Types>,
-    pub(crate) machine: Machine,
-    pub(crate) log: Log,
+    pub(crate) machine: StateMachine,
+    pub(crate) raft_log: RaftLog,
     /// The expected initial cluster size, if this node created the cluster.
     pub(crate) nodes_expected: usize,
 }
 
-impl Local {
+impl LocalNode {
     pub(crate) fn new(
-        setup: Setup,
+        setup: ControlConfig,
         info: NodeInfo,
         shards: Arc<dyn Shards>,
-        asks: mpsc::Sender<Ask>,
-    ) -> Result<Local, String> {
+        requests: mpsc::Sender<ControlRequest>,
+    ) -> Result<LocalNode, String> {
         let random = getrandom::u64()
             .map_err(|error| format!("the system random number generator failed: {error}"))?;
-        Ok(Local {
+        Ok(LocalNode {
             secret: setup.secret.clone().unwrap_or_default(),
             setup,
             process: Process { started_wall_ms: wall_ms(), random },
             shards,
             info,
-            surroundings: Mutex::default(),
-            seat: Mutex::default(),
+            discovered: Mutex::default(),
+            context: Mutex::default(),
             cluster: Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
             features: Mutex::default(),
             retired: Mutex::default(),
-            given_up: Mutex::default(),
-            asks,
-            led: Mutex::default(),
-            keeping_scripts: tokio::sync::RwLock::default(),
+            abandoned: Mutex::default(),
+            requests,
+            leader_seen: Mutex::default(),
+            script_load_lock: tokio::sync::RwLock::default(),
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
         })
@@ -140,9 +140,9 @@ impl Local {
     }
 
     /// This node's details as advertised to peers, with the address at which they can reach it.
-    pub(crate) fn introduction(&self) -> NodeInfo {
+    pub(crate) fn advertised_info(&self) -> NodeInfo {
         let mut info = self.info.clone();
-        let Surroundings { own_name, own_ip, .. } = &*lock(&self.surroundings);
+        let Discovered { own_name, own_ip, .. } = &*lock(&self.discovered);
         let listens =
             |ip: &IpAddr| self.setup.listen.iter().any(|it| it == ip || it.is_unspecified());
         let port = info.peer_address.rsplit(':').next().and_then(|port| port.parse().ok());
@@ -159,8 +159,8 @@ impl Local {
     }
 
     /// Records which node responded at `address`, and the source address of that connection.
-    pub(crate) fn found(&self, address: &str, other: &Hello, own_ip: IpAddr) {
-        let mut known = lock(&self.surroundings);
+    pub(crate) fn record_discovery(&self, address: &str, other: &Hello, own_ip: IpAddr) {
+        let mut known = lock(&self.discovered);
         known.nodes.insert(address.to_owned(), other.node);
         if other.process != self.process {
             // Prefer a non-loopback address.
@@ -175,33 +175,34 @@ impl Local {
     /// Candidate addresses for a node that is no longer at `address`: those in `--peers` and
     /// `--join` that are not known to belong to other nodes.
     pub(crate) fn other_addresses(&self, node: NodeId, address: &str) -> Vec<String> {
-        let known = lock(&self.surroundings);
+        let known = lock(&self.discovered);
         let may_be = |other: &&String| {
-            *other != address && known.nodes.get(*other).is_none_or(|found| *found == node)
+            *other != address
+                && known.nodes.get(*other).is_none_or(|other_node| *other_node == node)
         };
         let named = self.setup.peers.iter().chain(&self.setup.join);
-        named.map(|address| bare(address).to_owned()).filter(|it| may_be(&it)).collect()
+        named.map(|address| strip_scheme(address).to_owned()).filter(|it| may_be(&it)).collect()
     }
 
     /// The peer addresses of members that may be able to relay to `node`.
     pub(crate) fn relays_to(&self, node: NodeId) -> Vec<String> {
-        let Some(seat) = self.seat() else { return Vec::new() };
+        let Some(context) = self.context() else { return Vec::new() };
         if self.health(node).1 {
             return Vec::new();
         }
-        let cluster = seat.machine.cluster();
+        let cluster = context.machine.cluster();
         let others = cluster.nodes.values().filter(|state| {
             let member = state.info.member;
             ![node, self.node()].contains(&member.node)
                 && !state.is_down
-                && self.all_know([member].into_iter(), Features::RELAYS)
+                && self.all_support([member].into_iter(), Features::RELAYS)
         });
         others.filter_map(|state| self.address_of(state.info.member.node)).collect()
     }
 
     /// The address of a member's peer port.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        let cluster = self.seat()?.machine.cluster();
+        let cluster = self.context()?.machine.cluster();
         let state = cluster.nodes.get(&node)?;
         let location = self.location(node).map(|location| location.to_string());
         Some(location.unwrap_or_else(|| state.info.peer_address.clone()))
@@ -217,25 +218,25 @@ impl Local {
             purpose,
             wall_ms: wall_ms(),
             nonce: self.nonce(),
-            features: Features::OWN,
+            features: Features::SUPPORTED,
         }
     }
 
-    pub(crate) fn seat(&self) -> Option<Seat> {
-        lock(&self.seat).clone()
+    pub(crate) fn context(&self) -> Option<RaftContext> {
+        lock(&self.context).clone()
     }
 
-    pub(crate) fn take_seat(&self, seat: Option<Seat>) {
-        *lock(&self.seat) = seat;
+    pub(crate) fn set_context(&self, context: Option<RaftContext>) {
+        *lock(&self.context) = context;
     }
 
     /// Sets the id of this node's cluster, or 0 once its Raft state is erased.
-    pub(crate) fn belong_to(&self, cluster: u128) {
+    pub(crate) fn set_cluster_id(&self, cluster: u128) {
         *lock(&self.cluster) = cluster;
     }
 
     /// The connection to another node.
-    pub(crate) fn peer(self: &Arc<Local>, node: NodeId, address: &str) -> Peer {
+    pub(crate) fn peer(self: &Arc<LocalNode>, node: NodeId, address: &str) -> Peer {
         let mut peers = lock(&self.peers);
         match peers.get(&node) {
             Some(peer) if peer.address == address => peer.clone(),
@@ -248,15 +249,15 @@ impl Local {
     }
 
     /// Drops the state and connections of nodes that are no longer members.
-    pub(crate) fn keep_only(&self, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
         lock(&self.features).retain(|member, _| is_member(member.node));
-        lock(&self.given_up).retain(|&node| is_member(node));
+        lock(&self.abandoned).retain(|&node| is_member(node));
     }
 
     /// Records the resolved address of a node's peer port.
-    pub(crate) fn locate(&self, node: NodeId, location: SocketAddr) {
+    pub(crate) fn set_location(&self, node: NodeId, location: SocketAddr) {
         lock(&self.contacts).entry(node).or_default().location = Some(location);
     }
 
@@ -265,49 +266,49 @@ impl Local {
     }
 
     /// Records the features that a member supports.
-    pub(crate) fn note_features(&self, member: Member, features: Features) {
+    pub(crate) fn record_features(&self, member: Member, features: Features) {
         lock(&self.features).insert(member, features);
     }
 
     /// Whether all these members are known to support `required`. A member that has never had a
     /// link to this node counts as not supporting it.
-    pub(crate) fn all_know(
+    pub(crate) fn all_support(
         &self,
         mut members: impl Iterator<Item = Member>,
-        wanted: Features,
+        required: Features,
     ) -> bool {
         let features = lock(&self.features);
         members.all(|member| {
             member.node == self.node()
-                || features.get(&member).is_some_and(|features| features.include(wanted))
+                || features.get(&member).is_some_and(|features| features.contains(required))
         })
     }
 
     /// Records that a node has just sent something.
-    pub(crate) fn heard_from(&self, node: NodeId) {
-        lock(&self.contacts).entry(node).or_default().heard = Some(Instant::now());
-        lock(&self.given_up).remove(&node);
+    pub(crate) fn record_contact(&self, node: NodeId) {
+        lock(&self.contacts).entry(node).or_default().last_seen = Some(Instant::now());
+        lock(&self.abandoned).remove(&node);
     }
 
     /// Records that a leader has sent entries or a heartbeat.
-    pub(crate) fn led(&self) {
-        *lock(&self.led) = Some(Instant::now());
+    pub(crate) fn leader_seen(&self) {
+        *lock(&self.leader_seen) = Some(Instant::now());
     }
 
     /// Whether this node has had a live leader during the last `within`. Raft itself keeps
     /// reporting the last known leader indefinitely.
-    pub(crate) fn has_leader(&self, seat: &Seat, patience: Duration) -> bool {
-        let metrics = seat.raft.metrics();
+    pub(crate) fn has_leader(&self, context: &RaftContext, within: Duration) -> bool {
+        let metrics = context.raft.metrics();
         let metrics = metrics.borrow();
-        if metrics.current_leader == Some(seat.raft_id) {
-            let alone_ms = metrics.millis_since_quorum_ack.unwrap_or_default();
-            return u128::from(alone_ms) < patience.as_millis();
+        if metrics.current_leader == Some(context.raft_id) {
+            let since_quorum_ms = metrics.millis_since_quorum_ack.unwrap_or_default();
+            return u128::from(since_quorum_ms) < within.as_millis();
         }
-        lock(&self.led).is_some_and(|led| led.elapsed() < patience)
+        lock(&self.leader_seen).is_some_and(|leader_seen| leader_seen.elapsed() < within)
     }
 
     /// Records whether gossip considers a node down.
-    pub(crate) fn suspect(&self, node: NodeId, is_suspect: bool) {
+    pub(crate) fn set_suspect(&self, node: NodeId, is_suspect: bool) {
         lock(&self.contacts).entry(node).or_default().is_suspect = is_suspect;
         self.suspicion.notify_one();
     }
@@ -318,18 +319,18 @@ impl Local {
             return (Some(Instant::now()), false);
         }
         let contact = lock(&self.contacts).get(&node).copied().unwrap_or_default();
-        (contact.heard, contact.is_suspect)
+        (contact.last_seen, contact.is_suspect)
     }
 
     /// The nodes that gossip considers down, while there is no leader. With a leader the committed
     /// state is more accurate, because gossip can be slow to notice a recovery.
-    pub(crate) fn silent(&self, seat: &Seat) -> BTreeSet<NodeId> {
-        if self.has_leader(seat, recovery::PATIENCE) {
+    pub(crate) fn unreachable_nodes(&self, context: &RaftContext) -> BTreeSet<NodeId> {
+        if self.has_leader(context, recovery::LEADER_TIMEOUT) {
             return BTreeSet::new();
         }
         let contacts = lock(&self.contacts);
-        let silent = contacts.iter().filter(|(_, contact)| contact.is_suspect);
-        silent.map(|(node, _)| *node).collect()
+        let unreachable_nodes = contacts.iter().filter(|(_, contact)| contact.is_suspect);
+        unreachable_nodes.map(|(node, _)| *node).collect()
     }
 
     /// Marks a Raft id as permanently stopped, so that it is removed from the voters.
@@ -342,17 +343,17 @@ impl Local {
     }
 
     /// Accepts the operator's assertion that a node will never return with its Raft state.
-    pub(crate) fn give_up(&self, node: NodeId) {
-        lock(&self.given_up).insert(node);
+    pub(crate) fn abandon(&self, node: NodeId) {
+        lock(&self.abandoned).insert(node);
     }
 
-    pub(crate) fn is_given_up(&self, node: NodeId) -> bool {
-        lock(&self.given_up).contains(&node)
+    pub(crate) fn is_abandoned(&self, node: NodeId) -> bool {
+        lock(&self.abandoned).contains(&node)
     }
 
     /// Commits changes through the current leader.
-    pub(crate) async fn commit(self: &Arc<Local>, changes: Vec<Change>) -> Result<(), String> {
-        match self.lead(Order::Commit(changes), false).await {
+    pub(crate) async fn commit(self: &Arc<LocalNode>, changes: Vec<Change>) -> Result<(), String> {
+        match self.send_to_leader(LeaderCommand::Commit(changes), false).await {
             Response::Done => Ok(()),
             Response::Failed(reason) => Err(reason),
             _ => Err("unexpected response from the Raft leader".to_owned()),
@@ -360,19 +361,23 @@ impl Local {
     }
 
     /// Executes a command if this node is the leader, and otherwise forwards it to the leader.
-    pub(crate) async fn lead(self: &Arc<Local>, order: Order, passed_on: bool) -> Response {
+    pub(crate) async fn send_to_leader(
+        self: &Arc<LocalNode>,
+        command: LeaderCommand,
+        forwarded: bool,
+    ) -> Response {
         let failed = |reason: &str| Response::Failed(reason.to_owned());
-        let Some(seat) = self.seat() else { return failed("this node has not joined yet") };
-        let Some((leader, at)) = seat.leader() else { return failed("no leader at the moment") };
-        if leader == seat.raft_id {
-            return super::leader::carry_out(self, &seat, order).await;
+        let Some(context) = self.context() else { return failed("this node has not joined yet") };
+        let Some((leader, at)) = context.leader() else { return failed("no leader at the moment") };
+        if leader == context.raft_id {
+            return super::leader::execute(self, &context, command).await;
         }
-        if passed_on {
+        if forwarded {
             return failed("the leader has just changed");
         }
-        let request = Request::Lead { order, passed_on: true };
+        let request = Request::ToLeader { command, forwarded: true };
         let peer = self.peer(at.node, &at.address);
-        let mut metrics = seat.raft.server_metrics();
+        let mut metrics = context.raft.server_metrics();
         tokio::select! {
             response = peer.call(request) => response.unwrap_or_else(|error| {
                 Response::Failed(format!("the leader cannot be reached: {error}"))
@@ -386,7 +391,7 @@ impl Local {
     }
 }
 
-impl Seat {
+impl RaftContext {
     /// The leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<(u64, RaftNode)> {
         let metrics = self.raft.metrics();
@@ -426,7 +431,7 @@ pub(crate) fn wall_ms() -> u64 {
 }
 
 /// Strips the URL scheme and trailing slashes from an address.
-pub(crate) fn bare(address: &str) -> &str {
-    let bare = address.strip_prefix("http://").or(address.strip_prefix("https://"));
-    bare.unwrap_or(address).trim_end_matches('/')
+pub(crate) fn strip_scheme(address: &str) -> &str {
+    let strip_scheme = address.strip_prefix("http://").or(address.strip_prefix("https://"));
+    strip_scheme.unwrap_or(address).trim_end_matches('/')
 }

@@ -15,7 +15,7 @@ use velodrome_ring::cluster::{Change, NodeInfo};
 use velodrome_ring::replication::Member;
 
 use super::handshake::Process;
-use super::machine::Types;
+use super::state_machine::Types;
 
 /// The prefix of the error for a decommissioned node that tries to rejoin. Other nodes match on it,
 /// so it must not change.
@@ -31,15 +31,15 @@ pub(crate) enum Request {
     /// keeps its address but has a new Raft id, possibly in another cluster.
     Raft { cluster: u128, to: u64, rpc: Rpc },
     /// For the leader. Any other node forwards the request, but only once.
-    Lead { order: Order, passed_on: bool },
+    ToLeader { command: LeaderCommand, forwarded: bool },
     /// Asks the initiator of a link to reopen it.
     LinkLost { from: Member, link: u16 },
     /// Sent by a node without a leader, to query whether the receiver has one.
-    State { asker: Member },
+    State { requester: Member },
     /// Sent by the leader, to query each group's CPU time.
     Costs,
     /// The sender's metrics, from `Shards::metrics`.
-    Figures(Vec<u8>),
+    Metrics(Vec<u8>),
     /// The response is sent once the users and functions of this cluster revision are in effect.
     CatchUp { revision: u64 },
 }
@@ -54,7 +54,7 @@ pub(crate) enum Rpc {
 
 /// A command that only the leader can execute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Order {
+pub(crate) enum LeaderCommand {
     /// Admit this node. If it still has its Raft log, it keeps its Raft id.
     Join { info: NodeInfo, process: Process, raft_id: Option<u64> },
     /// Commit these changes, in this order.
@@ -85,14 +85,14 @@ pub(crate) enum Response {
     State {
         last_log: Option<LogId<u64>>,
         has_leader: bool,
-        knows_asker: bool,
+        knows_requester: bool,
     },
     /// The request failed, and may be retried.
     Failed(String),
     /// Response to `Request::Costs`: CPU microseconds since startup, by group.
     Costs(Vec<u64>),
     /// Response to `Request::Metrics`.
-    Noted,
+    MetricsAck,
 }
 
 /// Encodes a length-prefixed message. `id` correlates a response with its request.

@@ -14,10 +14,10 @@ use velodrome_ring::NodeId;
 use velodrome_tls::peers;
 use velodrome_tls::peers::PeerStream;
 
-use super::handshake::{self, Hello, Purpose, Refusal};
-use super::local::Local;
+use super::handshake::{self, HandshakeError, Hello, Purpose};
+use super::local::LocalNode;
 use super::message::{self, Request, Response};
-use super::reach::{HEAD_START, Reached, reach};
+use super::reach::{HEAD_START, PeerConnection, reach};
 
 /// Maximum requests queued for one node. Further ones fail.
 const REQUESTS_MAX: usize = 256;
@@ -29,7 +29,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(1);
 /// `TCP_NOTSENT_LOWAT`: limits the unsent bytes in the kernel, which delay everything behind them.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The delay before reconnecting after a failure.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long a relayed connection is used before a direct one is tried again.
 const RELAYED_MAX: Duration = Duration::from_secs(30);
 
@@ -43,14 +43,14 @@ pub(crate) struct Peer {
 
 struct Call {
     request: Request,
-    answer: oneshot::Sender<Response>,
+    response_tx: oneshot::Sender<Response>,
 }
 
 /// Requests that await their responses, by id.
-type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
+type PendingCalls = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
 
 impl Peer {
-    pub(crate) fn new(local: Arc<Local>, node: NodeId, address: String) -> Peer {
+    pub(crate) fn new(local: Arc<LocalNode>, node: NodeId, address: String) -> Peer {
         let (calls, incoming) = mpsc::channel(REQUESTS_MAX);
         tokio::spawn(keep_connected(local, node, address.clone(), incoming));
         Peer { address, calls }
@@ -58,45 +58,47 @@ impl Peer {
 
     /// Sends a request and waits for the response.
     pub(crate) async fn call(&self, request: Request) -> io::Result<Response> {
-        let (answer, answered) = oneshot::channel();
+        let (response_tx, response_rx) = oneshot::channel();
         let full = |_| io::Error::other("too many requests are queued for this node");
-        self.calls.try_send(Call { request, answer }).map_err(full)?;
-        answered.await.map_err(|_| io::Error::other(format!("no connection to {}", self.address)))
+        self.calls.try_send(Call { request, response_tx }).map_err(full)?;
+        response_rx
+            .await
+            .map_err(|_| io::Error::other(format!("no connection to {}", self.address)))
     }
 }
 
 /// Opens a connection to `address` and performs the handshake.
 pub(crate) async fn connect(
-    local: &Local,
+    local: &LocalNode,
     address: &str,
     purpose: Purpose,
-) -> Result<(PeerStream, Hello), Refusal> {
+) -> Result<(PeerStream, Hello), HandshakeError> {
     let handshake = async {
         let stream = TcpStream::connect(address).await?;
         let (location, own) = (stream.peer_addr()?, stream.local_addr()?);
-        let (stream, other) = greet(local, stream, purpose).await?;
-        local.locate(other.node, location);
-        local.found(address, &other, own.ip());
+        let (stream, other) = authenticate(local, stream, purpose).await?;
+        local.set_location(other.node, location);
+        local.record_discovery(address, &other, own.ip());
         Ok((stream, other))
     };
-    let slow = |_| Refusal::Broken("it is not responding".to_owned());
-    timeout(CONNECT_TIMEOUT, handshake).await.map_err(slow)?
+    let timed_out = |_| HandshakeError::Transport("it is not responding".to_owned());
+    timeout(CONNECT_TIMEOUT, handshake).await.map_err(timed_out)?
 }
 
 /// Performs the TLS and cluster handshakes on a new connection.
-pub(crate) async fn greet(
-    local: &Local,
+pub(crate) async fn authenticate(
+    local: &LocalNode,
     stream: TcpStream,
     purpose: Purpose,
-) -> Result<(PeerStream, Hello), Refusal> {
-    prepare(&stream)?;
+) -> Result<(PeerStream, Hello), HandshakeError> {
+    configure_socket(&stream)?;
     let mut stream = peers::connect(stream, local.setup.certificates.as_deref()).await?;
-    let other = handshake::call(&mut stream, &local.secret, &local.hello(purpose)).await?;
+    let other = handshake::initiate(&mut stream, &local.secret, &local.hello(purpose)).await?;
     Ok((stream, other))
 }
 
 /// Sets the socket options for all connections between nodes.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     // Without this, TCP's retransmission backoff makes a connection that was partitioned for 10 s
@@ -106,41 +108,41 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
 
 /// Runs until all handles of the peer are dropped.
 async fn keep_connected(
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     node: NodeId,
     address: String,
     mut calls: mpsc::Receiver<Call>,
 ) {
-    let (mut refused, mut head_start) = (None, HEAD_START);
+    let (mut last_error, mut head_start) = (None, HEAD_START);
     while let Some(first) = calls.recv().await {
         match reach(&local, node, &address, Purpose::Control, head_start).await {
-            Ok(Reached { stream, is_relayed, .. }) => {
-                refused = None;
+            Ok(PeerConnection { stream, is_relayed, .. }) => {
+                last_error = None;
                 head_start = if is_relayed { Duration::ZERO } else { HEAD_START };
-                let conversation = converse(&local, node, stream, first, &mut calls);
+                let connection = run_connection(&local, node, stream, first, &mut calls);
                 match is_relayed {
-                    true => _ = timeout(RELAYED_MAX, conversation).await,
-                    false => conversation.await,
+                    true => _ = timeout(RELAYED_MAX, connection).await,
+                    false => connection.await,
                 }
             }
-            Err(refusal) => {
+            Err(error) => {
                 // Log each distinct error once.
-                if refusal.is_lasting() && refused.as_ref() != Some(&refusal) {
-                    tracing::error!("node {address} cannot be used: {refusal}");
+                if error.is_permanent() && last_error.as_ref() != Some(&error) {
+                    tracing::error!("node {address} cannot be used: {error}");
                 }
-                refused = Some(refusal);
+                last_error = Some(error);
             }
         }
-        let pause = Instant::now() + RECONNECT_PAUSE;
+        let retry_at = Instant::now() + RECONNECT_DELAY;
         // Fail requests during the delay immediately, instead of queueing them for the next
         // attempt.
-        while let Ok(Some(_)) = tokio::time::timeout_at(pause, calls.recv()).await {}
+        while let Ok(Some(_)) = tokio::time::timeout_at(retry_at, calls.recv()).await {}
     }
 }
 
 /// Sends requests until the connection breaks or all handles are dropped.
-async fn converse(
-    local: &Arc<Local>,
+async fn run_connection(
+    local: &Arc<LocalNode>,
     node: NodeId,
     stream: PeerStream,
     first: Call,
@@ -148,28 +150,28 @@ async fn converse(
 ) {
     let (incoming, mut outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
-    let waiting = Waiting::default();
+    let pending = PendingCalls::default();
     let mut receiver = tokio::spawn({
-        let (local, waiting) = (local.clone(), waiting.clone());
+        let (local, pending) = (local.clone(), pending.clone());
         async move {
             while let Ok((id, response)) = message::receive::<Response>(&mut incoming).await {
-                if !matches!(response, Response::Noted) {
-                    local.heard_from(node);
+                if !matches!(response, Response::MetricsAck) {
+                    local.record_contact(node);
                 }
-                let asker = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+                let requester = pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
                 // The requester is gone if the request timed out.
-                asker.map(|asker| asker.send(response));
+                requester.map(|requester| requester.send(response));
             }
         }
     });
     let mut next = Some(first);
     let mut id = 0;
-    while let Some(Call { request, answer }) = next {
+    while let Some(Call { request, response_tx }) = next {
         id += 1;
         {
-            let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.retain(|_, asker| !asker.is_closed());
-            waiting.insert(id, answer);
+            let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
+            pending.retain(|_, requester| !requester.is_closed());
+            pending.insert(id, response_tx);
         }
         let sent = match message::encode(id, &request) {
             Ok(frame) => message::send(&mut outgoing, &frame).await,

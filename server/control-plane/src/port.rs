@@ -11,12 +11,12 @@ use velodrome_ring::NodeId;
 use velodrome_tls::peers;
 use velodrome_tls::peers::PeerStream;
 
-use super::handshake::{self, Hello, Purpose, Refusal};
-use super::local::Local;
+use super::handshake::{self, HandshakeError, Hello, Purpose};
+use super::local::LocalNode;
 use super::message::{self, Request, Response};
-use super::peer::prepare;
+use super::peer::configure_socket;
 use super::{links, raft, recovery, relay};
-use crate::news::Ask;
+use crate::event::ControlRequest;
 
 /// Maximum connections that are in their handshake or carry requests. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1024;
@@ -25,26 +25,26 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent requests per connection.
 const REQUESTS_MAX: usize = 64;
 /// The delay after `accept` fails, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the task is cancelled.
-pub(crate) async fn serve(local: Arc<Local>, listener: TcpListener) {
+pub(crate) async fn serve(local: Arc<LocalNode>, listener: TcpListener) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let Ok(permit) = connections.clone().try_acquire_owned() else { continue };
-                tokio::spawn(welcome(local.clone(), stream, permit));
+                tokio::spawn(handle_connection(local.clone(), stream, permit));
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection on the peer port");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn welcome(local: Arc<Local>, stream: TcpStream, permit: OwnedSemaphorePermit) {
+async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, permit: OwnedSemaphorePermit) {
     let from = stream.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
     let mut first = [0];
     if matches!(timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await, Ok(Ok(1)))
@@ -57,51 +57,54 @@ async fn welcome(local: Arc<Local>, stream: TcpStream, permit: OwnedSemaphorePer
     }
     let own = local.hello(Purpose::Control);
     let handshake = async {
-        prepare(&stream)?;
+        configure_socket(&stream)?;
         let mut stream = peers::accept(stream, local.setup.certificates.as_deref()).await?;
-        let judge = |other: &Hello| judge(&local, other);
-        let other = handshake::answer(&mut stream, &local.secret, &own, judge).await?;
-        Ok::<_, Refusal>((stream, other))
+        let authorise = |other: &Hello| authorise(&local, other);
+        let other = handshake::reply(&mut stream, &local.secret, &own, authorise).await?;
+        Ok::<_, HandshakeError>((stream, other))
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok((stream, Hello { purpose: Purpose::Control, node, .. }))) => {
             serve_requests(&local, node, stream).await;
         }
         Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
-            links::hand_over(&local, (from, features), number, stream);
+            links::pass_to_shard(&local, (from, features), number, stream);
         }
-        Ok(Err(refusal)) if refusal.is_lasting() => {
-            tracing::warn!("rejected a node at {from}: {refusal}");
+        Ok(Err(error)) if error.is_permanent() => {
+            tracing::warn!("rejected a node at {from}: {error}");
         }
-        Ok(Err(refusal)) => tracing::debug!(from, %refusal, "handshake failed"),
+        Ok(Err(error)) => tracing::debug!(from, refusal = %error, "handshake failed"),
         Err(_) => tracing::debug!(from, "handshake timed out"),
     }
     drop(permit);
 }
 
 /// Accepts a link only between the current incarnations of two members.
-fn judge(local: &Local, other: &Hello) -> Result<(), Refusal> {
+fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
-    let seat = local.seat().filter(|seat| seat.member == to).ok_or(Refusal::NotYet)?;
-    let cluster = seat.machine.cluster();
+    let context = local
+        .context()
+        .filter(|context| context.member == to)
+        .ok_or(HandshakeError::UnknownMember)?;
+    let cluster = context.machine.cluster();
     let known = cluster.nodes.get(&from.node).filter(|node| node.info.member == from);
-    known.filter(|_| from.node == other.node).map(|_| ()).ok_or(Refusal::NotYet)
+    known.filter(|_| from.node == other.node).map(|_| ()).ok_or(HandshakeError::UnknownMember)
 }
 
 /// Serves requests until the connection closes.
-async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
+async fn serve_requests(local: &Arc<LocalNode>, node: NodeId, stream: PeerStream) {
     let (incoming, outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
     let outgoing = Arc::new(Mutex::new(outgoing));
     let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Ok((id, request)) = message::receive::<Request>(&mut incoming).await {
-        if !matches!(request, Request::Figures(_)) {
-            local.heard_from(node);
+        if !matches!(request, Request::Metrics(_)) {
+            local.record_contact(node);
         }
         let Ok(permit) = requests.clone().acquire_owned().await else { return };
         let (local, outgoing) = (local.clone(), outgoing.clone());
         tokio::spawn(async move {
-            let response = answer(&local, node, request).await;
+            let response = handle_request(&local, node, request).await;
             if let Ok(frame) = message::encode(id, &response) {
                 // If this fails, the connection has closed, which also ends the loop above.
                 let _ = message::send(&mut *outgoing.lock().await, &frame).await;
@@ -111,32 +114,32 @@ async fn serve_requests(local: &Arc<Local>, node: NodeId, stream: PeerStream) {
     }
 }
 
-async fn answer(local: &Arc<Local>, sender: NodeId, request: Request) -> Response {
+async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request) -> Response {
     match request {
-        Request::Raft { cluster, to, rpc } => match local.seat() {
-            Some(seat) if seat.cluster == cluster && seat.raft_id == to => {
-                let response = raft::answer(&seat, rpc).await;
+        Request::Raft { cluster, to, rpc } => match local.context() {
+            Some(context) if context.cluster == cluster && context.raft_id == to => {
+                let response = raft::handle_rpc(&context, rpc).await;
                 if matches!(response, Response::Append(_) | Response::Snapshot(_)) {
-                    local.led();
+                    local.leader_seen();
                 }
                 response
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
-        Request::Lead { order, passed_on } => local.lead(order, passed_on).await,
-        Request::State { asker } => match local.seat() {
-            Some(seat) => recovery::state(local, &seat, asker),
+        Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
+        Request::State { requester } => match local.context() {
+            Some(context) => recovery::state(local, &context, requester),
             None => Response::Failed("this node has not joined yet".to_owned()),
         },
-        Request::CatchUp { revision } => crate::catch_up::answer(local, revision).await,
+        Request::CatchUp { revision } => crate::catch_up::respond(local, revision).await,
         Request::Costs => Response::Costs(local.shards.costs_us()),
-        Request::Figures(figures) => {
-            local.shards.note_figures(sender, figures);
-            Response::Noted
+        Request::Metrics(metrics) => {
+            local.shards.record_metrics(sender, metrics);
+            Response::MetricsAck
         }
         Request::LinkLost { from, link } => {
             // Dropping is safe: the shards at both ends may report the same loss.
-            let _ = local.asks.try_send(Ask::LinkLost { peer: from, link });
+            let _ = local.requests.try_send(ControlRequest::LinkLost { peer: from, link });
             Response::Done
         }
     }

@@ -13,17 +13,17 @@ use openraft::raft::{
 };
 use openraft::{Config, Raft, SnapshotPolicy};
 
-use super::local::{Local, Seat};
-use super::log::Log;
-use super::machine::{Machine, RaftNode, Types};
+use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
+use super::raft_log::RaftLog;
+use super::state_machine::{RaftNode, StateMachine, Types};
 
 /// The leader's heartbeat interval, which is the control thread's shortest periodic timer.
 const HEARTBEAT_MS: u64 = 100;
 /// The range of the randomised election timeout.
 const ELECTION_MS: std::ops::Range<u64> = 300..600;
 /// Raft's backoff for an unreachable node. The default of 500 ms would delay elections and rejoins.
-const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
+const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// A snapshot is taken after this many Raft log entries.
 const ENTRIES_PER_SNAPSHOT: u64 = 500;
 
@@ -31,11 +31,11 @@ type Error<E = openraft::error::Infallible> = RPCError<u64, RaftNode, RaftError<
 
 /// Starts a Raft node.
 pub(crate) async fn start(
-    local: &Arc<Local>,
+    local: &Arc<LocalNode>,
     cluster: u128,
     raft_id: u64,
-    log: Log,
-    machine: Machine,
+    raft_log: RaftLog,
+    machine: StateMachine,
 ) -> Result<Raft<Types>, String> {
     let config = Config {
         cluster_name: "velodrome".to_owned(),
@@ -48,23 +48,23 @@ pub(crate) async fn start(
         ..Config::default()
     };
     let network = Network { local: local.clone(), cluster };
-    let raft = Raft::new(raft_id, Arc::new(config), network, log, machine).await;
+    let raft = Raft::new(raft_id, Arc::new(config), network, raft_log, machine).await;
     raft.map_err(|error| format!("Raft could not start: {error}"))
 }
 
 /// Handles a Raft RPC from another node.
-pub(crate) async fn answer(seat: &Seat, rpc: Rpc) -> Response {
+pub(crate) async fn handle_rpc(context: &RaftContext, rpc: Rpc) -> Response {
     let failed = |error: String| Response::Failed(error);
     match rpc {
-        Rpc::Append(request) => match seat.raft.append_entries(request).await {
+        Rpc::Append(request) => match context.raft.append_entries(request).await {
             Ok(response) => Response::Append(response),
             Err(error) => failed(error.to_string()),
         },
-        Rpc::Vote(request) => match seat.raft.vote(request).await {
+        Rpc::Vote(request) => match context.raft.vote(request).await {
             Ok(response) => Response::Vote(response),
             Err(error) => failed(error.to_string()),
         },
-        Rpc::Snapshot(request) => match seat.raft.install_snapshot(request).await {
+        Rpc::Snapshot(request) => match context.raft.install_snapshot(request).await {
             Ok(response) => Response::Snapshot(response),
             Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {
                 Response::SnapshotMismatch(mismatch)
@@ -75,27 +75,27 @@ pub(crate) async fn answer(seat: &Seat, rpc: Rpc) -> Response {
 }
 
 struct Network {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     cluster: u128,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Line;
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u64, node: &RaftNode) -> Line {
-        Line { local: self.local.clone(), cluster: self.cluster, target, node: node.clone() }
+    async fn new_client(&mut self, target: u64, node: &RaftNode) -> RaftClient {
+        RaftClient { local: self.local.clone(), cluster: self.cluster, target, node: node.clone() }
     }
 }
 
 /// Sends messages to one Raft node.
-struct Line {
-    local: Arc<Local>,
+struct RaftClient {
+    local: Arc<LocalNode>,
     cluster: u128,
     target: u64,
     node: RaftNode,
 }
 
-impl Line {
+impl RaftClient {
     async fn send<E: std::error::Error>(&self, rpc: Rpc) -> Result<Response, Error<E>> {
         let request = Request::Raft { cluster: self.cluster, to: self.target, rpc };
         let peer = self.local.peer(self.node.node, &self.node.address);
@@ -111,11 +111,11 @@ fn unreachable<E: std::error::Error>(error: std::io::Error) -> Error<E> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-fn nonsense<E: std::error::Error>() -> Error<E> {
+fn unexpected_response<E: std::error::Error>() -> Error<E> {
     RPCError::Network(NetworkError::new(&std::io::Error::other("unexpected response type")))
 }
 
-impl RaftNetwork<Types> for Line {
+impl RaftNetwork<Types> for RaftClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
@@ -123,7 +123,7 @@ impl RaftNetwork<Types> for Line {
     ) -> Result<AppendEntriesResponse<u64>, Error> {
         match self.send(Rpc::Append(request)).await? {
             Response::Append(response) => Ok(response),
-            _ => Err(nonsense()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -138,7 +138,7 @@ impl RaftNetwork<Types> for Line {
                 let error = RaftError::APIError(mismatch.into());
                 Err(RPCError::RemoteError(RemoteError::new(self.target, error)))
             }
-            _ => Err(nonsense()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -149,11 +149,11 @@ impl RaftNetwork<Types> for Line {
     ) -> Result<VoteResponse<u64>, Error> {
         match self.send(Rpc::Vote(request)).await? {
             Response::Vote(response) => Ok(response),
-            _ => Err(nonsense()),
+            _ => Err(unexpected_response()),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+        Backoff::new(std::iter::repeat(UNREACHABLE_BACKOFF))
     }
 }

@@ -12,9 +12,9 @@ use tokio::time::sleep;
 use velodrome_ring::NodeId;
 use velodrome_tls::peers::PeerStream;
 
-use super::handshake::{Hello, Purpose, Refusal};
-use super::local::Local;
-use super::peer::{connect, greet};
+use super::handshake::{HandshakeError, Hello, Purpose};
+use super::local::LocalNode;
+use super::peer::{authenticate, connect};
 use super::relay;
 
 /// How long the direct attempt runs before the fallbacks start in parallel.
@@ -23,78 +23,88 @@ pub(crate) const HEAD_START: Duration = Duration::from_millis(300);
 const RELAYS_MAX: usize = 2;
 
 /// A connection to another node.
-pub(crate) struct Reached {
+pub(crate) struct PeerConnection {
     pub(crate) stream: PeerStream,
     pub(crate) hello: Hello,
     /// The connection goes through a third node.
     pub(crate) is_relayed: bool,
 }
 
-type Way = Result<Reached, Refusal>;
+type Attempt = Result<PeerConnection, HandshakeError>;
 
 /// Opens a connection to `node`, which was last known to be at `address`.
 pub(crate) async fn reach(
-    local: &Arc<Local>,
+    local: &Arc<LocalNode>,
     node: NodeId,
     address: &str,
     purpose: Purpose,
     head_start: Duration,
-) -> Way {
-    let mut ways = JoinSet::new();
-    ways.spawn(directly(local.clone(), node, address.to_owned(), purpose));
-    let (mut others_wait, mut first_refusal) = (true, None);
-    let patience = sleep(head_start);
-    tokio::pin!(patience);
+) -> Attempt {
+    let mut attempts = JoinSet::new();
+    attempts.spawn(connect_direct(local.clone(), node, address.to_owned(), purpose));
+    let (mut fallbacks_pending, mut first_error) = (true, None);
+    let head_start_timer = sleep(head_start);
+    tokio::pin!(head_start_timer);
     loop {
         let ended = tokio::select! {
-            Some(ended) = ways.join_next() => Some(ended),
-            () = &mut patience, if others_wait => None,
+            Some(ended) = attempts.join_next() => Some(ended),
+            () = &mut head_start_timer, if fallbacks_pending => None,
             else => None,
         };
-        let is_late = ended.is_none() || ways.is_empty();
+        let is_late = ended.is_none() || attempts.is_empty();
         match ended {
-            Some(Ok(Ok(reached))) => return Ok(reached),
-            Some(Ok(Err(refusal))) => {
-                let refusal = first_refusal.get_or_insert(refusal);
+            Some(Ok(Ok(connection))) => return Ok(connection),
+            Some(Ok(Err(error))) => {
+                let error = first_error.get_or_insert(error);
                 // The node itself rejected the connection, so other routes would not help.
-                if !matches!(refusal, Refusal::Broken(_)) {
-                    return Err(refusal.clone());
+                if !matches!(error, HandshakeError::Transport(_)) {
+                    return Err(error.clone());
                 }
             }
             Some(Err(_)) | None => {}
         }
-        if is_late && std::mem::take(&mut others_wait) {
+        if is_late && std::mem::take(&mut fallbacks_pending) {
             for address in local.other_addresses(node, address) {
-                ways.spawn(directly(local.clone(), node, address, purpose));
+                attempts.spawn(connect_direct(local.clone(), node, address, purpose));
             }
-            for between in local.relays_to(node).into_iter().take(RELAYS_MAX) {
-                ways.spawn(through(local.clone(), node, between, purpose));
+            for relay_address in local.relays_to(node).into_iter().take(RELAYS_MAX) {
+                attempts.spawn(connect_relayed(local.clone(), node, relay_address, purpose));
             }
         }
-        if ways.is_empty() {
-            let nobody = || Refusal::Broken("it is not responding".to_owned());
-            return Err(first_refusal.unwrap_or_else(nobody));
+        if attempts.is_empty() {
+            let no_response = || HandshakeError::Transport("it is not responding".to_owned());
+            return Err(first_error.unwrap_or_else(no_response));
         }
     }
 }
 
-async fn directly(local: Arc<Local>, node: NodeId, address: String, purpose: Purpose) -> Way {
+async fn connect_direct(
+    local: Arc<LocalNode>,
+    node: NodeId,
+    address: String,
+    purpose: Purpose,
+) -> Attempt {
     let (stream, hello) = connect(&local, &address, purpose).await?;
-    check(node, Reached { stream, hello, is_relayed: false })
+    check(node, PeerConnection { stream, hello, is_relayed: false })
 }
 
-async fn through(local: Arc<Local>, node: NodeId, between: String, purpose: Purpose) -> Way {
-    let stream = relay::ask(&local, &between, node).await?;
-    let (stream, hello) = greet(&local, stream, purpose).await?;
-    check(node, Reached { stream, hello, is_relayed: true })
+async fn connect_relayed(
+    local: Arc<LocalNode>,
+    node: NodeId,
+    relay_address: String,
+    purpose: Purpose,
+) -> Attempt {
+    let stream = relay::connect(&local, &relay_address, node).await?;
+    let (stream, hello) = authenticate(&local, stream, purpose).await?;
+    check(node, PeerConnection { stream, hello, is_relayed: true })
 }
 
-fn check(node: NodeId, reached: Reached) -> Way {
-    match reached.hello.node == node {
-        true => Ok(reached),
+fn check(node: NodeId, connection: PeerConnection) -> Attempt {
+    match connection.hello.node == node {
+        true => Ok(connection),
         false => {
-            let name = &reached.hello.name;
-            Err(Refusal::Broken(format!("another node has its address now: {name}")))
+            let name = &connection.hello.name;
+            Err(HandshakeError::Transport(format!("another node has its address now: {name}")))
         }
     }
 }

@@ -16,150 +16,157 @@ use tokio::time::timeout;
 use velodrome_ring::replication::Member;
 
 use super::handshake::Purpose;
-use super::local::{Local, Seat};
-use super::machine::RaftNode;
+use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response};
-use super::reach::{HEAD_START, Reached, reach};
+use super::reach::{HEAD_START, PeerConnection, reach};
+use super::state_machine::RaftNode;
 
 /// How long a node may be leaderless before recovery starts. Elections take up to 1.2 s.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a crash-looping Raft from monopolising the thread.
-const RESTART_PAUSE: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// How a node without a leader recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub(crate) enum RecoveryAction {
     /// This node is no longer a member: rejoin as a new one.
-    Join,
+    Rejoin,
     /// Continue without the voters that lost their Raft state.
-    Continue,
+    ForceQuorum,
     /// Raft has stopped unexpectedly: restart it.
     Restart,
 }
 
 /// The result of querying a peer.
-enum View {
+enum PeerState {
     /// It is running, but has no Raft state.
-    Blank,
+    NoState,
     Member {
         last_log: Option<LogId<u64>>,
         has_leader: bool,
-        knows_asker: bool,
+        knows_requester: bool,
     },
-    Silent,
+    Unreachable,
 }
 
 /// Returns once this node needs recovery.
-pub(crate) async fn needed(local: &Arc<Local>, seat: &Seat) -> Remedy {
-    let mut metrics = seat.raft.metrics();
+pub(crate) async fn needed(local: &Arc<LocalNode>, context: &RaftContext) -> RecoveryAction {
+    let mut metrics = context.raft.metrics();
     loop {
         // Raft stops on a fatal error, and nothing else monitors it.
         let has_ended = metrics.wait_for(|metrics| metrics.running_state.is_err());
-        if timeout(PATIENCE, has_ended).await.is_ok() {
-            return Remedy::Restart;
+        if timeout(LEADER_TIMEOUT, has_ended).await.is_ok() {
+            return RecoveryAction::Restart;
         }
-        local.shards.silent(local.silent(seat));
-        if !local.has_leader(seat, PATIENCE)
-            && let Some(remedy) = look(local, seat).await
+        local.shards.set_unreachable(local.unreachable_nodes(context));
+        if !local.has_leader(context, LEADER_TIMEOUT)
+            && let Some(action) = diagnose(local, context).await
         {
-            return remedy;
+            return action;
         }
     }
 }
 
-async fn look(local: &Arc<Local>, seat: &Seat) -> Option<Remedy> {
-    let membership = seat.raft.metrics().borrow().membership_config.membership().clone();
+async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<RecoveryAction> {
+    let membership = context.raft.metrics().borrow().membership_config.membership().clone();
     let others: BTreeMap<u64, RaftNode> = membership
         .nodes()
-        .filter(|&(&raft_id, _)| raft_id != seat.raft_id)
+        .filter(|&(&raft_id, _)| raft_id != context.raft_id)
         .map(|(&raft_id, node)| (raft_id, node.clone()))
         .collect();
     // The smaller node id wins ties.
-    let own = (seat.log.last(), Reverse(local.node()));
-    let (mut lost, mut is_first, mut all_answer) = (BTreeSet::new(), true, true);
+    let own = (context.raft_log.last(), Reverse(local.node()));
+    let (mut lost, mut is_first, mut all_reachable) = (BTreeSet::new(), true, true);
     for (raft_id, node) in others {
-        match ask(local, seat, &node).await {
-            View::Blank => _ = lost.insert(raft_id),
-            View::Member { has_leader: true, knows_asker, .. } => {
-                return (!knows_asker).then_some(Remedy::Join);
+        match query_peer(local, context, &node).await {
+            PeerState::NoState => _ = lost.insert(raft_id),
+            PeerState::Member { has_leader: true, knows_requester, .. } => {
+                return (!knows_requester).then_some(RecoveryAction::Rejoin);
             }
-            View::Member { last_log, .. } => {
+            PeerState::Member { last_log, .. } => {
                 is_first &= own > (last_log, Reverse(node.node));
             }
-            View::Silent if local.is_given_up(node.node) => _ = lost.insert(raft_id),
-            View::Silent => all_answer = false,
+            PeerState::Unreachable if local.is_abandoned(node.node) => _ = lost.insert(raft_id),
+            PeerState::Unreachable => all_reachable = false,
         }
     }
-    let continues = is_first && all_answer && is_dead(&membership, &lost);
-    continues.then_some(Remedy::Continue)
+    let continues = is_first && all_reachable && is_quorum_lost(&membership, &lost);
+    continues.then_some(RecoveryAction::ForceQuorum)
 }
 
 /// Whether the remaining voters can never elect a leader.
-fn is_dead(membership: &Membership<u64, RaftNode>, lost: &BTreeSet<u64>) -> bool {
+fn is_quorum_lost(membership: &Membership<u64, RaftNode>, lost: &BTreeSet<u64>) -> bool {
     let too_few = |voters: &BTreeSet<u64>| voters.difference(lost).count() < voters.len() / 2 + 1;
     membership.get_joint_config().iter().any(too_few)
 }
 
-async fn ask(local: &Arc<Local>, seat: &Seat, node: &RaftNode) -> View {
-    let way = reach(local, node.node, &node.address, Purpose::Control, HEAD_START);
-    match timeout(ANSWER_TIMEOUT, way).await {
-        Ok(Ok(Reached { hello, .. })) if hello.cluster == 0 => return View::Blank,
+async fn query_peer(local: &Arc<LocalNode>, context: &RaftContext, node: &RaftNode) -> PeerState {
+    let attempt = reach(local, node.node, &node.address, Purpose::Control, HEAD_START);
+    match timeout(RESPONSE_TIMEOUT, attempt).await {
+        Ok(Ok(PeerConnection { hello, .. })) if hello.cluster == 0 => return PeerState::NoState,
         Ok(Ok(_)) => {}
-        _ => return View::Silent,
+        _ => return PeerState::Unreachable,
     }
-    let request = Request::State { asker: seat.member };
+    let request = Request::State { requester: context.member };
     let peer = local.peer(node.node, &node.address);
-    match timeout(ANSWER_TIMEOUT, peer.call(request)).await {
-        Ok(Ok(Response::State { last_log, has_leader, knows_asker })) => {
-            View::Member { last_log, has_leader, knows_asker }
+    match timeout(RESPONSE_TIMEOUT, peer.call(request)).await {
+        Ok(Ok(Response::State { last_log, has_leader, knows_requester })) => {
+            PeerState::Member { last_log, has_leader, knows_requester }
         }
-        _ => View::Silent,
+        _ => PeerState::Unreachable,
     }
 }
 
 /// Responds to `Request::State` from a node that has no leader.
-pub(crate) fn state(local: &Local, seat: &Seat, asker: Member) -> Response {
+pub(crate) fn state(local: &LocalNode, context: &RaftContext, requester: Member) -> Response {
     Response::State {
-        last_log: seat.log.last(),
-        has_leader: local.has_leader(seat, PATIENCE),
-        knows_asker: seat.machine.cluster().is_member(asker),
+        last_log: context.raft_log.last(),
+        has_leader: local.has_leader(context, LEADER_TIMEOUT),
+        knows_requester: context.machine.cluster().is_member(requester),
     }
 }
 
 /// Continues the Raft log with this node as the only voter.
-pub(crate) async fn continue_alone(local: &Arc<Local>, seat: &Seat) -> Result<Seat, String> {
+pub(crate) async fn force_quorum(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+) -> Result<RaftContext, String> {
     tracing::error!("Raft state lost on a majority of voters; recovering from this node's state");
-    stop(local, seat).await;
-    let membership = seat.raft.metrics().borrow().membership_config.clone();
+    stop(local, context).await;
+    let membership = context.raft.metrics().borrow().membership_config.clone();
     let nodes: BTreeMap<u64, RaftNode> =
         membership.membership().nodes().map(|(&raft_id, node)| (raft_id, node.clone())).collect();
-    seat.log.take_over(nodes);
-    start(local, seat).await
+    context.raft_log.force_single_voter(nodes);
+    start(local, context).await
 }
 
 /// Restarts Raft from its existing state.
-pub(crate) async fn restart(local: &Arc<Local>, seat: &Seat) -> Result<Seat, String> {
-    let reason = seat.raft.metrics().borrow().running_state.clone().err();
+pub(crate) async fn restart(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+) -> Result<RaftContext, String> {
+    let reason = context.raft.metrics().borrow().running_state.clone().err();
     tracing::error!(?reason, "Raft stopped unexpectedly; restarting it");
-    stop(local, seat).await;
-    tokio::time::sleep(RESTART_PAUSE).await;
-    start(local, seat).await
+    stop(local, context).await;
+    tokio::time::sleep(RESTART_DELAY).await;
+    start(local, context).await
 }
 
 /// Raft must be stopped before its log is modified. Requests from peers fail meanwhile and are
 /// retried.
-async fn stop(local: &Local, seat: &Seat) {
-    local.take_seat(None);
-    let _ = seat.raft.shutdown().await;
+async fn stop(local: &LocalNode, context: &RaftContext) {
+    local.set_context(None);
+    let _ = context.raft.shutdown().await;
 }
 
-async fn start(local: &Arc<Local>, seat: &Seat) -> Result<Seat, String> {
-    let (log, machine) = (seat.log.clone(), seat.machine.clone());
-    let raft = super::raft::start(local, seat.cluster, seat.raft_id, log, machine).await?;
-    let seat = Seat { raft, ..seat.clone() };
-    local.take_seat(Some(seat.clone()));
-    Ok(seat)
+async fn start(local: &Arc<LocalNode>, context: &RaftContext) -> Result<RaftContext, String> {
+    let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());
+    let raft =
+        super::raft::start(local, context.cluster, context.raft_id, raft_log, machine).await?;
+    let context = RaftContext { raft, ..context.clone() };
+    local.set_context(Some(context.clone()));
+    Ok(context)
 }
 
 #[cfg(test)]
@@ -169,13 +176,13 @@ mod tests {
     #[test]
     fn quorum_is_lost_without_a_majority_in_every_joint_configuration() {
         let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
-        let is_dead = |voters: &[&[u64]], lost: &[u64]| {
+        let is_quorum_lost = |voters: &[&[u64]], lost: &[u64]| {
             let configs = voters.iter().map(|voters| ids(voters)).collect();
-            is_dead(&Membership::new(configs, None), &ids(lost))
+            is_quorum_lost(&Membership::new(configs, None), &ids(lost))
         };
-        assert!(!is_dead(&[&[1, 2, 3]], &[1]));
-        assert!(is_dead(&[&[1, 2, 3]], &[1, 3]));
-        assert!(is_dead(&[&[1], &[1, 2, 3]], &[1]));
-        assert!(!is_dead(&[&[1]], &[2, 3]));
+        assert!(!is_quorum_lost(&[&[1, 2, 3]], &[1]));
+        assert!(is_quorum_lost(&[&[1, 2, 3]], &[1, 3]));
+        assert!(is_quorum_lost(&[&[1], &[1, 2, 3]], &[1]));
+        assert!(!is_quorum_lost(&[&[1]], &[2, 3]));
     }
 }

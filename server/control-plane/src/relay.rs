@@ -18,56 +18,61 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use velodrome_ring::NodeId;
 
-use super::handshake::{Refusal, keyed};
-use super::local::Local;
-use super::peer::prepare;
+use super::handshake::{HandshakeError, new_hmac};
+use super::local::LocalNode;
+use super::peer::configure_socket;
 
 /// The first byte of a relay request. The cluster handshake and TLS start with other bytes.
 pub(crate) const MARK: u8 = b'R';
 const SIGNED_BYTES: usize = 1 + 8 + 16;
 const REQUEST_BYTES: usize = SIGNED_BYTES + 32;
 /// The timeout for each step.
-const STEP_MAX: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Connects to `node` through the relay at `relay_address`.
-pub(crate) async fn ask(local: &Local, between: &str, node: NodeId) -> Result<TcpStream, Refusal> {
+pub(crate) async fn connect(
+    local: &LocalNode,
+    relay_address: &str,
+    node: NodeId,
+) -> Result<TcpStream, HandshakeError> {
     let exchange = async {
-        let mut stream = TcpStream::connect(between).await?;
-        prepare(&stream)?;
+        let mut stream = TcpStream::connect(relay_address).await?;
+        configure_socket(&stream)?;
         let mut request = vec![MARK];
         request.extend_from_slice(&node.0.to_le_bytes());
         request.extend_from_slice(&local.nonce());
-        let proof = prove(local, &request).finalize();
-        request.extend_from_slice(&proof.into_bytes());
+        let mac = compute_mac(local, &request).finalize();
+        request.extend_from_slice(&mac.into_bytes());
         stream.write_all(&request).await?;
         stream.read_u8().await?;
         io::Result::Ok(stream)
     };
-    let late = |_| Refusal::Broken(format!("the relay {between} cannot reach it either"));
-    Ok(timeout(2 * STEP_MAX, exchange).await.map_err(late)??)
+    let timed_out =
+        |_| HandshakeError::Transport(format!("the relay {relay_address} cannot reach it either"));
+    Ok(timeout(2 * STEP_TIMEOUT, exchange).await.map_err(timed_out)??)
 }
 
 /// Relays between two nodes until the connection closes.
-pub(crate) async fn serve(local: &Local, mut near: TcpStream) -> io::Result<()> {
-    prepare(&near)?;
+pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Result<()> {
+    configure_socket(&inbound)?;
     let mut request = [0; REQUEST_BYTES];
-    timeout(STEP_MAX, near.read_exact(&mut request)).await??;
-    let (signed, proof) = request.split_at(SIGNED_BYTES);
-    prove(local, signed).verify_slice(proof).map_err(io::Error::other)?;
+    timeout(STEP_TIMEOUT, inbound.read_exact(&mut request)).await??;
+    let (signed, mac) = request.split_at(SIGNED_BYTES);
+    compute_mac(local, signed).verify_slice(mac).map_err(io::Error::other)?;
     let node =
         signed[1..9].try_into().map_or(NodeId::default(), |id| NodeId(u64::from_le_bytes(id)));
     let address = local.address_of(node).ok_or(io::ErrorKind::NotFound)?;
-    let mut far = timeout(STEP_MAX, TcpStream::connect(address)).await??;
-    prepare(&far)?;
-    near.write_u8(0).await?;
-    copy_bidirectional_with_sizes(&mut near, &mut far, BUFFER_BYTES, BUFFER_BYTES).await?;
+    let mut outbound = timeout(STEP_TIMEOUT, TcpStream::connect(address)).await??;
+    configure_socket(&outbound)?;
+    inbound.write_u8(0).await?;
+    copy_bidirectional_with_sizes(&mut inbound, &mut outbound, BUFFER_BYTES, BUFFER_BYTES).await?;
     Ok(())
 }
 
-fn prove(local: &Local, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
-    let mut proof = keyed(&local.secret);
-    proof.update(b"velodrome: relay");
-    proof.update(signed);
-    proof
+fn compute_mac(local: &LocalNode, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
+    let mut mac = new_hmac(&local.secret);
+    mac.update(b"velodrome: relay");
+    mac.update(signed);
+    mac
 }

@@ -77,14 +77,14 @@ pub struct Location {
     /// The group of that slot.
     pub group: u16,
     /// `None` during a failover.
-    pub primary: Option<Place>,
+    pub primary: Option<ReplicaLocation>,
     /// All replicas, including the primary.
-    pub copies: Vec<Place>,
+    pub copies: Vec<ReplicaLocation>,
 }
 
 /// A node that has a replica of a key.
 #[derive(Serialize, Deserialize)]
-pub struct Place {
+pub struct ReplicaLocation {
     /// Its name.
     pub node: String,
     /// Its address for Redis clients.
@@ -100,7 +100,7 @@ pub const WAITING: &str = "this node is still waiting for its cluster: see the s
 
 /// The Raft status; empty on a standalone node.
 #[derive(Debug, Default)]
-pub struct Council {
+pub struct RaftStatus {
     /// The current term.
     pub term: u64,
     /// The current leader.
@@ -112,25 +112,25 @@ pub struct Council {
 /// The cluster state with the `unreachable` nodes shown as down and serving nothing. This is a
 /// local view that may differ from the committed state, since nothing can be committed without a
 /// leader.
-pub fn seen(cluster: &Arc<Cluster>, silent: &BTreeSet<NodeId>) -> Arc<Cluster> {
-    if silent.is_empty() {
+pub fn with_unreachable(cluster: &Arc<Cluster>, unreachable: &BTreeSet<NodeId>) -> Arc<Cluster> {
+    if unreachable.is_empty() {
         return cluster.clone();
     }
-    let mut seen = Cluster::clone(cluster);
-    for (node, state) in &mut seen.nodes {
-        state.is_down |= silent.contains(node);
+    let mut with_unreachable = Cluster::clone(cluster);
+    for (node, state) in &mut with_unreachable.nodes {
+        state.is_down |= unreachable.contains(node);
     }
-    for group in &mut seen.groups {
-        group.configuration.primary.take_if(|primary| silent.contains(&primary.node));
+    for group in &mut with_unreachable.groups {
+        group.configuration.primary.take_if(|primary| unreachable.contains(&primary.node));
     }
-    Arc::new(seen)
+    Arc::new(with_unreachable)
 }
 
 /// The state of the cluster, as node `me` sees it.
-pub fn status(cluster: &Cluster, me: NodeId, council: &Council) -> String {
+pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
     let name = |node: NodeId| cluster.nodes.get(&node).map(|state| state.info.name.clone());
-    let count = |wanted: &dyn Fn(&Configuration) -> bool| {
-        cluster.groups.iter().filter(|group| wanted(&group.configuration)).count()
+    let count = |predicate: &dyn Fn(&Configuration) -> bool| {
+        cluster.groups.iter().filter(|group| predicate(&group.configuration)).count()
     };
     let nodes = cluster.nodes.values().map(|state| {
         let info = &state.info;
@@ -144,8 +144,8 @@ pub fn status(cluster: &Cluster, me: NodeId, council: &Council) -> String {
             cores: info.cores,
             zone: info.zone.clone(),
             state: state_of(state).into(),
-            is_leader: council.leader == Some(member.node),
-            is_voter: council.voters.contains(&member.node),
+            is_leader: raft.leader == Some(member.node),
+            is_voter: raft.voters.contains(&member.node),
             primaries: count(&|group| group.primary == Some(member)),
             copies: count(&|group| group.copies.contains(&member)),
             learning: count(&|group| group.new_member() == Some(member)),
@@ -157,8 +157,8 @@ pub fn status(cluster: &Cluster, me: NodeId, council: &Council) -> String {
     json(&Status {
         id: format!("{:032x}", cluster.id),
         revision: cluster.revision,
-        term: council.term,
-        leader: council.leader.and_then(name),
+        term: raft.term,
+        leader: raft.leader.and_then(name),
         this_node: name(me).unwrap_or_default(),
         groups: cluster.groups.len(),
         groups_misplaced: progress.misplaced,
@@ -173,9 +173,9 @@ pub fn status(cluster: &Cluster, me: NodeId, council: &Council) -> String {
 pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
     let slot = velodrome_ring::slot(key);
     let group = cluster.group(slot);
-    let place = |node: NodeId| {
+    let location_of = |node: NodeId| {
         let state = cluster.nodes.get(&node)?;
-        Some(Place {
+        Some(ReplicaLocation {
             node: state.info.name.clone(),
             client_address: client_address(state),
             core: group.core(node),
@@ -186,13 +186,18 @@ pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
         key: String::from_utf8_lossy(key).into_owned(),
         slot,
         group: group_of(slot),
-        primary: group.configuration.primary.and_then(|member| place(member.node)),
-        copies: group.configuration.copies.iter().filter_map(|copy| place(copy.node)).collect(),
+        primary: group.configuration.primary.and_then(|member| location_of(member.node)),
+        copies: group
+            .configuration
+            .copies
+            .iter()
+            .filter_map(|replica| location_of(replica.node))
+            .collect(),
     })
 }
 
 /// Describes which nodes would receive the groups of `leaver`.
-pub fn without(cluster: &Cluster, leaver: &NodeState) -> String {
+pub fn leave_plan(cluster: &Cluster, leaver: &NodeState) -> String {
     let mut after = cluster.clone();
     after.apply(Change::Leave(leaver.info.member.node));
     let percent = |groups: usize| format!("{:.1} %", groups as f64 * 100.0 / GROUP_COUNT as f64);
@@ -200,17 +205,17 @@ pub fn without(cluster: &Cluster, leaver: &NodeState) -> String {
         let node = state.info.member.node;
         let owners = |of: &Cluster, group| of.placement.group_owners(group).to_vec();
         let groups = || 0..GROUP_COUNT as u16;
-        let copies = groups().filter(|&it| {
+        let replicas = groups().filter(|&it| {
             owners(&after, it).contains(&node) && !owners(cluster, it).contains(&node)
         });
         let leads = |of: &Cluster, group| owners(of, group).first() == Some(&node);
         let primaries = groups().filter(|&it| leads(&after, it) && !leads(cluster, it));
-        let (copies, primaries) = (copies.count(), primaries.count());
-        (copies + primaries > 0).then(|| {
+        let (replicas, primaries) = (replicas.count(), primaries.count());
+        (replicas + primaries > 0).then(|| {
             let name = &state.info.name;
             format!(
                 "node {name} gets replicas of {} of the keys, and becomes primary for {} more",
-                percent(copies),
+                percent(replicas),
                 percent(primaries)
             )
         })

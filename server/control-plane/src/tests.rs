@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use velodrome_access::users::{Edit, LatestUsers};
-use velodrome_protocol::resp::Done;
+use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Group, Layout, NodeInfo, NodeState};
 use velodrome_ring::programs::{Before, Lesson};
@@ -20,59 +20,62 @@ use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 
 use super::handshake::Purpose;
 use super::local::lock;
-use super::peer::greet;
-use super::{Ask, Asks, Control, News, Operation, Setup, Shards, relay, start};
+use super::peer::authenticate;
+use super::{
+    Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, relay,
+    start,
+};
 use crate::features::Features;
-use crate::programs::LatestPrograms;
+use crate::scripts::ScriptStore;
 
 /// The timeout for every wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The shards of one node. They record events and act as replicas without data.
 #[derive(Default)]
-struct Replicas {
+struct MockShards {
     node: NodeId,
-    seen: Mutex<Seen>,
-    news: Condvar,
-    asks: OnceLock<Asks>,
+    observed: Mutex<Observed>,
+    changed: Condvar,
+    handle: OnceLock<ControlHandle>,
     /// Groups that report load, and since when.
     busy: OnceLock<(Vec<u16>, Instant)>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct Observed {
     cluster: Option<Arc<Cluster>>,
     links: BTreeMap<(Member, u16), OwnedFd>,
-    parted: Option<Result<(), String>>,
+    exit: Option<Result<(), String>>,
 }
 
-impl Shards for Replicas {
+impl Shards for MockShards {
     fn count(&self) -> u16 {
         2
     }
 
-    fn tell(&self, shard: u16, news: News) {
-        let mut seen = lock(&self.seen);
-        match news {
-            News::Cluster { cluster, .. } if shard == 0 => seen.cluster = Some(cluster),
-            News::Cluster { .. } => {}
-            News::Link { peer, link, socket, .. } => {
+    fn notify(&self, shard: u16, event: ControlEvent) {
+        let mut observed = lock(&self.observed);
+        match event {
+            ControlEvent::Cluster { cluster, .. } if shard == 0 => observed.cluster = Some(cluster),
+            ControlEvent::Cluster { .. } => {}
+            ControlEvent::Link { peer, link, socket, .. } => {
                 assert_eq!(link % 2, shard);
-                seen.links.insert((peer, link), socket);
+                observed.links.insert((peer, link), socket);
             }
         }
-        drop(seen);
+        drop(observed);
         self.act();
-        self.news.notify_all();
+        self.changed.notify_all();
     }
 
-    fn silent(&self, _: BTreeSet<NodeId>) {}
+    fn set_unreachable(&self, _: BTreeSet<NodeId>) {}
 
-    fn figures(&self) -> Vec<u8> {
+    fn metrics(&self) -> Vec<u8> {
         Vec::new()
     }
 
-    fn note_figures(&self, _: NodeId, _: Vec<u8>) {}
+    fn record_metrics(&self, _: NodeId, _: Vec<u8>) {}
 
     fn memory_of(&self, _: NodeId) -> Option<crate::NodeMemory> {
         None
@@ -87,16 +90,16 @@ impl Shards for Replicas {
         costs_us
     }
 
-    fn parted(&self, outcome: Result<(), String>) {
-        lock(&self.seen).parted = Some(outcome);
-        self.news.notify_all();
+    fn on_exit(&self, outcome: Result<(), String>) {
+        lock(&self.observed).exit = Some(outcome);
+        self.changed.notify_all();
     }
 }
 
-impl Replicas {
+impl MockShards {
     /// Proposes what replicas would propose.
     fn act(&self) {
-        let Some(cluster) = lock(&self.seen).cluster.clone() else { return };
+        let Some(cluster) = lock(&self.observed).cluster.clone() else { return };
         let Some(me) = cluster.nodes.get(&self.node).map(|state| state.info.member) else { return };
         let act = |configuration: &Configuration| {
             let &Configuration { revision, epoch, primary, .. } = configuration;
@@ -115,8 +118,8 @@ impl Replicas {
         let groups = (0..).zip(&cluster.groups);
         let commands: Vec<_> =
             groups.filter_map(|(group, state)| Some((group, act(&state.configuration)?))).collect();
-        if let Some(asks) = self.asks.get().filter(|_| !commands.is_empty()) {
-            let _ = asks.send(Ask::Propose(commands));
+        if let Some(handle) = self.handle.get().filter(|_| !commands.is_empty()) {
+            let _ = handle.send(ControlRequest::Propose(commands));
         }
     }
 }
@@ -125,18 +128,18 @@ struct Node {
     name: String,
     port: u16,
     control: Option<Control>,
-    shards: Arc<Replicas>,
+    shards: Arc<MockShards>,
     users: Arc<LatestUsers>,
-    programs: Arc<LatestPrograms>,
+    scripts: Arc<ScriptStore>,
 }
 
 impl Node {
-    fn start(name: &str, port: u16, configure: impl FnOnce(&mut Setup)) -> Node {
+    fn start(name: &str, port: u16, configure: impl FnOnce(&mut ControlConfig)) -> Node {
         // Honour RUST_LOG; the output is shown if the test fails.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let node = NodeId::of_name(name);
-        let mut setup = Setup {
+        let mut setup = ControlConfig {
             info: NodeInfo {
                 name: name.to_owned(),
                 member: Member { node, incarnation: 0 },
@@ -156,18 +159,18 @@ impl Node {
             certificates: None,
             data_dir: None,
             users: Arc::default(),
-            programs: Arc::default(),
+            scripts: Arc::default(),
             layout: Layout { copies: 3, virtual_nodes: 150 },
             replace_after_ms: 30_000,
             probe_interval: Duration::from_millis(300),
         };
         configure(&mut setup);
-        let (users, programs) = (setup.users.clone(), setup.programs.clone());
-        let shards = Arc::new(Replicas { node, ..Replicas::default() });
+        let (users, scripts) = (setup.users.clone(), setup.scripts.clone());
+        let shards = Arc::new(MockShards { node, ..MockShards::default() });
         let control = start(setup, shards.clone()).expect("the peer port is free");
-        assert!(shards.asks.set(control.asks()).is_ok(), "it is set once");
+        assert!(shards.handle.set(control.handle()).is_ok(), "it is set once");
         control.enter();
-        Node { name: name.to_owned(), port, control: Some(control), shards, users, programs }
+        Node { name: name.to_owned(), port, control: Some(control), shards, users, scripts }
     }
 
     fn address(&self) -> String {
@@ -175,18 +178,18 @@ impl Node {
     }
 
     /// Waits until `predicate` returns a value for what the shards have observed.
-    fn wait<T>(&self, what: &str, mut is_there: impl FnMut(&Seen) -> Option<T>) -> T {
+    fn wait<T>(&self, what: &str, mut predicate: impl FnMut(&Observed) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
-            let seen = lock(&self.shards.seen);
-            if let Some(found) = is_there(&seen) {
+            let observed = lock(&self.shards.observed);
+            if let Some(found) = predicate(&observed) {
                 return found;
             }
             if started.elapsed() > DEADLINE {
-                let cluster = seen.cluster.as_ref().map(|cluster| (cluster.id, &cluster.nodes));
-                panic!("{}: no {what}: {cluster:?}, parted: {:?}", self.name, seen.parted);
+                let cluster = observed.cluster.as_ref().map(|cluster| (cluster.id, &cluster.nodes));
+                panic!("{}: no {what}: {cluster:?}, parted: {:?}", self.name, observed.exit);
             }
-            let waited = self.shards.news.wait_timeout(seen, Duration::from_millis(50));
+            let waited = self.shards.changed.wait_timeout(observed, Duration::from_millis(50));
             drop(waited.expect("no thread has panicked"));
             // Resend proposals, which may get lost.
             self.shards.act();
@@ -194,8 +197,8 @@ impl Node {
     }
 
     /// Waits until the cluster state satisfies `predicate`.
-    fn wait_cluster(&self, what: &str, is_so: impl Fn(&Cluster) -> bool) -> Arc<Cluster> {
-        self.wait(what, |seen| seen.cluster.clone().filter(|cluster| is_so(cluster)))
+    fn wait_cluster(&self, what: &str, predicate: impl Fn(&Cluster) -> bool) -> Arc<Cluster> {
+        self.wait(what, |observed| observed.cluster.clone().filter(|cluster| predicate(cluster)))
     }
 }
 
@@ -228,9 +231,9 @@ fn second_node_joins_a_single_node_cluster() {
     let first = Node::start("a", 0, |_| {});
     first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
     let second = Node::start("b", 0, |setup| setup.join = vec![first.address()]);
-    let seen = second.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2));
+    let observed = second.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2));
     let same = first.wait_cluster("cluster of two", |cluster| is_served_by(cluster, 2));
-    assert_eq!(seen.id, same.id);
+    assert_eq!(observed.id, same.id);
 }
 
 /// If a node was marked down under another leader, only it can mark itself up once it leads.
@@ -270,15 +273,15 @@ fn nodes_that_start_together_form_one_cluster() {
                 Node::start(name, ports[index], |setup| setup.peers = peers)
             })
             .collect();
-        let is_whole = |cluster: &Cluster| is_served_by(cluster, 3);
+        let is_complete = |cluster: &Cluster| is_served_by(cluster, 3);
         let ids: Vec<u128> =
-            nodes.iter().map(|node| node.wait_cluster("whole cluster", is_whole).id).collect();
+            nodes.iter().map(|node| node.wait_cluster("whole cluster", is_complete).id).collect();
         assert!(ids[0] != 0 && ids.iter().all(|&id| id == ids[0]), "{ids:?}");
     }
 }
 
 /// Three nodes that have formed a cluster.
-fn trio() -> Vec<Node> {
+fn three_nodes() -> Vec<Node> {
     let ports = free_ports::<3>();
     let all: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let names = ["a", "b", "c"];
@@ -299,16 +302,16 @@ fn trio() -> Vec<Node> {
 }
 
 impl Node {
-    fn operate(&self, operation: Operation) -> Result<Done, String> {
-        let (sender, answer) = channel();
-        let asks = self.shards.asks.get().expect("it runs");
-        asks.operate(operation, move |outcome| _ = sender.send(outcome));
-        answer.recv_timeout(DEADLINE).expect("a response")
+    fn operate(&self, operation: Operation) -> Result<SimpleReply, String> {
+        let (sender, response) = channel();
+        let handle = self.shards.handle.get().expect("it runs");
+        handle.operate(operation, move |outcome| _ = sender.send(outcome));
+        response.recv_timeout(DEADLINE).expect("a response")
     }
 
     fn status(&self) -> serde_json::Value {
         match self.operate(Operation::Status) {
-            Ok(Done::Text(status)) => serde_json::from_str(&status).expect("JSON"),
+            Ok(SimpleReply::Text(status)) => serde_json::from_str(&status).expect("JSON"),
             other => panic!("it is a member: {other:?}"),
         }
     }
@@ -323,7 +326,7 @@ impl Node {
 
 #[test]
 fn all_nodes_have_the_same_users() {
-    let nodes = trio();
+    let nodes = three_nodes();
     let set = |name: &str| {
         let rules = vec!["on".to_owned(), format!(">{name}")];
         Operation::Users(Edit::Set { name: name.to_owned(), rules })
@@ -332,7 +335,7 @@ fn all_nodes_have_the_same_users() {
     // Concurrent changes on all nodes must all be applied.
     std::thread::scope(|scope| {
         for (node, name) in nodes.iter().zip(names) {
-            scope.spawn(move || assert_eq!(node.operate(set(name)), Ok(Done::Ok)));
+            scope.spawn(move || assert_eq!(node.operate(set(name)), Ok(SimpleReply::Ok)));
         }
     });
     let late = Node::start("d", 0, |setup| setup.join = vec![nodes[0].address()]);
@@ -343,7 +346,7 @@ fn all_nodes_have_the_same_users() {
         });
     }
     let gone = Edit::Delete { names: vec!["ann".to_owned()] };
-    assert_eq!(late.operate(Operation::Users(gone)), Ok(Done::Count(1)));
+    assert_eq!(late.operate(Operation::Users(gone)), Ok(SimpleReply::Count(1)));
     assert!(late.users.get().get("ann").is_none(), "a change is visible on its own node at once");
     for node in nodes {
         assert!(
@@ -356,48 +359,48 @@ fn all_nodes_have_the_same_users() {
 #[test]
 fn all_nodes_have_the_same_functions() {
     let libraries = |text: &str| BTreeMap::from([("lib".to_owned(), text.into())]);
-    let brought = Lesson::Load { libraries: libraries("old"), before: Before::Stay };
+    let initial = Lesson::Load { libraries: libraries("old"), before: Before::Stay };
     let founder =
-        Node::start("a", 0, |setup| setup.programs.learn(brought).expect("it is standalone"));
+        Node::start("a", 0, |setup| setup.scripts.apply(initial).expect("it is standalone"));
     let joins = |name| Node::start(name, 0, |setup| setup.join = vec![founder.address()]);
     let nodes = [&founder, &joins("b"), &joins("c")];
-    let lesson = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
-    let teach = |node: &Node, lesson: &Lesson| {
-        node.operate(Operation::Teach(lesson.clone(), Done::Text("lib".to_owned())))
+    let change = Lesson::Load { libraries: libraries("new"), before: Before::Replaced };
+    let submit = |node: &Node, change: &Lesson| {
+        node.operate(Operation::ChangeScripts(change.clone(), SimpleReply::Text("lib".to_owned())))
     };
     // Nodes learn each other's features only once they are linked.
     let started = Instant::now();
-    while let Err(reason) = teach(nodes[1], &lesson) {
+    while let Err(reason) = submit(nodes[1], &change) {
         assert!(started.elapsed() < DEADLINE, "{reason}");
         std::thread::sleep(Duration::from_millis(20));
     }
     // Cluster clients send the change to every node.
     for node in nodes {
-        node.wait_cluster("functions", |cluster| cluster.programs.know(&lesson));
-        assert_eq!(teach(node, &lesson), Ok(Done::Text("lib".to_owned())));
+        node.wait_cluster("functions", |cluster| cluster.programs.know(&change));
+        assert_eq!(submit(node, &change), Ok(SimpleReply::Text("lib".to_owned())));
     }
     let late = joins("d");
     for node in nodes.into_iter().chain([&late]) {
         node.wait("functions", |_| {
-            (node.programs.get().libraries == libraries("new")).then_some(())
+            (node.scripts.get().libraries == libraries("new")).then_some(())
         });
     }
     let other = Lesson::Load { libraries: libraries("other"), before: Before::Stay };
-    assert_eq!(teach(&late, &other), Err("Library 'lib' already exists".to_owned()));
+    assert_eq!(submit(&late, &other), Err("Library 'lib' already exists".to_owned()));
 }
 
 #[test]
 fn leader_crashes_and_rejoins() {
-    death_and_return(true);
+    crash_and_rejoin(true);
 }
 
 #[test]
 fn follower_crashes_and_rejoins() {
-    death_and_return(false);
+    crash_and_rejoin(false);
 }
 
-fn death_and_return(of_leader: bool) {
-    let mut nodes = trio();
+fn crash_and_rejoin(of_leader: bool) {
+    let mut nodes = three_nodes();
     let leader = nodes[0].status()["leader"].as_str().expect("a leader").to_owned();
     let at = nodes.iter().position(|node| (node.name == leader) == of_leader);
     let mut dead = nodes.swap_remove(at.expect("there are both"));
@@ -420,19 +423,20 @@ fn death_and_return(of_leader: bool) {
     back.wait_cluster("return", |cluster| {
         let node = cluster.nodes.get(&id);
         node.is_some_and(|node| node.info.member > before && !node.is_down)
-            && has_full_copies(cluster, 3)
+            && is_fully_replicated(cluster, 3)
     });
 }
 
 /// Whether each group has `count` replicas on current incarnations.
-fn has_full_copies(cluster: &Cluster, copies: usize) -> bool {
-    (0..cluster.groups.len() as u16).all(|group| cluster.holders(group).count() == copies)
+fn is_fully_replicated(cluster: &Cluster, count: usize) -> bool {
+    (0..cluster.groups.len() as u16).all(|group| cluster.holders(group).count() == count)
 }
 
 #[test]
 fn busy_groups_are_spread_over_the_nodes() {
-    let nodes = trio();
-    let cluster = nodes[0].wait_cluster("three replicas", |cluster| has_full_copies(cluster, 3));
+    let nodes = three_nodes();
+    let cluster =
+        nodes[0].wait_cluster("three replicas", |cluster| is_fully_replicated(cluster, 3));
     let busiest = NodeId::of_name("a");
     let led =
         (0..GROUP_COUNT as u16).filter(|it| cluster.placement.group_owners(*it)[0] == busiest);
@@ -451,10 +455,10 @@ fn busy_groups_are_spread_over_the_nodes() {
 
 #[test]
 fn raft_is_restarted_after_stopping_unexpectedly() {
-    let mut nodes = trio();
+    let mut nodes = three_nodes();
     let dead = nodes.remove(0);
     let control = nodes[0].control.as_ref().expect("it runs");
-    let raft = control.local.seat().expect("a member").raft;
+    let raft = control.local.context().expect("a member").raft;
     control.runtime.spawn(async move { raft.shutdown().await });
     let id = dead.shards.node;
     drop(dead);
@@ -463,7 +467,7 @@ fn raft_is_restarted_after_stopping_unexpectedly() {
 
 #[test]
 fn a_fourth_node_joins_and_a_stopping_one_hands_over() {
-    let mut nodes = trio();
+    let mut nodes = three_nodes();
     let fourth = Node::start("d", 0, |setup| setup.join = vec![nodes[2].address()]);
     fourth.wait_cluster("share of the groups", |cluster| {
         let id = fourth.shards.node;
@@ -482,40 +486,42 @@ fn a_fourth_node_joins_and_a_stopping_one_hands_over() {
 
 #[test]
 fn links_cover_all_cores_and_are_reopened() {
-    let nodes = trio();
-    let linked = |seen: &Seen| (seen.links.len() == 4).then(|| *seen.links.keys().next().unwrap());
+    let nodes = three_nodes();
+    let linked = |observed: &Observed| {
+        (observed.links.len() == 4).then(|| *observed.links.keys().next().unwrap())
+    };
     for node in &nodes {
         let (peer, link) = node.wait("links to both others", linked);
-        let lost = lock(&node.shards.seen).links.remove(&(peer, link));
+        let lost = lock(&node.shards.observed).links.remove(&(peer, link));
         node.shards
-            .asks
+            .handle
             .get()
             .expect("it runs")
-            .send(Ask::LinkLost { peer, link })
+            .send(ControlRequest::LinkLost { peer, link })
             .expect("the queue has capacity");
         node.wait("new link", linked);
         drop(lost);
         let cluster = node.wait_cluster("whole cluster", |cluster| cluster.nodes.len() == 3);
         let members = || cluster.nodes.values().map(|state| state.info.member);
         let local = &node.control.as_ref().expect("it runs").local;
-        assert!(local.all_know(members(), Features::OWN));
-        assert!(!local.all_know(members(), Features::UNKNOWN));
+        assert!(local.all_support(members(), Features::SUPPORTED));
+        assert!(!local.all_support(members(), Features::UNKNOWN));
     }
 }
 
 #[test]
 fn wrong_secrets_and_duplicate_names_are_rejected() {
-    let nodes = trio();
+    let nodes = three_nodes();
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let refusal = |name: &str, secret: &[u8]| {
-        let stranger = Node::start(name, 0, |setup| {
+    let rejection = |name: &str, secret: &[u8]| {
+        let outsider = Node::start(name, 0, |setup| {
             setup.peers = all.clone();
             setup.secret = Some(secret.to_vec());
         });
-        stranger.wait("rejection", |seen| seen.parted.clone()?.err())
+        outsider.wait("rejection", |observed| observed.exit.clone()?.err())
     };
-    assert!(refusal("d", b"guess").contains("cluster secret"));
-    assert!(refusal("a", b"secret").contains("--node-id"));
+    assert!(rejection("d", b"guess").contains("cluster secret"));
+    assert!(rejection("a", b"secret").contains("--node-id"));
     let status = nodes[0].status();
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
     nodes[0].operate(Operation::Failover { node: "a".to_owned() }).expect("it can hand over");
@@ -529,53 +535,55 @@ fn cluster_recovers_when_the_only_voter_loses_its_state() {
     let mut first = Node::start("a", 0, |_| {});
     first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
     let second = Node::start("b", 0, |setup| setup.join = vec![first.address()]);
-    let is_whole = |cluster: &Cluster| is_served_by(cluster, 2) && has_full_copies(cluster, 2);
-    let id = second.wait_cluster("cluster of two", is_whole).id;
+    let is_complete =
+        |cluster: &Cluster| is_served_by(cluster, 2) && is_fully_replicated(cluster, 2);
+    let id = second.wait_cluster("cluster of two", is_complete).id;
     let address = first.address();
     let port = address.rsplit_once(':').expect("a port").1.parse().expect("a port");
     first.kill();
     let peers = vec![second.address()];
     let back = Node::start("a", port, |setup| setup.peers = peers);
-    assert_eq!(back.wait_cluster("cluster of two", is_whole).id, id);
+    assert_eq!(back.wait_cluster("cluster of two", is_complete).id, id);
 }
 
 #[test]
 fn a_node_leaves() {
-    let mut nodes = trio();
+    let mut nodes = three_nodes();
     let fourth = Node::start("d", 0, |setup| setup.join = vec![nodes[2].address()]);
-    let is_whole = |cluster: &Cluster| is_served_by(cluster, 4) && has_full_copies(cluster, 3);
-    fourth.wait_cluster("cluster of four", is_whole);
+    let is_complete =
+        |cluster: &Cluster| is_served_by(cluster, 4) && is_fully_replicated(cluster, 3);
+    fourth.wait_cluster("cluster of four", is_complete);
     let leaver = nodes.remove(1);
     let stays = fourth.operate(Operation::Stay { node: leaver.name.clone() });
     assert!(stays.unwrap_err().contains("not leaving"));
     let leave = |dry_run| Operation::Leave { node: leaver.name.clone(), dry_run };
-    let Ok(Done::Text(text)) = fourth.operate(leave(true)) else { panic!("it may leave") };
+    let Ok(SimpleReply::Text(text)) = fourth.operate(leave(true)) else { panic!("it may leave") };
     assert!(text.contains("node d gets"), "{text}");
     fourth.operate(leave(false)).expect("it may leave");
-    leaver.wait("end", |seen| seen.parted.clone()?.ok());
-    let rest = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
+    leaver.wait("end", |observed| observed.exit.clone()?.ok());
+    let rest = |cluster: &Cluster| is_served_by(cluster, 3) && is_fully_replicated(cluster, 3);
     fourth.wait_cluster("cluster of three", rest);
     // A supervisor restarts it, but it has not been readmitted yet.
     let name = leaver.name.clone();
     drop(leaver);
     let leaver = Node::start(&name, 0, |setup| setup.join = vec![fourth.address()]);
     std::thread::sleep(Duration::from_millis(600));
-    assert!(lock(&leaver.shards.seen).cluster.is_none());
+    assert!(lock(&leaver.shards.observed).cluster.is_none());
     let started = Instant::now();
     while let Err(reason) = fourth.operate(Operation::Stay { node: name.clone() }) {
         // The node that left may have been the leader.
         assert!(started.elapsed() < DEADLINE, "{reason}");
     }
-    leaver.wait_cluster("cluster of four", is_whole);
+    leaver.wait_cluster("cluster of four", is_complete);
 }
 
 /// Three nodes that persist their Raft logs in these directories.
-fn trio_in(folders: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
+fn three_nodes_in(directories: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
     let all: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let start = |index: usize| {
         Node::start(["a", "b", "c"][index], ports[index], |setup| {
             setup.peers = all.clone();
-            setup.data_dir = Some(folders[index].path().to_owned());
+            setup.data_dir = Some(directories[index].path().to_owned());
         })
     };
     (0..3).map(start).collect()
@@ -583,19 +591,20 @@ fn trio_in(folders: &[tempfile::TempDir; 3], ports: [u16; 3]) -> Vec<Node> {
 
 #[test]
 fn cluster_reforms_after_all_addresses_change() {
-    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let start_all = || trio_in(&folders, free_ports());
-    let is_whole = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
+    let directories = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let start_all = || three_nodes_in(&directories, free_ports());
+    let is_complete =
+        |cluster: &Cluster| is_served_by(cluster, 3) && is_fully_replicated(cluster, 3);
     let nodes = start_all();
-    let id = nodes[0].wait_cluster("whole cluster", is_whole).id;
-    nodes.iter().for_each(|node| _ = node.wait_cluster("whole cluster", is_whole));
+    let id = nodes[0].wait_cluster("whole cluster", is_complete).id;
+    nodes.iter().for_each(|node| _ = node.wait_cluster("whole cluster", is_complete));
     drop(nodes);
     let nodes = start_all();
     let addresses: BTreeSet<String> = nodes.iter().map(Node::address).collect();
     for node in &nodes {
         let after = node.wait_cluster("cluster at its new addresses", |cluster| {
             let known = cluster.nodes.values().map(|state| state.info.peer_address.clone());
-            is_whole(cluster) && known.collect::<BTreeSet<_>>() == addresses
+            is_complete(cluster) && known.collect::<BTreeSet<_>>() == addresses
         });
         assert_eq!(after.id, id);
     }
@@ -603,10 +612,10 @@ fn cluster_reforms_after_all_addresses_change() {
 
 #[test]
 fn data_directory_of_another_cluster_is_rejected() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let start = |join: Vec<String>| {
         Node::start("a", 0, |setup| {
-            setup.data_dir = Some(folder.path().to_owned());
+            setup.data_dir = Some(directory.path().to_owned());
             setup.join = join;
         })
     };
@@ -614,34 +623,35 @@ fn data_directory_of_another_cluster_is_rejected() {
     let other = Node::start("b", 0, |_| {});
     other.wait_cluster("another cluster", |cluster| is_served_by(cluster, 1));
     let lost = start(vec![other.address()]);
-    let reason = lost.wait("rejection", |seen| seen.parted.clone()?.err());
+    let reason = lost.wait("rejection", |observed| observed.exit.clone()?.err());
     assert!(reason.contains("choose an empty --data-dir"), "{reason}");
 }
 
 #[test]
 fn third_node_relays_between_two_others() {
-    let nodes = trio();
+    let nodes = three_nodes();
     let control = nodes[0].control.as_ref().expect("it runs");
-    let (local, between) = (control.local.clone(), nodes[2].address());
-    let meeting = async {
-        let stream = relay::ask(&local, &between, NodeId::of_name("b")).await?;
-        greet(&local, stream, Purpose::Control).await
+    let (local, relay_address) = (control.local.clone(), nodes[2].address());
+    let handshake = async {
+        let stream = relay::connect(&local, &relay_address, NodeId::of_name("b")).await?;
+        authenticate(&local, stream, Purpose::Control).await
     };
-    let (_, hello) = control.runtime.block_on(meeting).expect("both can reach the relay");
+    let (_, hello) = control.runtime.block_on(handshake).expect("both can reach the relay");
     assert_eq!(hello.name, "b");
-    let stranger = relay::ask(&local, &between, NodeId::of_name("x"));
-    assert!(control.runtime.block_on(stranger).is_err(), "only members are connected");
+    let outsider = relay::connect(&local, &relay_address, NodeId::of_name("x"));
+    assert!(control.runtime.block_on(outsider).is_err(), "only members are connected");
 }
 
 #[test]
 fn cluster_with_data_directories_survives_a_full_restart() {
     let ports = free_ports::<3>();
-    let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let start_all = || trio_in(&folders, ports);
-    let is_whole = |cluster: &Cluster| is_served_by(cluster, 3) && has_full_copies(cluster, 3);
+    let directories = [(); 3].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let start_all = || three_nodes_in(&directories, ports);
+    let is_complete =
+        |cluster: &Cluster| is_served_by(cluster, 3) && is_fully_replicated(cluster, 3);
     let nodes = start_all();
-    let before = nodes[0].wait_cluster("whole cluster", is_whole);
-    nodes.iter().for_each(|node| _ = node.wait_cluster("whole cluster", is_whole));
+    let before = nodes[0].wait_cluster("whole cluster", is_complete);
+    nodes.iter().for_each(|node| _ = node.wait_cluster("whole cluster", is_complete));
     drop(nodes);
     let nodes = start_all();
     for node in &nodes {
@@ -649,7 +659,7 @@ fn cluster_with_data_directories_survives_a_full_restart() {
             let is_new = |(id, state): (&NodeId, &NodeState)| {
                 state.info.member > before.nodes[id].info.member
             };
-            is_whole(cluster) && cluster.nodes.iter().all(is_new)
+            is_complete(cluster) && cluster.nodes.iter().all(is_new)
         });
         assert_eq!(after.id, before.id);
     }

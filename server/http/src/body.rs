@@ -28,24 +28,24 @@ use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
 use velodrome_protocol::resp::Value;
 
 use crate::guard::header_text;
-use crate::mistake;
+use crate::parse_error;
 use crate::problem::Problem;
 
 /// How long a client may take to send a body.
-const SENT_WITHIN: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A value's stored bytes and client flags.
-pub(crate) struct Stored {
+pub(crate) struct StoredValue {
     pub(crate) bytes: Bytes,
     pub(crate) flags: u32,
 }
 
-impl Stored {
+impl StoredValue {
     pub(crate) fn raw(bytes: Bytes) -> Self {
         Self { bytes, flags: 0 }
     }
 
-    pub(crate) fn of_json(json: &AnyJson) -> Self {
+    pub(crate) fn from_json(json: &AnyJson) -> Self {
         let (text, flags) = match json.as_text() {
             Some(text) if is_integer(&text) => (text, IS_TEXT),
             Some(text) => (text, 0),
@@ -95,7 +95,7 @@ impl AnyJson {
     }
 
     /// Converts the value to a command argument.
-    pub(crate) fn into_word(self) -> String {
+    pub(crate) fn into_argument(self) -> String {
         self.as_text().unwrap_or_else(|| compact(self.get()))
     }
 
@@ -136,13 +136,13 @@ fn is_same(one: &RawValue, other: &RawValue) -> bool {
 
 /// Removes insignificant whitespace from JSON.
 fn compact(json: &str) -> String {
-    let (mut in_text, mut is_escaped) = (false, false);
-    let keeps = |letter: &char| {
-        let keeps = in_text || !letter.is_ascii_whitespace();
-        match letter {
+    let (mut in_string, mut is_escaped) = (false, false);
+    let keeps = |ch: &char| {
+        let keeps = in_string || !ch.is_ascii_whitespace();
+        match ch {
             _ if is_escaped => is_escaped = false,
             '\\' => is_escaped = true,
-            '"' => in_text = !in_text,
+            '"' => in_string = !in_string,
             _ => {}
         }
         keeps
@@ -202,8 +202,8 @@ pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
 
 /// Converts a score to a JSON number. Infinite scores remain strings.
 fn number(score: Json) -> Json {
-    if let Some(whole) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
-        return whole.into();
+    if let Some(integer) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
+        return integer.into();
     }
     let fraction = score.as_str().and_then(|text| text.parse().ok());
     fraction.and_then(serde_json::Number::from_f64).map_or(score, Json::Number)
@@ -215,12 +215,12 @@ fn is_integer(text: &str) -> bool {
 }
 
 /// Extracts a JSON object regardless of `Content-Type`, which `curl -d` sets to a form type.
-pub(crate) struct Body<T>(pub(crate) T);
+pub(crate) struct JsonBody<T>(pub(crate) T);
 
 /// Extracts a JSON array.
-pub(crate) struct List<T>(pub(crate) Vec<T>);
+pub(crate) struct JsonArray<T>(pub(crate) Vec<T>);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for List<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonArray<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
@@ -228,7 +228,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for List<T> {
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
@@ -238,7 +238,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
 /// Reads the raw request body.
 pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Problem> {
-    let read = tokio::time::timeout(SENT_WITHIN, Bytes::from_request(request, state)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, Bytes::from_request(request, state)).await;
     let read = read.map_err(|_| {
         Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")
     })?;
@@ -260,12 +260,12 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
     if bytes.trim_ascii_start().first() != Some(&begin) {
         let what = if begin == b'{' { "object" } else { "array" };
-        return Err(Problem::bad(format!("The body must be a JSON {what}")));
+        return Err(Problem::bad_request(format!("The body must be a JSON {what}")));
     }
     check_names::<T>(bytes)?;
     let mut json = serde_json::Deserializer::from_slice(bytes);
-    let body = serde_path_to_error::deserialize(&mut json).map_err(mistake::in_body)?;
-    json.end().map_err(mistake::in_syntax)?;
+    let body = serde_path_to_error::deserialize(&mut json).map_err(parse_error::in_body)?;
+    json.end().map_err(parse_error::in_syntax)?;
     Ok(body)
 }
 
@@ -284,7 +284,7 @@ fn check_names<T: DeserializeOwned>(bytes: &[u8]) -> Result<(), Problem> {
     for name in given.keys().filter(|name| !known.contains(&name.as_str())) {
         let mut missing = known.iter().filter(|known| !given.contains_key(**known));
         if let Some(right) = missing.find(|right| is_misspelt(name, right)) {
-            return Err(Problem::bad(format!("Unknown field '{name}': use '{right}'")));
+            return Err(Problem::bad_request(format!("Unknown field '{name}': use '{right}'")));
         }
     }
     Ok(())
@@ -338,7 +338,7 @@ pub(crate) fn is_raw(headers: &HeaderMap) -> bool {
 }
 
 /// Whether this media type comes first in the `Accept` header.
-pub(crate) fn is_wanted(headers: &HeaderMap, kind: &str) -> bool {
+pub(crate) fn prefers(headers: &HeaderMap, kind: &str) -> bool {
     header_text(headers, header::ACCEPT).is_some_and(|accepted| accepted.starts_with(kind))
 }
 
@@ -352,8 +352,8 @@ pub(crate) struct LegacySuccess {
 
 impl LegacySuccess {
     /// Responds with JSON, or with just `text` if the client prefers `text/plain`.
-    pub(crate) fn answer(headers: &HeaderMap, message: Json, text: &str) -> Response {
-        match is_wanted(headers, "text/plain") {
+    pub(crate) fn respond(headers: &HeaderMap, message: Json, text: &str) -> Response {
+        match prefers(headers, "text/plain") {
             true => text.to_owned().into_response(),
             false => axum::Json(Self { status: "success", message }).into_response(),
         }
@@ -361,9 +361,9 @@ impl LegacySuccess {
 }
 
 /// Extracts one or more percent-decoded path parameters.
-pub(crate) struct Name<T = String>(pub(crate) T);
+pub(crate) struct PathParams<T = String>(pub(crate) T);
 
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathParams<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
@@ -372,30 +372,32 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Name<T>
             if let PathRejection::FailedToDeserializePathParams(failure) = rejection
                 && let ErrorKind::ParseError { value, .. } = failure.kind()
             {
-                return Problem::bad(format!("'{value}' in the path must be an integer"));
+                return Problem::bad_request(format!("'{value}' in the path must be an integer"));
             }
-            Problem::bad("The path is not valid UTF-8: use the Redis protocol for such keys")
+            Problem::bad_request(
+                "The path is not valid UTF-8: use the Redis protocol for such keys",
+            )
         })
     }
 }
 
 /// Extracts the query parameters.
-pub(crate) struct Parameters<T>(pub(crate) T);
+pub(crate) struct QueryParams<T>(pub(crate) T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Parameters<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
         let query = serde_urlencoded::Deserializer::new(pairs);
-        serde_path_to_error::deserialize(query).map(Self).map_err(mistake::in_query)
+        serde_path_to_error::deserialize(query).map(Self).map_err(parse_error::in_query)
     }
 }
 
 /// Extracts the consistency level from `X-Consistency-Level`.
-pub(crate) struct Level(pub(crate) Option<Consistency>);
+pub(crate) struct ConsistencyHeader(pub(crate) Option<Consistency>);
 
-impl<S: Send + Sync> FromRequestParts<S> for Level {
+impl<S: Send + Sync> FromRequestParts<S> for ConsistencyHeader {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
@@ -404,7 +406,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Level {
         let level = Consistency::parse(&level);
         level
             .map(|level| Self(Some(level)))
-            .map_err(|error| Problem::bad(format!("X-Consistency-Level: {error}")))
+            .map_err(|error| Problem::bad_request(format!("X-Consistency-Level: {error}")))
     }
 }
 
@@ -433,11 +435,14 @@ mod tests {
             ("0.12345678901234567890", "0.12345678901234567890"),
             ("1E5", "1E5"),
         ] {
-            let stored = Stored::of_json(&given(json));
+            let stored = StoredValue::from_json(&given(json));
             assert_eq!(stored.bytes, text);
             assert_eq!(json_of(&stored.bytes, stored.flags).get(), json);
         }
-        assert_eq!(Stored::of_json(&given(" { \"a b\" : [ 1 ,\n2 ] } ")).bytes, r#"{"a b":[1,2]}"#);
+        assert_eq!(
+            StoredValue::from_json(&given(" { \"a b\" : [ 1 ,\n2 ] } ")).bytes,
+            r#"{"a b":[1,2]}"#
+        );
         assert!(serde_json::from_str::<AnyJson>(r#""\ud83d""#).is_err(), "lone surrogate");
     }
 

@@ -14,15 +14,16 @@ use velodrome_config::Consistency;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{
-    AnyJson, Body, LegacySuccess, Level, Name, Parameters, Stored, json_of, json_of_collection,
+    AnyJson, ConsistencyHeader, JsonBody, LegacySuccess, PathParams, QueryParams, StoredValue,
+    json_of, json_of_collection,
 };
 use crate::gateway::{Batch, Reply};
-use crate::guard::{header_text, refuse_hidden_site};
-use crate::lifetime::{Span, seconds, wanted_ms};
+use crate::guard::{header_text, reject_unverifiable_get};
 use crate::problem::Problem;
-use crate::{Web, body, cluster};
+use crate::ttl::{Span, requested_ttl_ms, seconds};
+use crate::{AppState, body, cluster};
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(get, store, delete))
         .routes(routes!(exists))
@@ -35,41 +36,42 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
 }
 
 /// The key that a request addresses.
-pub(crate) struct Entry {
-    pub(crate) web: Web,
+pub(crate) struct KeyRequest {
+    pub(crate) web: AppState,
     pub(crate) key: String,
     /// The requested consistency level.
     pub(crate) level: Option<Consistency>,
 }
 
-impl FromRequestParts<Web> for Entry {
+impl FromRequestParts<AppState> for KeyRequest {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, web: &Web) -> Result<Self, Problem> {
-        let Name(key) = Name::from_request_parts(parts, web).await?;
-        let Level(level) = Level::from_request_parts(parts, web).await?;
+    async fn from_request_parts(parts: &mut Parts, web: &AppState) -> Result<Self, Problem> {
+        let PathParams(key) = PathParams::from_request_parts(parts, web).await?;
+        let ConsistencyHeader(level) = ConsistencyHeader::from_request_parts(parts, web).await?;
         Ok(Self { web: web.clone(), key, level })
     }
 }
 
-impl Entry {
+impl KeyRequest {
     /// Runs a command on the key. `rest` contains the arguments after the key.
-    async fn ask(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
-        let words = [&[command, self.key.as_bytes()], rest].concat();
-        self.web.gateway.ask_at(self.level, &words).await
+    async fn call(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
+        let args = [&[command, self.key.as_bytes()], rest].concat();
+        self.web.gateway.call_at(self.level, &args).await
     }
 
     /// Reads the item.
-    async fn find(&self) -> Result<Found, Problem> {
-        Found::of(&self.ask(b"GETITEM", &[]).await?).ok_or_else(|| Problem::no_key(&self.key))
+    async fn find(&self) -> Result<FetchedItem, Problem> {
+        FetchedItem::of(&self.call(b"GETITEM", &[]).await?)
+            .ok_or_else(|| Problem::key_not_found(&self.key))
     }
 
     async fn exists(&self) -> Result<bool, Problem> {
-        Ok(self.ask(b"EXISTS", &[]).await?.value() == Value::Integer(1))
+        Ok(self.call(b"EXISTS", &[]).await?.value() == Value::Integer(1))
     }
 
-    fn bad(&self, text: &str) -> Problem {
-        Problem::bad(text).about(&self.key)
+    fn bad_request(&self, text: &str) -> Problem {
+        Problem::bad_request(text).with_key(&self.key)
     }
 }
 
@@ -81,7 +83,7 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    fn of(entry: &Entry) -> Self {
+    fn of(entry: &KeyRequest) -> Self {
         Self { node_url: cluster::url_of_primary(&entry.web, entry.key.as_bytes()) }
     }
 }
@@ -102,14 +104,14 @@ pub(crate) struct Item {
 }
 
 /// An item as returned by GETITEM.
-pub(crate) struct Found {
+pub(crate) struct FetchedItem {
     /// A collection is converted to its JSON representation.
-    pub(crate) stored: Stored,
+    pub(crate) stored: StoredValue,
     version: String,
     ttl_ms: i64,
 }
 
-impl Found {
+impl FetchedItem {
     /// Parses the reply to GETITEM; `None` if the key does not exist.
     pub(crate) fn of(reply: &Reply) -> Option<Self> {
         let Value::Array(fields) = reply.value() else { return None };
@@ -117,10 +119,12 @@ impl Found {
             return None;
         };
         let stored = match value {
-            Value::Array(fields) => Stored::of_json(&json_of_collection(fields, *flags as u32)),
+            Value::Array(fields) => {
+                StoredValue::from_json(&json_of_collection(fields, *flags as u32))
+            }
             value => {
                 let bytes = reply.share(value.as_bytes().unwrap_or_default());
-                Stored { bytes, flags: *flags as u32 }
+                StoredValue { bytes, flags: *flags as u32 }
             }
         };
         let version = String::from_utf8_lossy(version.as_bytes()?).into_owned();
@@ -140,14 +144,15 @@ impl Found {
             the raw value"),
         (status = 304, description = "The version matches If-None-Match"),
         (status = 404, body = Problem)))]
-async fn get(entry: Entry, headers: HeaderMap) -> Result<Response, Problem> {
+async fn get(entry: KeyRequest, headers: HeaderMap) -> Result<Response, Problem> {
     let found = entry.find().await?;
-    let tag = tag_of(&found.version);
-    let is_known = |tags: &str| tags.trim() == "*" || versions(tags).any(|it| it == found.version);
-    if header_text(&headers, header::IF_NONE_MATCH).is_some_and(is_known) {
+    let tag = etag(&found.version);
+    let matches_version =
+        |tags: &str| tags.trim() == "*" || versions(tags).any(|it| it == found.version);
+    if header_text(&headers, header::IF_NONE_MATCH).is_some_and(matches_version) {
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
     }
-    if body::is_wanted(&headers, "application/octet-stream") {
+    if body::prefers(&headers, "application/octet-stream") {
         return Ok(raw(&found, tag));
     }
     let routing = Routing::of(&entry);
@@ -158,7 +163,7 @@ async fn get(entry: Entry, headers: HeaderMap) -> Result<Response, Problem> {
 
 /// Responds with the raw value. The headers prevent a browser from running it as a script on the
 /// dashboard's origin.
-fn raw(found: &Found, tag: String) -> Response {
+fn raw(found: &FetchedItem, tag: String) -> Response {
     let fixed = HeaderValue::from_static;
     let headers = [
         (header::CONTENT_TYPE, fixed("application/octet-stream")),
@@ -166,14 +171,14 @@ fn raw(found: &Found, tag: String) -> Response {
         (header::X_CONTENT_TYPE_OPTIONS, fixed("nosniff")),
     ];
     let (ttl, ttl_ms) = (seconds(found.ttl_ms).to_string(), found.ttl_ms.to_string());
-    let about = [(header::ETAG, tag), (TTL, ttl), (TTL_MS, ttl_ms)];
-    (headers, about, found.stored.bytes.clone()).into_response()
+    let metadata = [(header::ETAG, tag), (TTL, ttl), (TTL_MS, ttl_ms)];
+    (headers, metadata, found.stored.bytes.clone()).into_response()
 }
 
 const TTL: header::HeaderName = header::HeaderName::from_static("x-ttl");
 const TTL_MS: header::HeaderName = header::HeaderName::from_static("x-ttl-ms");
 
-fn tag_of(version: &str) -> String {
+fn etag(version: &str) -> String {
     format!("\"{version}\"")
 }
 
@@ -230,34 +235,34 @@ pub(crate) struct SetResponse {
         (status = 412, body = Problem, description = "The If-Match or If-None-Match precondition failed"),
         (status = 503, body = Problem)))]
 async fn store(
-    entry: Entry,
-    Parameters(query): Parameters<TtlQuery>,
+    entry: KeyRequest,
+    QueryParams(query): QueryParams<TtlQuery>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (headers, method) = (request.headers().clone(), request.method().clone());
     let bytes = body::bytes(request, &entry.web).await?;
     let (stored, ttl_ms) = if body::is_raw(&headers) {
-        (Stored::raw(bytes), None)
+        (StoredValue::raw(bytes), None)
     } else {
-        let wanted: NewValue = body::parse(&bytes)?;
-        let value = wanted.value.ok_or_else(|| entry.bad("Value is required"))?;
-        (Stored::of_json(&value), wanted_ms(wanted.ttl, wanted.ttl_ms)?)
+        let new_value: NewValue = body::parse(&bytes)?;
+        let value = new_value.value.ok_or_else(|| entry.bad_request("Value is required"))?;
+        (StoredValue::from_json(&value), requested_ttl_ms(new_value.ttl, new_value.ttl_ms)?)
     };
-    let in_query = wanted_ms(query.ttl, query.ttl_ms)?;
+    let in_query = requested_ttl_ms(query.ttl, query.ttl_ms)?;
     let ttl_ms = ttl_ms.or(in_query).unwrap_or(0);
-    let condition = Condition::of(&headers)?.settle(&entry).await?;
+    let condition = Condition::of(&headers)?.resolve(&entry).await?;
     // POST returns 201 even for an existing key, for compatibility.
     let mut existed = false;
-    let asks = (method == Method::PUT).then_some(&mut existed);
-    let version = entry.write(&stored, Some(ttl_ms), condition, asks).await?;
+    let existed_out = (method == Method::PUT).then_some(&mut existed);
+    let version = entry.write(&stored, Some(ttl_ms), condition, existed_out).await?;
     let status = if existed { StatusCode::OK } else { StatusCode::CREATED };
-    let tag = tag_of(&version);
+    let tag = etag(&version);
     Ok((status, [(header::ETAG, tag)], Json(SetResponse::of(entry, ttl_ms, version)))
         .into_response())
 }
 
 impl SetResponse {
-    fn of(entry: Entry, ttl_ms: i64, version: String) -> Self {
+    fn of(entry: KeyRequest, ttl_ms: i64, version: String) -> Self {
         let ttl_ms = match (ttl_ms, entry.web.backend.config().default_ttl_ms) {
             (0, 0) => -1,
             (0, default_ms) => default_ms as i64,
@@ -276,9 +281,9 @@ pub(crate) enum Condition {
     Present,
     Version(String),
     /// The version must be one of these.
-    Among(Vec<String>),
+    OneOf(Vec<String>),
     /// The version must not be one of these.
-    Except(Vec<String>),
+    NoneOf(Vec<String>),
 }
 
 /// Extracts the versions from a list of ETags. Weak tags are accepted: compressing proxies weaken tags,
@@ -302,83 +307,87 @@ impl Condition {
             (None, None) => Ok(Self::Always),
             (None, Some("*")) => Ok(Self::Absent),
             (Some("*"), None) => Ok(Self::Present),
-            (Some(tags), None) => Ok(Self::Among(listed(tags))),
-            (None, Some(tags)) => Ok(Self::Except(listed(tags))),
-            _ => Err(Problem::bad("Expected If-Match or If-None-Match, not both")),
+            (Some(tags), None) => Ok(Self::OneOf(listed(tags))),
+            (None, Some(tags)) => Ok(Self::NoneOf(listed(tags))),
+            _ => Err(Problem::bad_request("Expected If-Match or If-None-Match, not both")),
         }
     }
 
     /// Reduces a version list to a condition that a single command can check.
-    async fn settle(self, entry: &Entry) -> Result<Self, Problem> {
-        let (listed, wanted) = match self {
-            Self::Among(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
-            Self::Among(listed) => (listed, true),
-            Self::Except(listed) => (listed, false),
+    async fn resolve(self, entry: &KeyRequest) -> Result<Self, Problem> {
+        let (listed, must_match) = match self {
+            Self::OneOf(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
+            Self::OneOf(listed) => (listed, true),
+            Self::NoneOf(listed) => (listed, false),
             other => return Ok(other),
         };
         let found = match entry.find().await {
-            Err(problem) if problem.status == 404 && !wanted => return Ok(Self::Absent),
-            Err(problem) if problem.status == 404 => return Err(unmet(&entry.key, None)),
+            Err(problem) if problem.status == 404 && !must_match => return Ok(Self::Absent),
+            Err(problem) if problem.status == 404 => {
+                return Err(precondition_failed(&entry.key, None));
+            }
             found => found?,
         };
-        match listed.contains(&found.version) == wanted {
+        match listed.contains(&found.version) == must_match {
             true => Ok(Self::Version(found.version)),
-            false => Err(unmet(&entry.key, Some(found.version))),
+            false => Err(precondition_failed(&entry.key, Some(found.version))),
         }
     }
 }
 
-fn unmet(key: &str, version: Option<String>) -> Problem {
+fn precondition_failed(key: &str, version: Option<String>) -> Problem {
     let text = "The key does not satisfy the If-Match or If-None-Match precondition";
-    Problem::new(StatusCode::PRECONDITION_FAILED, text).about(key).with_version(version)
+    Problem::new(StatusCode::PRECONDITION_FAILED, text).with_key(key).with_version(version)
 }
 
-impl Entry {
+impl KeyRequest {
     /// Writes a value. Returns its new version, or a 412 problem if the precondition fails. Without
     /// `ttl_ms` the key keeps its TTL. `existed` is set to whether the key existed before.
     pub(crate) async fn write(
         &self,
-        stored: &Stored,
+        stored: &StoredValue,
         ttl_ms: Option<i64>,
         condition: Condition,
         existed: Option<&mut bool>,
     ) -> Result<String, Problem> {
         let key = self.key.as_bytes();
         let (flags, ttl_text) = (stored.flags.to_string(), ttl_ms.unwrap_or(0).to_string());
-        let mut words: Vec<&[u8]> = vec![b"SET", key, &stored.bytes, b"WITHVERSION"];
+        let mut args: Vec<&[u8]> = vec![b"SET", key, &stored.bytes, b"WITHVERSION"];
         if stored.flags != 0 {
-            words.extend([b"FLAGS", flags.as_bytes()]);
+            args.extend([b"FLAGS", flags.as_bytes()]);
         }
         match ttl_ms {
-            None => words.push(b"KEEPTTL"),
+            None => args.push(b"KEEPTTL"),
             Some(0) => {}
-            Some(-1) => words.push(b"NOTTL"),
-            Some(1..) => words.extend([b"PX", ttl_text.as_bytes()]),
-            _ => return Err(self.bad("ttl must not be negative")),
+            Some(-1) => args.push(b"NOTTL"),
+            Some(1..) => args.extend([b"PX", ttl_text.as_bytes()]),
+            _ => return Err(self.bad_request("ttl must not be negative")),
         }
         match &condition {
             Condition::Always => {}
-            Condition::Absent => words.push(b"NX"),
-            Condition::Present => words.push(b"XX"),
-            Condition::Version(version) => words.extend([b"IFVERSION", version.as_bytes()]),
-            Condition::Among(_) | Condition::Except(_) => return Err(unmet(&self.key, None)),
+            Condition::Absent => args.push(b"NX"),
+            Condition::Present => args.push(b"XX"),
+            Condition::Version(version) => args.extend([b"IFVERSION", version.as_bytes()]),
+            Condition::OneOf(_) | Condition::NoneOf(_) => {
+                return Err(precondition_failed(&self.key, None));
+            }
         }
-        let mut batch = Batch::at(self.level);
+        let mut batch = Batch::with_consistency(self.level);
         if existed.is_some() {
             batch.add(&[b"EXISTS", key]);
         }
-        batch.add(&words);
+        batch.add(&args);
         let replies = self.web.gateway.run(batch).await?;
         if let (Some(existed), Some(first)) = (existed, replies.first()) {
             *existed = first.value() == Value::Integer(1);
         }
-        let written = replies.last().ok_or_else(Problem::unanswered)?.checked()?;
-        let Value::Array(fields) = written else { return Err(Problem::unanswered()) };
+        let written = replies.last().ok_or_else(Problem::bad_reply)?.checked()?;
+        let Value::Array(fields) = written else { return Err(Problem::bad_reply()) };
         let version = fields.get(1).and_then(Value::as_bytes);
         let version = version.map(|version| String::from_utf8_lossy(version).into_owned());
         match (&fields[..], version) {
             ([Value::Integer(1), ..], Some(version)) => Ok(version),
-            (_, version) => Err(unmet(&self.key, version)),
+            (_, version) => Err(precondition_failed(&self.key, version)),
         }
     }
 }
@@ -394,17 +403,17 @@ pub(crate) struct Removed {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Removed), (status = 404, body = Problem),
         (status = 412, body = Problem)))]
-async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Problem> {
+async fn delete(entry: KeyRequest, headers: HeaderMap) -> Result<Json<Removed>, Problem> {
     let condition = Condition::of(&headers)?;
     if let Condition::Absent = condition {
-        return Err(entry.bad("If-None-Match: * is not valid for DELETE"));
+        return Err(entry.bad_request("If-None-Match: * is not valid for DELETE"));
     }
-    let condition = condition.settle(&entry).await?;
-    let wanted: &[&[u8]] = match &condition {
+    let condition = condition.resolve(&entry).await?;
+    let extra_args: &[&[u8]] = match &condition {
         Condition::Version(version) => &[b"IFVERSION", version.as_bytes()],
         _ => &[],
     };
-    let reply = entry.ask(b"DELEX", wanted).await?;
+    let reply = entry.call(b"DELEX", extra_args).await?;
     if reply.value() == Value::Integer(1) {
         return Ok(Json(Removed { key: entry.key, message: "Key deleted successfully" }));
     }
@@ -412,9 +421,9 @@ async fn delete(entry: Entry, headers: HeaderMap) -> Result<Json<Removed>, Probl
         let found = entry.find().await?;
         let text = "The key has changed since it was read";
         let problem = Problem::new(StatusCode::PRECONDITION_FAILED, text);
-        return Err(problem.about(&entry.key).with_version(Some(found.version)));
+        return Err(problem.with_key(&entry.key).with_version(Some(found.version)));
     }
-    Err(Problem::no_key(&entry.key))
+    Err(Problem::key_not_found(&entry.key))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -437,13 +446,13 @@ struct Incremented {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Incremented),
         (status = 400, body = Problem, description = "The value is not an integer")))]
-async fn incr(entry: Entry, request: Request) -> Result<Json<Incremented>, Problem> {
+async fn incr(entry: KeyRequest, request: Request) -> Result<Json<Incremented>, Problem> {
     let body = body::bytes(request, &entry.web).await?;
     let delta = if body.is_empty() { None } else { body::parse::<Increment>(&body)?.delta };
     let delta = delta.unwrap_or(1).to_string();
-    let reply = entry.ask(b"INCRBY", &[delta.as_bytes()]).await;
-    let reply = reply.map_err(|problem| problem.about(&entry.key))?;
-    let Value::Integer(value) = reply.value() else { return Err(Problem::unanswered()) };
+    let reply = entry.call(b"INCRBY", &[delta.as_bytes()]).await;
+    let reply = reply.map_err(|problem| problem.with_key(&entry.key))?;
+    let Value::Integer(value) = reply.value() else { return Err(Problem::bad_reply()) };
     let routing = Routing::of(&entry);
     Ok(Json(Incremented { key: entry.key, value, routing }))
 }
@@ -473,15 +482,15 @@ struct CompareAndSet {
     responses((status = 200, body = SetResponse), (status = 400, body = Problem),
         (status = 409, body = Problem, description = "The comparison failed. Includes the key's current version")))]
 async fn cas(
-    entry: Entry,
-    Body(wanted): Body<CompareAndSet>,
+    entry: KeyRequest,
+    JsonBody(body): JsonBody<CompareAndSet>,
 ) -> Result<Json<SetResponse>, Problem> {
-    let value = wanted.value.ok_or_else(|| entry.bad("Value is required"))?;
+    let value = body.value.ok_or_else(|| entry.bad_request("Value is required"))?;
     let conflict = |version| {
         let text = "The key has a different value or version";
-        Problem::new(StatusCode::CONFLICT, text).about(&entry.key).with_version(version)
+        Problem::new(StatusCode::CONFLICT, text).with_key(&entry.key).with_version(version)
     };
-    let version = match (&wanted.version, &wanted.expected) {
+    let version = match (&body.version, &body.expected) {
         (Some(JsonValue::String(version)), _) => version.clone(),
         (Some(version), _) => version.to_string(),
         (None, Some(expected)) => {
@@ -491,13 +500,13 @@ async fn cas(
             }
             found.version
         }
-        (None, None) => return Err(entry.bad("Expected `expected` or `version`")),
+        (None, None) => return Err(entry.bad_request("Expected `expected` or `version`")),
     };
     if version.parse::<u64>().is_err() {
-        return Err(entry.bad("version must be a number"));
+        return Err(entry.bad_request("version must be a number"));
     }
-    let ttl_ms = wanted_ms(wanted.ttl, wanted.ttl_ms)?;
-    let stored = Stored::of_json(&value);
+    let ttl_ms = requested_ttl_ms(body.ttl, body.ttl_ms)?;
+    let stored = StoredValue::from_json(&value);
     let written = entry.write(&stored, ttl_ms, Condition::Version(version), None).await;
     let version = written.map_err(|problem| match problem.status {
         412 => conflict(problem.version()),
@@ -505,7 +514,7 @@ async fn cas(
     })?;
     let ttl_ms = match ttl_ms {
         Some(ttl_ms) => ttl_ms,
-        None => match entry.ask(b"PTTL", &[]).await?.value() {
+        None => match entry.call(b"PTTL", &[]).await?.value() {
             Value::Integer(left_ms @ 0..) => left_ms.max(1),
             _ => -1,
         },
@@ -523,7 +532,7 @@ struct Existence {
 #[utoipa::path(get, path = "/cache/{key}/exists", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = Existence)))]
-async fn exists(entry: Entry) -> Result<Json<Existence>, Problem> {
+async fn exists(entry: KeyRequest) -> Result<Json<Existence>, Problem> {
     Ok(Json(Existence { exists: entry.exists().await?, key: entry.key }))
 }
 
@@ -556,10 +565,10 @@ struct NewTimeToLive {
 #[utoipa::path(get, path = "/cache/{key}/ttl", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
-async fn ttl(entry: Entry) -> Result<Json<TimeToLive>, Problem> {
-    match entry.ask(b"PTTL", &[]).await?.value() {
+async fn ttl(entry: KeyRequest) -> Result<Json<TimeToLive>, Problem> {
+    match entry.call(b"PTTL", &[]).await?.value() {
         Value::Integer(ttl_ms @ -1..) => Ok(Json(TimeToLive::of(entry.key, ttl_ms))),
-        _ => Err(Problem::no_key(&entry.key)),
+        _ => Err(Problem::key_not_found(&entry.key)),
     }
 }
 
@@ -568,18 +577,18 @@ async fn ttl(entry: Entry) -> Result<Json<TimeToLive>, Problem> {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = TimeToLive), (status = 404, body = Problem)))]
 async fn expire(
-    entry: Entry,
-    Body(wanted): Body<NewTimeToLive>,
+    entry: KeyRequest,
+    JsonBody(body): JsonBody<NewTimeToLive>,
 ) -> Result<Json<TimeToLive>, Problem> {
-    let ttl_ms = wanted_ms(wanted.ttl, wanted.ttl_ms)?
-        .ok_or_else(|| entry.bad("ttl is required: seconds, or -1 for never"))?;
+    let ttl_ms = requested_ttl_ms(body.ttl, body.ttl_ms)?
+        .ok_or_else(|| entry.bad_request("ttl is required: seconds, or -1 for never"))?;
     let reply = match ttl_ms {
-        -1 => entry.ask(b"PERSIST", &[]).await?,
-        _ => entry.ask(b"PEXPIRE", &[ttl_ms.to_string().as_bytes()]).await?,
+        -1 => entry.call(b"PERSIST", &[]).await?,
+        _ => entry.call(b"PEXPIRE", &[ttl_ms.to_string().as_bytes()]).await?,
     };
     // PERSIST also returns 0 for an existing key without a TTL.
     if reply.value() == Value::Integer(0) && (ttl_ms != -1 || !entry.exists().await?) {
-        return Err(Problem::no_key(&entry.key));
+        return Err(Problem::key_not_found(&entry.key));
     }
     Ok(Json(TimeToLive::of(entry.key, ttl_ms)))
 }
@@ -601,15 +610,15 @@ struct Pair {
 #[utoipa::path(get, path = "/set", tag = "Legacy routes", params(Pair),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_query(
-    State(web): State<Web>,
-    Parameters(Pair { key, value, ttl, ttl_ms }): Parameters<Pair>,
-    Level(level): Level,
+    State(web): State<AppState>,
+    QueryParams(Pair { key, value, ttl, ttl_ms }): QueryParams<Pair>,
+    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    refuse_hidden_site(&Method::GET, &headers)?;
+    reject_unverifiable_get(&Method::GET, &headers)?;
     // Stored without flags, so integers read back as numbers, as when a Redis client writes them.
-    let stored = Stored::raw(value.into());
-    set(&Entry { web, key, level }, &stored, wanted_ms(ttl, ttl_ms)?, &headers).await
+    let stored = StoredValue::raw(value.into());
+    set(&KeyRequest { web, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -628,23 +637,23 @@ struct JsonPair {
 #[utoipa::path(post, path = "/set", tag = "Legacy routes", request_body = JsonPair,
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
-    State(web): State<Web>,
-    Level(level): Level,
+    State(web): State<AppState>,
+    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
-    Body(JsonPair { key, value, ttl, ttl_ms }): Body<JsonPair>,
+    JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
-    let stored = Stored::of_json(&value);
-    set(&Entry { web, key, level }, &stored, wanted_ms(ttl, ttl_ms)?, &headers).await
+    let stored = StoredValue::from_json(&value);
+    set(&KeyRequest { web, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 async fn set(
-    entry: &Entry,
-    stored: &Stored,
+    entry: &KeyRequest,
+    stored: &StoredValue,
     ttl_ms: Option<i64>,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     entry.write(stored, Some(ttl_ms.unwrap_or(0)), Condition::Always, None).await?;
-    Ok(LegacySuccess::answer(headers, "OK".into(), "OK"))
+    Ok(LegacySuccess::respond(headers, "OK".into(), "OK"))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -666,13 +675,13 @@ struct LegacyGetResponse {
 #[utoipa::path(get, path = "/get", tag = "Legacy routes", params(KeyParameter),
     responses((status = 200, body = LegacyGetResponse), (status = 404, body = Problem)))]
 async fn get_by_query(
-    State(web): State<Web>,
-    Parameters(KeyParameter { key }): Parameters<KeyParameter>,
-    Level(level): Level,
+    State(web): State<AppState>,
+    QueryParams(KeyParameter { key }): QueryParams<KeyParameter>,
+    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let found = Entry { web, key, level }.find().await?;
-    if body::is_wanted(&headers, "text/plain") {
+    let found = KeyRequest { web, key, level }.find().await?;
+    if body::prefers(&headers, "text/plain") {
         return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
     }
     let value = found.json();

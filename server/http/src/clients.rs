@@ -11,13 +11,13 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
-use crate::Web;
+use crate::AppState;
 use crate::backend::CLIENT_ADDRESS;
-use crate::body::{Body, Name};
+use crate::body::{JsonBody, PathParams};
 use crate::gateway::Reply;
 use crate::problem::Problem;
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(clients)).routes(routes!(throttle, disconnect))
 }
 
@@ -63,8 +63,8 @@ struct UsageShare {
 
 /// Lists this node's Redis and memcached client connections.
 #[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
-async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
-    let lines = web.gateway.ask_text(&[b"CLIENT", b"LIST"]).await?;
+async fn clients(State(web): State<AppState>) -> Result<Json<Clients>, Problem> {
+    let lines = web.gateway.call_text(&[b"CLIENT", b"LIST"]).await?;
     let clients = lines.lines().map(|line| {
         let fields: HashMap<&str, &str> =
             line.split(' ').filter_map(|field| field.split_once('=')).collect();
@@ -86,8 +86,8 @@ async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
             input_bytes_per_s: number("net-in-per-s"),
             output_bytes_per_s: number("net-out-per-s"),
             commands_per_s_max: number("throttle"),
-            top_commands: favourites(&text("top-cmds")),
-            top_keys: favourites(&text("top-keys")),
+            top_commands: parse_shares(&text("top-cmds")),
+            top_keys: parse_shares(&text("top-keys")),
         }
     });
     // Hide the HTTP thread's own connections.
@@ -96,7 +96,7 @@ async fn clients(State(web): State<Web>) -> Result<Json<Clients>, Problem> {
 }
 
 /// Parses `get:80,set:20`.
-fn favourites(list: &str) -> Vec<UsageShare> {
+fn parse_shares(list: &str) -> Vec<UsageShare> {
     let read = |entry: &str| {
         let (name, percent) = entry.rsplit_once(':')?;
         let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
@@ -117,20 +117,23 @@ struct Throttle {
 #[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
     request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
 async fn throttle(
-    State(web): State<Web>,
-    Name(id): Name<u64>,
-    Body(throttle): Body<Throttle>,
+    State(web): State<AppState>,
+    PathParams(id): PathParams<u64>,
+    JsonBody(throttle): JsonBody<Throttle>,
 ) -> Result<StatusCode, Problem> {
     let (id, rate) = (id.to_string(), throttle.commands_per_s_max.to_string());
-    found(&id, &web.gateway.ask(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?)
+    found(&id, &web.gateway.call(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?)
 }
 
 /// Closes a connection.
 #[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
     responses((status = 204), (status = 404, body = Problem)))]
-async fn disconnect(State(web): State<Web>, Name(id): Name<u64>) -> Result<StatusCode, Problem> {
+async fn disconnect(
+    State(web): State<AppState>,
+    PathParams(id): PathParams<u64>,
+) -> Result<StatusCode, Problem> {
     let id = id.to_string();
-    found(&id, &web.gateway.ask(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
+    found(&id, &web.gateway.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
 }
 
 fn found(id: &str, reply: &Reply) -> Result<StatusCode, Problem> {

@@ -15,18 +15,18 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
 use velodrome_config::{ClientCertificates, parse_peers};
-use velodrome_control::status::{Location, NodeStatus, Place, Status};
-use velodrome_monitoring::cluster_stats::{ClusterStats, Figures};
+use velodrome_control::status::{Location, NodeStatus, ReplicaLocation, Status};
+use velodrome_monitoring::cluster_stats::{ClusterStats, StatsCounters};
 use velodrome_monitoring::sample::Sample;
 use velodrome_process::clock::wall_ms;
 use velodrome_ring::cluster::{self, Cluster, NodeInfo, SLOTS_PER_GROUP};
 use velodrome_ring::{Circle, NodeId, slot_point};
 
-use crate::body::{Body, Name};
+use crate::body::{JsonBody, PathParams};
 use crate::problem::Problem;
-use crate::{Web, invitation};
+use crate::{AppState, invitation};
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(addresses))
         .routes(routes!(locate))
@@ -38,32 +38,32 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
         .routes(routes!(operate))
 }
 
-pub(crate) fn figures() -> OpenApiRouter<Web> {
+pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(overview)).routes(routes!(add_node, remove_node))
 }
 
 /// A node's base URL for HTTP clients.
-pub(crate) fn url_of(web: &Web, node: &NodeInfo) -> String {
+pub(crate) fn url_of(web: &AppState, node: &NodeInfo) -> String {
     // Nodes do not advertise whether they are HTTPS-only, so assume that all are configured like this
     // one.
     let scheme = if web.config.has_only_https() { "https" } else { "http" };
     format!("{scheme}://{}:{}", node.client_host, node.http_port)
 }
 
-fn url_of_name(web: &Web, cluster: &Cluster, name: &str) -> String {
+fn url_of_name(web: &AppState, cluster: &Cluster, name: &str) -> String {
     let node = cluster.nodes.values().find(|node| node.info.name == name);
     node.map_or_else(String::new, |node| url_of(web, &node.info))
 }
 
 /// The names of the nodes that are down.
-pub(crate) fn down(web: &Web) -> Vec<String> {
+pub(crate) fn down(web: &AppState) -> Vec<String> {
     let cluster = web.backend.cluster(&web.config);
     let down = cluster.nodes.values().filter(|node| node.is_down);
     down.map(|node| node.info.name.clone()).collect()
 }
 
 /// The URL of a key's primary; empty during a failover.
-pub(crate) fn url_of_primary(web: &Web, key: &[u8]) -> String {
+pub(crate) fn url_of_primary(web: &AppState, key: &[u8]) -> String {
     let cluster = web.backend.cluster(&web.config);
     let primary = cluster.primary(velodrome_ring::slot(key));
     let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
@@ -91,8 +91,8 @@ struct Addresses {
 /// Returns the addresses at which clients connect to this node.
 #[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
 async fn addresses(
-    State(web): State<Web>,
-    Extension(who): Extension<Arc<User>>,
+    State(web): State<AppState>,
+    Extension(user): Extension<Arc<User>>,
 ) -> Json<Addresses> {
     let config = &web.config;
     let announced = config.announce.as_ref();
@@ -103,7 +103,7 @@ async fn addresses(
         needs_certificate: config.tls.client_certificates() == ClientCertificates::Yes,
         unix_socket: config.unix_socket.as_ref().map(|path| path.display().to_string()),
         memcached_port: config.memcached_port,
-        user: web.backend.users().get().anybody().is_none().then(|| who.name.to_string()),
+        user: web.backend.users().get().anonymous_user().is_none().then(|| user.name.to_string()),
     })
 }
 
@@ -155,7 +155,7 @@ struct NodeOverview {
 /// Returns replica counts and each node's latest sample, without contacting other nodes.
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
-async fn overview(State(web): State<Web>) -> Json<Overview> {
+async fn overview(State(web): State<AppState>) -> Json<Overview> {
     let cluster = web.backend.cluster(&web.config);
     let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
@@ -192,9 +192,9 @@ struct Replica {
     state: String,
 }
 
-impl From<Place> for Replica {
-    fn from(place: Place) -> Self {
-        let Place { node, client_address: address, core, state } = place;
+impl From<ReplicaLocation> for Replica {
+    fn from(location: ReplicaLocation) -> Self {
+        let ReplicaLocation { node, client_address: address, core, state } = location;
         Self { node, core, address, state }
     }
 }
@@ -203,30 +203,33 @@ impl From<Place> for Replica {
 #[utoipa::path(get, path = "/cluster/locate/{key}", tag = "Cluster",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyLocation)))]
-async fn locate(State(web): State<Web>, Name(key): Name) -> Result<Json<KeyLocation>, Problem> {
-    let text = web.gateway.ask_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
-    let location: Location = read(&text)?;
+async fn locate(
+    State(web): State<AppState>,
+    PathParams(key): PathParams,
+) -> Result<Json<KeyLocation>, Problem> {
+    let text = web.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
+    let location: Location = parse_reply(&text)?;
     let cluster = web.backend.cluster(&web.config);
-    let urls = location.copies.iter().map(|copy| url_of_name(&web, &cluster, &copy.node));
+    let urls = location.copies.iter().map(|replica| url_of_name(&web, &cluster, &replica.node));
     Ok(Json(KeyLocation {
         node_url: url_of_primary(&web, key.as_bytes()),
         all_nodes: urls.collect(),
         slot: location.slot,
         group: location.group,
-        point: on_ring(slot_point(location.slot)),
+        point: ring_position(slot_point(location.slot)),
         primary: location.primary.map(Replica::from),
         copies: location.copies.into_iter().map(Replica::from).collect(),
         key,
     }))
 }
 
-fn on_ring(point: u64) -> f64 {
+fn ring_position(point: u64) -> f64 {
     point as f64 / u64::MAX as f64
 }
 
 /// Parses a command's JSON reply.
-pub(crate) fn read<T: DeserializeOwned>(json: &str) -> Result<T, Problem> {
-    serde_json::from_str(json).map_err(|_| Problem::unanswered())
+pub(crate) fn parse_reply<T: DeserializeOwned>(json: &str) -> Result<T, Problem> {
+    serde_json::from_str(json).map_err(|_| Problem::bad_reply())
 }
 
 #[derive(Serialize, ToSchema)]
@@ -270,7 +273,7 @@ struct Member {
 /// Lists the nodes and their health.
 #[utoipa::path(get, path = "/cluster/info", tag = "Cluster",
     responses((status = 200, body = ClusterInfo)))]
-async fn info(State(web): State<Web>) -> Result<Json<ClusterInfo>, Problem> {
+async fn info(State(web): State<AppState>) -> Result<Json<ClusterInfo>, Problem> {
     let stats = stats_of_all(&web).await?;
     let uptimes: HashMap<String, u64> = (stats.nodes.into_iter())
         .filter_map(|node| Some((node.name, node.figures?.uptime_ms / 1000)))
@@ -306,8 +309,8 @@ async fn info(State(web): State<Web>) -> Result<Json<ClusterInfo>, Problem> {
 /// Gossip probes a node directly, indirectly, and once more before declaring it down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
 
-pub(crate) async fn stats_of_all(web: &Web) -> Result<ClusterStats, Problem> {
-    read(&web.gateway.ask_text(&[b"CLUSTER", b"STATS"]).await?)
+pub(crate) async fn stats_of_all(web: &AppState) -> Result<ClusterStats, Problem> {
+    parse_reply(&web.gateway.call_text(&[b"CLUSTER", b"STATS"]).await?)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -341,7 +344,7 @@ struct NodeTotals {
     /// 0 to 1; `null` without reads.
     hit_rate: Option<f64>,
     #[serde(flatten)]
-    figures: Figures,
+    figures: StatsCounters,
 }
 
 /// The hit ratio; `None` if there were no reads.
@@ -353,20 +356,21 @@ pub(crate) fn hit_rate(hits: u64, misses: u64) -> Option<f64> {
 /// Returns statistics aggregated over all nodes.
 #[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
     responses((status = 200, body = ClusterTotals)))]
-async fn stats(State(web): State<Web>) -> Result<Json<ClusterTotals>, Problem> {
+async fn stats(State(web): State<AppState>) -> Result<Json<ClusterTotals>, Problem> {
     let cluster = web.backend.cluster(&web.config);
     let nodes = stats_of_all(&web).await?.nodes.into_iter().map(|node| {
-        let figures = node.figures.unwrap_or_default();
+        let counters = node.figures.unwrap_or_default();
         NodeTotals {
             node_url: url_of_name(&web, &cluster, &node.name),
             node_id: node.name,
             answers: node.answers,
-            hit_rate: hit_rate(figures.hits, figures.misses),
-            figures,
+            hit_rate: hit_rate(counters.hits, counters.misses),
+            figures: counters,
         }
     });
     let nodes: Vec<NodeTotals> = nodes.collect();
-    let sum = |figure: fn(&Figures) -> u64| nodes.iter().map(|node| figure(&node.figures)).sum();
+    let sum =
+        |counter: fn(&StatsCounters) -> u64| nodes.iter().map(|node| counter(&node.figures)).sum();
     let (hits, misses, bytes): (u64, u64, u64) =
         (sum(|it| it.hits), sum(|it| it.misses), sum(|it| it.memory_bytes));
     Ok(Json(ClusterTotals {
@@ -409,7 +413,7 @@ struct NodeState {
 }
 
 impl NodeState {
-    fn of(web: &Web, node: NodeStatus, cluster: &Cluster) -> Self {
+    fn of(web: &AppState, node: NodeStatus, cluster: &Cluster) -> Self {
         Self {
             url: url_of_name(web, cluster, &node.name),
             name: node.name,
@@ -440,7 +444,7 @@ struct ClusterStatus {
 /// Returns the Raft leader and the state of each node.
 #[utoipa::path(get, path = "/cluster/status", tag = "Cluster",
     responses((status = 200, body = ClusterStatus)))]
-async fn status(State(web): State<Web>) -> Result<Json<ClusterStatus>, Problem> {
+async fn status(State(web): State<AppState>) -> Result<Json<ClusterStatus>, Problem> {
     let Status { leader, term, nodes, this_node, .. } = status_of(&web).await?;
     // A single node is its own leader without an election.
     let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
@@ -449,8 +453,8 @@ async fn status(State(web): State<Web>) -> Result<Json<ClusterStatus>, Problem> 
     Ok(Json(ClusterStatus { leader, term, nodes, timestamp: wall_ms() }))
 }
 
-pub(crate) async fn status_of(web: &Web) -> Result<Status, Problem> {
-    read(&web.gateway.ask_text(&[b"CLUSTER", b"STATUS"]).await?)
+pub(crate) async fn status_of(web: &AppState) -> Result<Status, Problem> {
+    parse_reply(&web.gateway.call_text(&[b"CLUSTER", b"STATUS"]).await?)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -482,7 +486,7 @@ struct Topology {
 /// Returns the consistent-hashing ring and the placement of all groups.
 #[utoipa::path(get, path = "/cluster/topology", tag = "Cluster",
     responses((status = 200, body = Topology)))]
-async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
+async fn topology(State(web): State<AppState>) -> Result<Json<Topology>, Problem> {
     let status = status_of(&web).await?;
     let cluster = web.backend.cluster(&web.config);
     let index: HashMap<NodeId, usize> = (cluster.nodes.values())
@@ -497,7 +501,7 @@ async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
     });
     let replicas = cluster.groups.iter().map(|group| {
         let copies = group.configuration.copies.iter();
-        copies.filter_map(|copy| index.get(&copy.node).copied()).collect()
+        copies.filter_map(|replica| index.get(&replica.node).copied()).collect()
     });
     let cores = cluster.groups.iter().map(|group| {
         let primary = group.configuration.primary;
@@ -526,9 +530,9 @@ async fn topology(State(web): State<Web>) -> Result<Json<Topology>, Problem> {
 
 fn ring(cluster: &Cluster, index: &HashMap<NodeId, usize>) -> Vec<(f64, usize)> {
     let members = cluster.nodes.keys().map(|node| (*node, None));
-    let circle = Circle::of(cluster.layout.virtual_nodes, members).unwrap_or_default();
-    let points = circle.points().iter();
-    points.filter_map(|(point, node)| Some((on_ring(*point), *index.get(node)?))).collect()
+    let hash_ring = Circle::of(cluster.layout.virtual_nodes, members).unwrap_or_default();
+    let points = hash_ring.points().iter();
+    points.filter_map(|(point, node)| Some((ring_position(*point), *index.get(node)?))).collect()
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -546,7 +550,7 @@ impl NodeUrl {
         me: NodeId,
     ) -> Result<(&str, Option<&'a cluster::NodeState>), Problem> {
         let url = self.url.as_deref().filter(|url| !url.trim().is_empty());
-        let url = url.ok_or_else(|| Problem::bad("url is required"))?;
+        let url = url.ok_or_else(|| Problem::bad_request("url is required"))?;
         let bare = url.trim();
         let bare = bare.split_once("://").map_or(bare, |(_, rest)| rest);
         let bare = bare.split('/').next().unwrap_or_default();
@@ -587,30 +591,31 @@ struct NodeAdded {
     responses((status = 200, body = NodeAdded), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "Explains how to start the node so that it joins")))]
 async fn add_node(
-    State(web): State<Web>,
-    Extension(who): Extension<Arc<User>>,
-    Body(wanted): Body<NodeUrl>,
+    State(web): State<AppState>,
+    Extension(user): Extension<Arc<User>>,
+    JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeAdded>, Problem> {
     let cluster = web.backend.cluster(&web.config);
-    let (url, node) = wanted.find(&cluster, web.backend.id())?;
+    let (url, node) = target.find(&cluster, web.backend.id())?;
     if let Some(node) = node {
         let status = if node.is_down { "unhealthy" } else { "healthy" };
         return Ok(Json(NodeAdded { message: "Node added successfully", status }));
     }
-    let own = cluster.nodes.get(&web.backend.id()).map(|node| node.info.peer_address.clone());
-    let own = own.filter(|address| !address.is_empty());
-    let neighbour = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
-    let neighbour = neighbour.filter(|node| node.http_port.is_some());
+    let own_address =
+        cluster.nodes.get(&web.backend.id()).map(|node| node.info.peer_address.clone());
+    let own_address = own_address.filter(|address| !address.is_empty());
+    let local_peer = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
+    let local_peer = local_peer.filter(|node| node.http_port.is_some());
     // Readmit the node if it has left the cluster.
-    if web.gateway.ask_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
+    if web.gateway.call_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
         return Ok(Json(NodeAdded { message: "Node added successfully", status: "joining" }));
     }
     let mut reason = "Nodes join on their own".to_owned();
-    if let (Some(_), Some(node)) = (&own, neighbour) {
+    if let (Some(_), Some(node)) = (&own_address, local_peer) {
         // Invite a standalone node on this host. The invitation uses this node's password rather than
         // the caller's, so check the caller's permission here.
-        if !who.may_run("cluster|join") {
-            let text = format!("'{}' has no permission to run CLUSTER JOIN", who.name);
+        if !user.may_run("cluster|join") {
+            let text = format!("'{}' has no permission to run CLUSTER JOIN", user.name);
             return Err(Problem::new(StatusCode::FORBIDDEN, text));
         }
         match invitation::invite(&web.config, &node).await {
@@ -618,11 +623,13 @@ async fn add_node(
                 let (message, status) = ("Node added successfully", "joining");
                 return Ok(Json(NodeAdded { message, status }));
             }
-            Err(refusal) => reason = format!("{url} cannot join: {refusal}"),
+            Err(rejection) => reason = format!("{url} cannot join: {rejection}"),
         }
     }
-    Err(Problem::not_yet(match own {
-        Some(own) => format!("{reason}: start velodrome on {url} with --join {own}"),
+    Err(Problem::not_implemented(match own_address {
+        Some(own_address) => {
+            format!("{reason}: start velodrome on {url} with --join {own_address}")
+        }
         None => {
             "This node is standalone: start every node with --peers listing the others".to_owned()
         }
@@ -641,18 +648,18 @@ struct NodeRemoved {
     responses((status = 200, body = NodeRemoved), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn remove_node(
-    State(web): State<Web>,
-    Body(wanted): Body<NodeUrl>,
+    State(web): State<AppState>,
+    JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeRemoved>, Problem> {
     let cluster = web.backend.cluster(&web.config);
-    let (url, node) = wanted.find(&cluster, web.backend.id())?;
+    let (url, node) = target.find(&cluster, web.backend.id())?;
     let Some(node) = node else {
         let text = format!("There is no node {url}");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     };
     let operation: &[u8] = if node.is_down { b"FORGET" } else { b"LEAVE" };
-    let words = [b"CLUSTER", operation, node.info.name.as_bytes()];
-    let message = web.gateway.ask_text(&words).await?;
+    let args = [b"CLUSTER", operation, node.info.name.as_bytes()];
+    let message = web.gateway.call_text(&args).await?;
     Ok(Json(NodeRemoved { message, remaining_nodes: cluster.nodes.len() - 1 }))
 }
 
@@ -673,13 +680,13 @@ struct HealthResult {
 /// Checks that every node is reachable.
 #[utoipa::path(post, path = "/admin/health-check", tag = "Cluster",
     responses((status = 200, body = HealthCheckResponse)))]
-async fn check_health(State(web): State<Web>) -> Result<Json<HealthCheckResponse>, Problem> {
+async fn check_health(State(web): State<AppState>) -> Result<Json<HealthCheckResponse>, Problem> {
     let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&web)).await;
-    let answering = stats.map_err(|_| Problem::late())??.nodes;
+    let reachable = stats.map_err(|_| Problem::timed_out())??.nodes;
     let cluster = web.backend.cluster(&web.config);
     let results = cluster.nodes.values().map(|node| HealthResult {
         node_url: url_of(&web, &node.info),
-        healthy: answering.iter().any(|known| known.name == node.info.name && known.answers),
+        healthy: reachable.iter().any(|known| known.name == node.info.name && known.answers),
     });
     Ok(Json(HealthCheckResponse { message: "Health check completed", results: results.collect() }))
 }
@@ -697,14 +704,14 @@ struct OperationResponse {
     responses((status = 200, body = OperationResponse), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn operate(
-    State(web): State<Web>,
-    Name((name, operation)): Name<(String, String)>,
+    State(web): State<AppState>,
+    PathParams((name, operation)): PathParams<(String, String)>,
 ) -> Result<Json<OperationResponse>, Problem> {
     if !["failover", "leave", "stay", "forget"].contains(&&*operation) {
         let text =
             format!("Unknown operation {operation}: expected failover, leave, stay or forget");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     }
-    let words = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
-    Ok(Json(OperationResponse { message: web.gateway.ask_text(&words).await? }))
+    let args = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
+    Ok(Json(OperationResponse { message: web.gateway.call_text(&args).await? }))
 }

@@ -11,15 +11,15 @@ use utoipa_axum::routes;
 use velodrome_protocol::command::{COMMANDS, flags, help};
 use velodrome_protocol::resp::Value;
 
-use crate::Web;
-use crate::body::Body;
+use crate::AppState;
+use crate::body::JsonBody;
 use crate::gateway::{Batch, integer, spec_of, text};
 use crate::problem::Problem;
 
 /// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
 /// Commands that need a persistent connection, or that do not produce exactly one reply.
-const UNFIT: [&str; 14] = [
+const UNSUPPORTED: [&str; 14] = [
     "acl|act",
     "auth",
     "hello",
@@ -49,23 +49,23 @@ const DANGEROUS: [&str; 10] = [
     "keys",
 ];
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands)).routes(routes!(binary))
 }
 
 /// Adds a client-supplied command to the batch, unless it is unsupported over HTTP.
-pub(crate) fn add(batch: &mut Batch, words: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
-    let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
-    if words.is_empty() {
-        return Err(Problem::bad("The command is empty"));
+pub(crate) fn add(batch: &mut Batch, args: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
+    let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
+    if args.is_empty() {
+        return Err(Problem::bad_request("The command is empty"));
     }
     // The shard rejects unknown commands.
-    if let Some(spec) = spec_of(&words).filter(|spec| UNFIT.contains(&spec.full_name)) {
+    if let Some(spec) = spec_of(&args).filter(|spec| UNSUPPORTED.contains(&spec.full_name)) {
         let name = spec.full_name.replace('|', " ").to_ascii_uppercase();
         let text = format!("{name} is not supported over HTTP: use the Redis protocol");
-        return Err(Problem::bad(text));
+        return Err(Problem::bad_request(text));
     }
-    batch.add_unknown(&words);
+    batch.add_stateful(&args);
     Ok(())
 }
 
@@ -106,25 +106,27 @@ struct Execution {
     responses((status = 200, body = CommandResponse), (status = 400, body = Problem),
         (status = 403, body = Problem)))]
 async fn command(
-    State(web): State<Web>,
-    Body(Request { args, db }): Body<Request>,
+    State(web): State<AppState>,
+    JsonBody(Request { args, db }): JsonBody<Request>,
 ) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), web.config.databases);
     if db >= databases {
-        return Err(Problem::bad(format!("There is no database {db}: there are {databases}")));
+        return Err(Problem::bad_request(format!(
+            "There is no database {db}: there are {databases}"
+        )));
     }
     let db = db.to_string();
     let mut batch = Batch::default();
-    batch.first(&[b"HELLO", b"3"]);
-    batch.first(&[b"SELECT", db.as_bytes()]);
-    batch.first(&[b"CLIENT", b"COST", b"ON"]);
+    batch.add_setup(&[b"HELLO", b"3"]);
+    batch.add_setup(&[b"SELECT", db.as_bytes()]);
+    batch.add_setup(&[b"CLIENT", b"COST", b"ON"]);
     // Discard the cost of the preceding setup commands.
-    batch.first(&[b"CLIENT", b"COST", b"GET"]);
+    batch.add_setup(&[b"CLIENT", b"COST", b"GET"]);
     add(&mut batch, &args)?;
     batch.add(&[b"CLIENT", b"COST", b"GET"]);
     batch.add(&[b"CLIENT", b"INFO"]);
     let replies = web.gateway.run(batch).await?;
-    let [reply, cost, client] = &replies[..] else { return Err(Problem::unanswered()) };
+    let [reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
     let cost = cost.value();
     let runs = cost.items().iter().map(Value::items).map(|run| Execution {
         node: text(run.first()),
@@ -204,18 +206,21 @@ struct BinaryReplies {
 #[utoipa::path(post, path = "/commands/base64", tag = "Commands", request_body = BinaryCommands,
     responses((status = 200, body = BinaryReplies), (status = 400, body = Problem)))]
 async fn binary(
-    State(web): State<Web>,
-    Body(BinaryCommands { commands }): Body<BinaryCommands>,
+    State(web): State<AppState>,
+    JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
 ) -> Result<Json<BinaryReplies>, Problem> {
     if commands.len() > COMMANDS_MAX {
         let count = commands.len();
-        return Err(Problem::bad(format!("{count} commands: expected at most {COMMANDS_MAX}")));
+        return Err(Problem::bad_request(format!(
+            "{count} commands: expected at most {COMMANDS_MAX}"
+        )));
     }
-    let not_base64 = |_| Problem::bad("Invalid Base64: encode every argument and the command name");
+    let not_base64 =
+        |_| Problem::bad_request("Invalid Base64: encode every argument and the command name");
     let mut batch = Batch::default();
-    for words in commands {
-        let words: Result<Vec<_>, _> = words.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
-        add(&mut batch, &words.map_err(not_base64)?)?;
+    for args in commands {
+        let args: Result<Vec<_>, _> = args.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
+        add(&mut batch, &args.map_err(not_base64)?)?;
     }
     let replies = web.gateway.run(batch).await?;
     let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
@@ -255,14 +260,15 @@ async fn commands() -> Json<Commands> {
         [] => std::slice::from_ref(spec),
         subcommands => subcommands,
     });
-    let commands = all.filter(|spec| !UNFIT.contains(&spec.full_name)).map(|spec| Description {
-        name: spec.full_name.replace('|', " ").to_ascii_uppercase(),
-        syntax: help::usage(spec),
-        summary: spec.summary,
-        group: spec.group,
-        writes: spec.flags.contains(flags::WRITE),
-        dangerous: DANGEROUS.contains(&spec.full_name),
-    });
+    let commands =
+        all.filter(|spec| !UNSUPPORTED.contains(&spec.full_name)).map(|spec| Description {
+            name: spec.full_name.replace('|', " ").to_ascii_uppercase(),
+            syntax: help::usage(spec),
+            summary: spec.summary,
+            group: spec.group,
+            writes: spec.flags.contains(flags::WRITE),
+            dangerous: DANGEROUS.contains(&spec.full_name),
+        });
     Json(Commands { commands: commands.collect() })
 }
 
@@ -272,16 +278,18 @@ mod tests {
 
     #[test]
     fn connection_commands_are_rejected() {
-        for (text, fits) in [("get k", true), ("nonsense", true), ("Client reply off", false)] {
-            let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-            assert_eq!(add(&mut Batch::default(), &words).is_ok(), fits, "{text}");
+        for (text, is_supported) in
+            [("get k", true), ("nonsense", true), ("Client reply off", false)]
+        {
+            let args: Vec<String> = text.split(' ').map(str::to_owned).collect();
+            assert_eq!(add(&mut Batch::default(), &args).is_ok(), is_supported, "{text}");
         }
         assert!(add(&mut Batch::default(), &[""; 0]).is_err());
     }
 
     #[test]
     fn listed_commands_exist() {
-        for name in UNFIT.iter().chain(&DANGEROUS) {
+        for name in UNSUPPORTED.iter().chain(&DANGEROUS) {
             assert!(velodrome_protocol::command::find_full(name.as_bytes()).is_some(), "{name}");
         }
     }

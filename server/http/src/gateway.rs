@@ -27,17 +27,17 @@ use crate::backend::Backend;
 use crate::problem::Problem;
 
 /// The pool size, and so the maximum number of batches in flight.
-const LINES_MAX: usize = 32;
+const CONNECTIONS_MAX: usize = 32;
 /// Connections idle for this long are closed.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a batch, including the wait for a free connection.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of the liveness check.
-const ALIVE_WITHIN: Duration = Duration::from_secs(3);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum total size of the replies to one batch.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// Maximum total size, in KiB, of the replies buffered for HTTP clients.
-const HELD_KIB_MAX: usize = 256 << 10;
+const BUFFERED_KIB_MAX: usize = 256 << 10;
 
 /// A pool of RESP connections to the shards.
 pub(crate) struct Gateway {
@@ -45,9 +45,9 @@ pub(crate) struct Gateway {
     shards: u16,
     /// The shard that gets the next connection.
     next: AtomicU16,
-    idle: Mutex<Vec<Line>>,
-    lines: Semaphore,
-    held_kib: Arc<Semaphore>,
+    idle: Mutex<Vec<Connection>>,
+    connection_permits: Semaphore,
+    buffered_kib: Arc<Semaphore>,
 }
 
 /// A pipeline of commands.
@@ -58,7 +58,7 @@ pub(crate) struct Batch {
     /// The number of setup replies before, and cleanup replies after, the caller's replies.
     skipped: (usize, usize),
     /// Whether a command may change the connection's state, so that it needs a RESET.
-    marks: bool,
+    needs_reset: bool,
     /// The byte offset of the caller's first command.
     begin: usize,
     /// The commands to record in the audit log.
@@ -70,13 +70,13 @@ tokio::task_local! {
     pub(crate) static DATABASE: u32;
     /// The user and address of the current request. Its commands run with that user's permissions.
     /// Outside a request, commands are unrestricted.
-    pub(crate) static SENDER: (Arc<User>, IpAddr);
+    pub(crate) static CALLER: (Arc<User>, IpAddr);
 }
 
 /// Looks up a command or subcommand in the command table.
-pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
-    let spec = find(words.first()?)?;
-    let sub = words.get(1).and_then(|word| spec.subcommand(word));
+pub(crate) fn spec_of(args: &[&[u8]]) -> Option<&'static Spec> {
+    let spec = find(args.first()?)?;
+    let sub = args.get(1).and_then(|word| spec.subcommand(word));
     Some(sub.unwrap_or(spec))
 }
 
@@ -85,19 +85,19 @@ pub(crate) fn spec_of(words: &[&[u8]]) -> Option<&'static Spec> {
 pub(crate) struct Reply(Bytes);
 
 /// A pooled connection. A shard serves the other end.
-struct Line {
+struct Connection {
     socket: UnixStream,
     received: BytesMut,
-    used: Instant,
+    last_used: Instant,
 }
 
-/// A reply that counts towards `HELD_KIB_MAX` until all replies of its batch are dropped.
-struct Counted {
+/// A reply that counts towards `BUFFERED_KIB_MAX` until all replies of its batch are dropped.
+struct CountedReply {
     bytes: Bytes,
-    _room: Option<Arc<OwnedSemaphorePermit>>,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedReply {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -105,51 +105,51 @@ impl AsRef<[u8]> for Counted {
 
 impl Batch {
     /// Creates a batch that runs at this consistency level.
-    pub(crate) fn at(level: Option<Consistency>) -> Self {
+    pub(crate) fn with_consistency(level: Option<Consistency>) -> Self {
         let mut batch = Self::default();
         if let Some(level) = level {
-            batch.first(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
+            batch.add_setup(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
         }
         batch
     }
 
     /// Adds a setup command, which runs before the caller's commands. Its reply is discarded.
-    pub(crate) fn first(&mut self, words: &[&[u8]]) {
+    pub(crate) fn add_setup(&mut self, args: &[&[u8]]) {
         assert_eq!(self.count, self.skipped.0, "setup commands must come first");
-        self.add_unknown(words);
+        self.add_stateful(args);
         self.skipped.0 += 1;
         self.begin = self.bytes.len();
     }
 
     /// Runs the caller's commands, but not the setup commands, with this user's permissions.
     fn act_as(&mut self, user: &str) {
-        self.prepare(&[b"ACL", b"ACT", user.as_bytes()]);
+        self.insert_setup(&[b"ACL", b"ACT", user.as_bytes()]);
     }
 
     /// Inserts a state-changing setup command just before the caller's commands.
-    fn prepare(&mut self, words: &[&[u8]]) {
-        let asked = self.bytes.split_off(self.begin);
-        encode_command(&mut self.bytes, words);
-        self.bytes.extend(asked);
-        (self.count, self.skipped.0, self.marks) = (self.count + 1, self.skipped.0 + 1, true);
+    fn insert_setup(&mut self, args: &[&[u8]]) {
+        let commands = self.bytes.split_off(self.begin);
+        encode_command(&mut self.bytes, args);
+        self.bytes.extend(commands);
+        (self.count, self.skipped.0, self.needs_reset) = (self.count + 1, self.skipped.0 + 1, true);
     }
 
     /// Adds a command that may change the connection's state, such as SELECT.
-    pub(crate) fn add_unknown(&mut self, words: &[&[u8]]) {
-        self.marks = true;
-        self.add(words);
+    pub(crate) fn add_stateful(&mut self, args: &[&[u8]]) {
+        self.needs_reset = true;
+        self.add(args);
     }
 
     /// Adds a command that does not change the connection's state.
-    pub(crate) fn add(&mut self, words: &[&[u8]]) {
-        encode_command(&mut self.bytes, words);
+    pub(crate) fn add(&mut self, args: &[&[u8]]) {
+        encode_command(&mut self.bytes, args);
         self.count += 1;
-        self.audited.extend(spec_of(words).filter(|spec| audit::is_audited(spec)));
+        self.audited.extend(spec_of(args).filter(|spec| audit::is_audited(spec)));
     }
 
     /// Appends a RESET if needed, so that the connection can be reused.
     fn reset(&mut self) {
-        if self.marks {
+        if self.needs_reset {
             self.add(&[b"RESET"]);
             self.skipped.1 = 1;
         }
@@ -165,7 +165,7 @@ impl Reply {
     /// Returns the value, or converts an error reply to a problem.
     pub(crate) fn checked(&self) -> Result<Value<'_>, Problem> {
         match self.value() {
-            Value::Error(error) => Err(Problem::refused(error)),
+            Value::Error(error) => Err(Problem::from_resp_error(error)),
             value => Ok(value),
         }
     }
@@ -194,42 +194,42 @@ impl Gateway {
             backend,
             next: AtomicU16::new(0),
             idle: Mutex::default(),
-            lines: Semaphore::new(LINES_MAX),
-            held_kib: Arc::new(Semaphore::new(HELD_KIB_MAX)),
+            connection_permits: Semaphore::new(CONNECTIONS_MAX),
+            buffered_kib: Arc::new(Semaphore::new(BUFFERED_KIB_MAX)),
         }
     }
 
     /// Runs a command. An error reply becomes a problem.
-    pub(crate) async fn ask(&self, words: &[&[u8]]) -> Result<Reply, Problem> {
-        self.ask_at(None, words).await
+    pub(crate) async fn call(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
+        self.call_at(None, args).await
     }
 
     /// Runs a command at this consistency level.
-    pub(crate) async fn ask_at(
+    pub(crate) async fn call_at(
         &self,
         level: Option<Consistency>,
-        words: &[&[u8]],
+        args: &[&[u8]],
     ) -> Result<Reply, Problem> {
-        let mut batch = Batch::at(level);
-        batch.add(words);
-        let reply = self.run(batch).await?.pop().ok_or_else(Problem::unanswered)?;
+        let mut batch = Batch::with_consistency(level);
+        batch.add(args);
+        let reply = self.run(batch).await?.pop().ok_or_else(Problem::bad_reply)?;
         reply.checked()?;
         Ok(reply)
     }
 
     /// Runs a command that returns a string.
-    pub(crate) async fn ask_text(&self, words: &[&[u8]]) -> Result<String, Problem> {
-        let reply = self.ask(words).await?;
+    pub(crate) async fn call_text(&self, args: &[&[u8]]) -> Result<String, Problem> {
+        let reply = self.call(args).await?;
         let text = reply.value().as_bytes().map(String::from_utf8_lossy).map(|it| it.into_owned());
-        text.ok_or_else(Problem::unanswered)
+        text.ok_or_else(Problem::bad_reply)
     }
 
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
-        let _ = SENDER.try_with(|(user, address)| {
+        let _ = CALLER.try_with(|(user, address)| {
             let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
             audited.for_each(|spec| audit::report(spec, &user.name, address));
-            if !user.may_everything() || user.rate.is_some() {
+            if !user.is_unrestricted() || user.rate.is_some() {
                 batch.act_as(&user.name);
             }
         });
@@ -237,74 +237,75 @@ impl Gateway {
         // permission to run it.
         if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
             batch.begin = 0;
-            batch.prepare(&[b"SELECT", db.to_string().as_bytes()]);
+            batch.insert_setup(&[b"SELECT", db.to_string().as_bytes()]);
         }
         batch.reset();
-        let answered = async {
+        let result = async {
             // The semaphore is never closed.
-            let _place = self.lines.acquire().await;
-            let mut line = self.line()?;
-            let replies = line.exchange(&batch).await?;
-            line.used = Instant::now();
-            self.idle().push(line);
+            let _permit = self.connection_permits.acquire().await;
+            let mut connection = self.connection()?;
+            let replies = connection.exchange(&batch).await?;
+            connection.last_used = Instant::now();
+            self.idle().push(connection);
             // Backpressure: the connection permit is kept while waiting here, so slow HTTP clients
             // cannot exhaust memory.
             let kib = replies.iter().map(Bytes::len).sum::<usize>() >> 10;
-            let room = self.held_kib.clone().acquire_many_owned(kib as u32).await;
-            Ok((replies, room.map(Arc::new).ok()))
+            let permit = self.buffered_kib.clone().acquire_many_owned(kib as u32).await;
+            Ok((replies, permit.map(Arc::new).ok()))
         };
-        let answered: io::Result<_> =
-            timeout(ANSWER_WITHIN, answered).await.map_err(|_| Problem::late())?;
-        let (replies, room) = answered.map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => Problem::too_long(),
-            _ => Problem::unanswered(),
+        let result: io::Result<_> =
+            timeout(BATCH_TIMEOUT, result).await.map_err(|_| Problem::timed_out())?;
+        let (replies, permit) = result.map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => Problem::reply_too_large(),
+            _ => Problem::bad_reply(),
         })?;
-        let wanted = batch.skipped.0..batch.count - batch.skipped.1;
-        let replies = replies.into_iter().skip(wanted.start).take(wanted.len());
-        let held = |bytes| Reply(Bytes::from_owner(Counted { bytes, _room: room.clone() }));
-        Ok(replies.map(held).collect())
+        let range = batch.skipped.0..batch.count - batch.skipped.1;
+        let replies = replies.into_iter().skip(range.start).take(range.len());
+        let counted =
+            |bytes| Reply(Bytes::from_owner(CountedReply { bytes, _permit: permit.clone() }));
+        Ok(replies.map(counted).collect())
     }
 
     /// Whether every shard of this node replies to PING in time.
-    pub(crate) async fn every_shard_answers(&self) -> bool {
+    pub(crate) async fn all_shards_respond(&self) -> bool {
         let mut ping = Batch::default();
         ping.add(&[b"PING"]);
-        let asked = async {
+        let pings = async {
             for shard in 0..self.shards {
                 self.open(shard)?.exchange(&ping).await?;
             }
             io::Result::Ok(())
         };
-        matches!(timeout(ALIVE_WITHIN, asked).await, Ok(Ok(())))
+        matches!(timeout(LIVENESS_TIMEOUT, pings).await, Ok(Ok(())))
     }
 
     /// Closes the connections that have been idle for too long.
     pub(crate) fn close_idle(&self) {
-        self.idle().retain(|line| line.used.elapsed() < IDLE_MAX);
+        self.idle().retain(|connection| connection.last_used.elapsed() < IDLE_TIMEOUT);
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Line>> {
+    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Connection>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes an idle connection, or opens one to the next shard in round-robin order.
-    fn line(&self) -> io::Result<Line> {
-        if let Some(line) = self.idle().pop() {
-            return Ok(line);
+    fn connection(&self) -> io::Result<Connection> {
+        if let Some(connection) = self.idle().pop() {
+            return Ok(connection);
         }
         self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
     }
 
-    fn open(&self, shard: u16) -> io::Result<Line> {
+    fn open(&self, shard: u16) -> io::Result<Connection> {
         let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
         self.backend.connect(shard, OwnedFd::from(theirs))?;
         let socket = UnixStream::from_std(ours)?;
-        Ok(Line { socket, received: BytesMut::new(), used: Instant::now() })
+        Ok(Connection { socket, received: BytesMut::new(), last_used: Instant::now() })
     }
 }
 
-impl Line {
+impl Connection {
     async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
         let Self { socket, received, .. } = self;
         let (mut reader, mut writer) = socket.split();

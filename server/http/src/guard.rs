@@ -25,9 +25,9 @@ use velodrome_access as access;
 use velodrome_access::user::User;
 use velodrome_config::ANY_ORIGIN;
 
-use crate::Web;
-use crate::gateway::{DATABASE, SENDER};
-use crate::port::Peer;
+use crate::AppState;
+use crate::gateway::{CALLER, DATABASE};
+use crate::listener::Peer;
 use crate::problem::Problem;
 
 const COOKIE: &str = "velodrome-session";
@@ -36,31 +36,31 @@ const COOKIE_TLS: &str = "__Host-velodrome-session";
 const REQUEST_ID: &str = "x-request-id";
 const REQUEST_ID_LEN_MAX: usize = 64;
 /// Failed password attempts allowed per address and minute.
-const WRONG_KEYS_PER_MINUTE: u32 = 20;
+const FAILED_ATTEMPTS_PER_MINUTE: u32 = 20;
 
 /// Per-address rate limits.
-pub(crate) struct Rates {
+pub(crate) struct RateLimits {
     requests: Option<DefaultKeyedRateLimiter<IpAddr>>,
     clock: DefaultClock,
     /// Failed password attempts in the current minute.
-    wrong_keys: Mutex<HashMap<IpAddr, u32>>,
+    failed_attempts: Mutex<HashMap<IpAddr, u32>>,
 }
 
-impl Rates {
+impl RateLimits {
     /// `requests_per_s` is 0 if there is no limit.
     pub(crate) fn new(requests_per_s: u32) -> Self {
         let quota = NonZeroU32::new(requests_per_s).map(Quota::per_second);
         Self {
             requests: quota.map(RateLimiter::keyed),
             clock: DefaultClock::default(),
-            wrong_keys: Mutex::default(),
+            failed_attempts: Mutex::default(),
         }
     }
 
     /// Resets the failed-attempt counts and drops idle addresses. Called once a minute.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn start_new_minute(&self) {
         self.requests.iter().for_each(RateLimiter::retain_recent);
-        self.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     fn check(&self, peer: IpAddr) -> Result<(), Problem> {
@@ -80,11 +80,11 @@ pub(crate) struct RequestId(pub(crate) String);
 impl RequestId {
     fn of(headers: &HeaderMap) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let is_sound = |id: &&str| {
+        let is_valid = |id: &&str| {
             (1..=REQUEST_ID_LEN_MAX).contains(&id.len())
                 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
         };
-        match header_text(headers, REQUEST_ID).filter(is_sound) {
+        match header_text(headers, REQUEST_ID).filter(is_valid) {
             Some(id) => Self(id.to_owned()),
             None => Self(format!("r{}", NEXT.fetch_add(1, Ordering::Relaxed))),
         }
@@ -93,13 +93,17 @@ impl RequestId {
 
 /// The outermost middleware: assigns the request ID, applies the rate limit, renders problems, and
 /// counts and logs the request.
-pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Next) -> Response {
-    let began = Instant::now();
+pub(crate) async fn wrap_request(
+    State(web): State<AppState>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let started = Instant::now();
     let id = RequestId::of(request.headers());
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let peer = address(request.extensions());
     request.extensions_mut().insert(id.clone());
-    let mut response = match web.rates.check(peer) {
+    let mut response = match web.rate_limits.check(peer) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
@@ -123,8 +127,8 @@ pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Ne
     if let Ok(id) = HeaderValue::from_str(&id.0) {
         headers.insert(REQUEST_ID, id);
     }
-    let (status, took_us) = (response.status().as_u16(), began.elapsed().as_micros() as u64);
-    web.answered.count(response.status().is_server_error(), took_us);
+    let (status, took_us) = (response.status().as_u16(), started.elapsed().as_micros() as u64);
+    web.http_counters.count(response.status().is_server_error(), took_us);
     // A 503 from the readiness probe is normal during startup.
     if response.status().is_server_error() && path != "/ready" {
         tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
@@ -137,9 +141,9 @@ pub(crate) async fn frame(State(web): State<Web>, mut request: Request, next: Ne
 }
 
 /// Extracts the client's IP address.
-pub(crate) struct Sender(pub(crate) IpAddr);
+pub(crate) struct ClientIp(pub(crate) IpAddr);
 
-impl<S: Send + Sync> FromRequestParts<S> for Sender {
+impl<S: Send + Sync> FromRequestParts<S> for ClientIp {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
@@ -153,16 +157,16 @@ fn address(extensions: &Extensions) -> IpAddr {
 
 /// Authenticates the request and stores the user in its extensions. The shards enforce command
 /// permissions.
-pub(crate) async fn for_users(
-    State(web): State<Web>,
+pub(crate) async fn require_user(
+    State(web): State<AppState>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let peer = address(request.extensions());
-    let who = identify(&web, request.headers(), peer)?;
+    let user = authenticate(&web, request.headers(), peer)?;
     let db = database(request.uri().query().unwrap_or_default(), web.config.databases)?;
-    request.extensions_mut().insert(who.clone());
-    Ok(DATABASE.scope(db, SENDER.scope((who, peer), next.run(request))).await)
+    request.extensions_mut().insert(user.clone());
+    Ok(DATABASE.scope(db, CALLER.scope((user, peer), next.run(request))).await)
 }
 
 /// Parses the `db` query parameter; 0 if it is absent.
@@ -171,47 +175,51 @@ fn database(query: &str, databases: u8) -> Result<u32, Problem> {
         return Ok(0);
     };
     let db = text.parse().ok().filter(|db| *db < u32::from(databases));
-    db.ok_or_else(|| Problem::bad(format!("db: expected a number from 0 to {}", databases - 1)))
+    db.ok_or_else(|| {
+        Problem::bad_request(format!("db: expected a number from 0 to {}", databases - 1))
+    })
 }
 
 /// Restricts metrics routes to users with permission to run INFO.
-pub(crate) async fn for_observers(
-    Extension(who): Extension<Arc<User>>,
+pub(crate) async fn require_metrics_access(
+    Extension(user): Extension<Arc<User>>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    if may_observe(&who) {
+    if may_read_metrics(&user) {
         return Ok(next.run(request).await);
     }
-    let text = format!("'{}' may not read metrics: this requires permission to run INFO", who.name);
+    let text =
+        format!("'{}' may not read metrics: this requires permission to run INFO", user.name);
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
-pub(crate) fn may_observe(user: &Arc<User>) -> bool {
+pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
     user.may_run("info")
 }
 
 /// Authenticates a request by session cookie, by key, or as the anonymous user.
-fn identify(web: &Web, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
+fn authenticate(web: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
     let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
-    if is_foreign(headers, &web.config.cors_origins) {
+    if is_cross_site(headers, &web.config.cors_origins) {
         return forbidden("Cross-site request rejected: allow its origin with --cors-origins");
     }
     let users = web.backend.users().get();
     // If CORS allows any origin, cross-site requests must not be able to use the session cookie.
-    let is_own = !allows_all(&web.config.cors_origins) || !is_foreign(headers, &[]);
+    let is_own = !allows_all(&web.config.cors_origins) || !is_cross_site(headers, &[]);
     let session = session_token(headers).filter(|_| is_own);
-    let session = session.and_then(|token| web.sessions.recognise(token, &users, Instant::now()));
+    let session =
+        session.and_then(|token| web.sessions.authenticate(token, &users, Instant::now()));
     // The session takes precedence: a browser may also send credentials meant for a proxy.
     let known = match (session, key(headers)) {
-        (Some(who), _) => Ok(who),
-        (None, Some(key)) => recognise(web, &key, peer),
+        (Some(user), _) => Ok(user),
+        (None, Some(key)) => verify_credentials(web, &key, peer),
         (None, None) => {
             let text = "Authentication required: send `Authorization: Bearer KEY`";
             Err(Problem::new(StatusCode::UNAUTHORIZED, text))
         }
     };
-    let Some(anybody) = users.anybody().filter(|_| known.is_err()) else { return known };
+    let Some(anonymous) = users.anonymous_user().filter(|_| known.is_err()) else { return known };
     let host = header_text(headers, header::HOST).unwrap_or_default();
     if !is_local_name(host, &web.config.cors_origins) {
         return forbidden(
@@ -219,21 +227,26 @@ fn identify(web: &Web, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, P
              localhost or the IP address, or set --requirepass",
         );
     }
-    Ok(anybody.clone())
+    Ok(anonymous.clone())
 }
 
 /// Returns the user for an API key or password. Passwords, unlike API keys, can be guessed, so after
 /// too many failures from an address they are rejected unchecked until the next minute.
-pub(crate) fn recognise(web: &Web, sent: &str, peer: IpAddr) -> Result<Arc<User>, Problem> {
-    let is_guess = !access::is_key(sent);
-    let mut wrong_keys = web.rates.wrong_keys.lock().unwrap_or_else(PoisonError::into_inner);
-    let tried = wrong_keys.entry(peer).or_default();
-    if is_guess && *tried >= WRONG_KEYS_PER_MINUTE {
+pub(crate) fn verify_credentials(
+    web: &AppState,
+    credentials: &str,
+    peer: IpAddr,
+) -> Result<Arc<User>, Problem> {
+    let is_password = !access::is_key(credentials);
+    let mut failed_attempts =
+        web.rate_limits.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner);
+    let attempts = failed_attempts.entry(peer).or_default();
+    if is_password && *attempts >= FAILED_ATTEMPTS_PER_MINUTE {
         let text = "Too many failed authentication attempts: try again in a minute";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(60));
     }
-    web.backend.users().get().recognise(sent).cloned().ok_or_else(|| {
-        *tried += u32::from(is_guess);
+    web.backend.users().get().authenticate_http(credentials).cloned().ok_or_else(|| {
+        *attempts += u32::from(is_password);
         Problem::new(StatusCode::UNAUTHORIZED, "The API key or password is not valid")
     })
 }
@@ -279,7 +292,7 @@ pub(crate) fn allows_all(origins: &[String]) -> bool {
 }
 
 /// Whether the request is cross-site and its origin is not allowed.
-pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
+pub(crate) fn is_cross_site(headers: &HeaderMap, allowed: &[String]) -> bool {
     let origin = header_text(headers, header::ORIGIN);
     if allows_all(allowed) || origin.is_some_and(|origin| allowed.iter().any(|it| it == origin)) {
         return false;
@@ -297,7 +310,7 @@ pub(crate) fn is_foreign(headers: &HeaderMap, allowed: &[String]) -> bool {
 
 /// Rejects a state-changing GET from a browser if its origin cannot be determined. Browsers omit
 /// `Sec-Fetch-Site` on unencrypted connections, except to loopback.
-pub(crate) fn refuse_hidden_site(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn reject_unverifiable_get(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let agent = header_text(headers, header::USER_AGENT);
     let is_browser = agent.is_some_and(|agent| agent.starts_with("Mozilla/"));
     if *method != Method::GET || !is_browser || headers.contains_key("sec-fetch-site") {
@@ -340,7 +353,7 @@ mod tests {
     #[test]
     fn only_same_origin_and_allowed_origins_are_accepted() {
         let allowed = ["https://app.example".to_owned()];
-        for (pairs, foreign) in [
+        for (pairs, cross_site) in [
             (vec![], false),
             (vec![("sec-fetch-site", "none")], false),
             (vec![("sec-fetch-site", "same-origin"), ("origin", "http://localhost:8080")], false),
@@ -351,8 +364,8 @@ mod tests {
             (vec![("origin", "null"), ("host", "localhost:8080")], true),
             (vec![("origin", "http://localhost:8080"), ("host", "localhost:8080")], false),
         ] {
-            assert_eq!(is_foreign(&headers(&pairs), &allowed), foreign, "{pairs:?}");
-            assert!(!is_foreign(&headers(&pairs), &["*".to_owned()]), "{pairs:?}");
+            assert_eq!(is_cross_site(&headers(&pairs), &allowed), cross_site, "{pairs:?}");
+            assert!(!is_cross_site(&headers(&pairs), &["*".to_owned()]), "{pairs:?}");
         }
     }
 

@@ -12,49 +12,49 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use velodrome_config::{Address, Config, show_peers};
 
-use crate::Web;
+use crate::AppState;
 
 /// Interval between probes of the local peers.
-const PAUSE: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for an invitation.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size to read.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// Invites the nodes on this host that `--peers` lists by URL. Runs for as long as this node does,
 /// because a peer that restarts comes back standalone.
-pub(crate) async fn invite_neighbours(web: Web) {
+pub(crate) async fn invite_local_peers(web: AppState) {
     let config = &web.config;
-    let is_neighbour =
+    let is_local_peer =
         |peer: &&Address| peer.http_port.is_some_and(|port| port != config.http_port);
-    let neighbours: Vec<&Address> = config.peers.iter().filter(is_neighbour).collect();
-    let mut told = HashSet::new();
+    let local_peers: Vec<&Address> = config.peers.iter().filter(is_local_peer).collect();
+    let mut warned = HashSet::new();
     // Never invite automatically with a password: any process that binds a stopped peer's port would
     // receive it.
-    while !neighbours.is_empty() && config.requirepass.is_none() {
-        let (mut strangers, mut all_run) = (Vec::new(), true);
-        for peer in &neighbours {
+    while !local_peers.is_empty() && config.requirepass.is_none() {
+        let (mut standalone, mut all_running) = (Vec::new(), true);
+        for peer in &local_peers {
             // A node that listens on its peer port joins by itself.
             if TcpStream::connect(config.peer_address(peer)).await.is_ok() {
                 continue;
             }
             match TcpStream::connect(peer.http_address()).await {
-                Ok(_) => strangers.push(*peer),
-                Err(_) => all_run = false,
+                Ok(_) => standalone.push(*peer),
+                Err(_) => all_running = false,
             }
         }
         // A cluster forms only once all its nodes are running. Until then, let each keep serving
         // standalone.
-        if all_run || web.backend.is_member() {
-            for node in strangers {
+        if all_running || web.backend.is_member() {
+            for node in standalone {
                 if let Err(reason) = invite(config, node).await
-                    && told.insert(node.to_string())
+                    && warned.insert(node.to_string())
                 {
                     tracing::warn!("{node} cannot join the cluster: {reason}");
                 }
             }
         }
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String
         nodes.push(node.clone());
     }
     // The peer list often includes this node already.
-    let own = config.own_peer();
+    let own = config.local_peer_address();
     if !nodes.iter().any(|node| config.peer_address(node) == config.peer_address(&own)) {
         nodes.push(own);
     }
@@ -84,17 +84,18 @@ pub(crate) async fn invite(config: &Config, node: &Address) -> Result<(), String
     let exchange = async {
         let mut stream = TcpStream::connect(node.http_address()).await?;
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-        std::io::Result::Ok(String::from_utf8_lossy(&answer).into_owned())
+        let mut response = Vec::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
+        std::io::Result::Ok(String::from_utf8_lossy(&response).into_owned())
     };
-    let answer = timeout(ANSWER_WITHIN, exchange).await;
-    let answer = answer.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())?;
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    let response = timeout(RESPONSE_TIMEOUT, exchange).await;
+    let response =
+        response.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())?;
+    let (_, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     let body: Value = serde_json::from_str(body).map_err(|_| "its response is not valid JSON")?;
     match (body["reply"]["type"].as_str(), body["reply"]["value"].as_str()) {
         (Some("status"), _) => Ok(()),
-        (_, Some(refusal)) => Err(refusal.trim_start_matches("ERR ").to_owned()),
+        (_, Some(rejection)) => Err(rejection.trim_start_matches("ERR ").to_owned()),
         _ => Err(body["detail"].as_str().unwrap_or("it rejected the request").to_owned()),
     }
 }

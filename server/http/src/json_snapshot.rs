@@ -19,7 +19,7 @@ pub(crate) const LEN_MAX: u64 = 1 << 30;
 /// Names of fields that may wrap the items.
 const WRAPPERS: [&str; 4] = ["items", "entries", "data", "cache"];
 /// Names of metadata fields that may accompany the wrapper.
-const ABOUT: [&str; 14] = [
+const METADATA_FIELDS: [&str; 14] = [
     "version",
     "timestamp",
     "time",
@@ -52,7 +52,7 @@ pub(crate) struct JsonItem {
     pub(crate) key: String,
     pub(crate) value: AnyJson,
     /// The expiry time, as Unix time in milliseconds.
-    pub(crate) deadline_ms: Option<u64>,
+    pub(crate) expires_at_ms: Option<u64>,
 }
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
@@ -81,7 +81,7 @@ pub(crate) fn read(bytes: &[u8], now_ms: u64) -> io::Result<Vec<JsonItem>> {
     }
     let plain = map.into_iter().map(|(key, value)| {
         let value = parse(value).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(JsonItem { key, value, deadline_ms: None })
+        Ok(JsonItem { key, value, expires_at_ms: None })
     });
     plain.collect()
 }
@@ -94,38 +94,38 @@ fn parse<'a, T: serde::Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
 fn unwrap(all: &RawValue) -> Option<&RawValue> {
     let fields = parse::<Fields<'_>>(all)?;
     let inner = field(&fields, &WRAPPERS)?;
-    let is_alone = fields
+    let is_wrapper = fields
         .keys()
-        .map(|name| fold(name))
-        .all(|name| WRAPPERS.contains(&&*name) || ABOUT.contains(&&*name));
-    (is_alone && inner.get().starts_with(['{', '['])).then_some(inner)
+        .map(|name| normalise(name))
+        .all(|name| WRAPPERS.contains(&&*name) || METADATA_FIELDS.contains(&&*name));
+    (is_wrapper && inner.get().starts_with(['{', '['])).then_some(inner)
 }
 
-fn fold(name: &str) -> String {
+fn normalise(name: &str) -> String {
     name.to_ascii_lowercase().replace(['_', '-'], "")
 }
 
 fn field<'a>(fields: &Fields<'a>, names: &[&str]) -> Option<&'a RawValue> {
-    fields.iter().find(|(name, _)| names.contains(&&*fold(name))).map(|(_, value)| *value)
+    fields.iter().find(|(name, _)| names.contains(&&*normalise(name))).map(|(_, value)| *value)
 }
 
 fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
     let value = parse(field(fields, &["value"])?)?;
-    let absolute = field(fields, &EXPIRIES).map(|expiry| deadline_ms(expiry, now_ms));
+    let absolute = field(fields, &EXPIRIES).map(|expiry| expires_at_ms(expiry, now_ms));
     let from_now = |names: &[&str], unit_ms: f64| {
         let span = parse::<f64>(field(fields, names)?).filter(|span| *span > 0.0)?;
         Some(now_ms.saturating_add((span * unit_ms) as u64))
     };
-    let deadline_ms = match absolute {
-        Some(deadline_ms) => deadline_ms?,
+    let expires_at_ms = match absolute {
+        Some(expires_at_ms) => expires_at_ms?,
         None => from_now(&["ttlms"], 1.0).or_else(|| from_now(&["ttl"], 1000.0)),
     };
-    Some(JsonItem { key, value, deadline_ms })
+    Some(JsonItem { key, value, expires_at_ms })
 }
 
 /// Parses an expiry: Unix time in seconds, milliseconds, microseconds or nanoseconds, a TTL in seconds,
 /// or an RFC 3339 date. Returns `Some(None)` for no expiry and `None` for an invalid one.
-fn deadline_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
+fn expires_at_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
     if let Some(text) = parse::<String>(expiry) {
         if text.trim().is_empty() {
             return Some(None);
@@ -164,8 +164,8 @@ mod tests {
 
     fn shown(json: &str) -> Vec<String> {
         let items = read(json.as_bytes(), NOW_MS).unwrap_or_else(|error| panic!("{json}: {error}"));
-        let items = items.iter().map(|JsonItem { key, value, deadline_ms }| {
-            format!("{key}={} {}", value.get(), deadline_ms.unwrap_or(0))
+        let items = items.iter().map(|JsonItem { key, value, expires_at_ms }| {
+            format!("{key}={} {}", value.get(), expires_at_ms.unwrap_or(0))
         });
         items.collect()
     }

@@ -14,12 +14,12 @@ use utoipa_axum::routes;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{AnyJson, Body, Level, Name, Parameters, Stored};
-use crate::cache::{Condition, Entry, Found};
+use crate::body::{AnyJson, ConsistencyHeader, JsonBody, PathParams, QueryParams, StoredValue};
+use crate::cache::{Condition, FetchedItem, KeyRequest};
 use crate::gateway::{Batch, Reply, integer, text};
-use crate::lifetime::{Span, seconds, wanted_ms};
 use crate::problem::Problem;
-use crate::{Web, cluster};
+use crate::ttl::{Span, requested_ttl_ms, seconds};
+use crate::{AppState, cluster};
 
 /// Maximum number of keys in a request or a response.
 const KEYS_MAX: usize = 1000;
@@ -34,7 +34,7 @@ const DELETED_MAX: usize = 10_000;
 /// Longer than any key, so a separator of this length never matches.
 const LONGER_THAN_KEYS: usize = 1 << 16;
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(keys))
         .routes(routes!(tree))
@@ -59,24 +59,26 @@ struct KeyEncoding {
 }
 
 impl KeyEncoding {
-    fn read(self, field: &str, text: &str) -> Result<Vec<u8>, Problem> {
+    fn decode(self, field: &str, text: &str) -> Result<Vec<u8>, Problem> {
         if !self.base64 {
             return Ok(text.into());
         }
         BASE64_STANDARD.decode(text).map_err(|_| {
-            Problem::bad(format!("{field} is not Base64: encode it, or leave out base64=true"))
+            Problem::bad_request(format!(
+                "{field} is not Base64: encode it, or leave out base64=true"
+            ))
         })
     }
 
-    fn write(self, name: &[u8]) -> String {
+    fn encode(self, name: &[u8]) -> String {
         match self.base64 {
             true => BASE64_STANDARD.encode(name),
             false => String::from_utf8_lossy(name).into_owned(),
         }
     }
 
-    fn write_value(self, name: Option<&Value<'_>>) -> String {
-        self.write(name.and_then(Value::as_bytes).unwrap_or_default())
+    fn encode_value(self, name: Option<&Value<'_>>) -> String {
+        self.encode(name.and_then(Value::as_bytes).unwrap_or_default())
     }
 }
 
@@ -111,16 +113,16 @@ struct Listing {
 #[utoipa::path(get, path = "/keys", tag = "Keys", params(ListQuery, KeyEncoding),
     responses((status = 200, body = Listing)))]
 async fn keys(
-    State(web): State<Web>,
-    Parameters(wanted): Parameters<ListQuery>,
-    Parameters(names): Parameters<KeyEncoding>,
+    State(web): State<AppState>,
+    QueryParams(query): QueryParams<ListQuery>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Listing>, Problem> {
-    let pattern = wanted.pattern.unwrap_or_else(|| names.write(b"*"));
-    let glob = names.read("pattern", &pattern)?;
-    let limit = at_most_all(wanted.limit.unwrap_or(KEYS_MAX))?;
+    let pattern = query.pattern.unwrap_or_else(|| encoding.encode(b"*"));
+    let glob = encoding.decode("pattern", &pattern)?;
+    let limit = check_limit(query.limit.unwrap_or(KEYS_MAX))?;
     let mut keys = Vec::new();
-    let continues = wanted.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
-    let cursor = scan(&web, &glob, wanted.cursor, limit, &mut keys).await?;
+    let continues = query.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
+    let cursor = scan(&web, &glob, query.cursor, limit, &mut keys).await?;
     let cluster = web.backend.cluster(&web.config);
     let mut per_node = BTreeMap::new();
     for key in &keys {
@@ -129,11 +131,11 @@ async fn keys(
         let name = node.map_or_else(|| "none".to_owned(), |node| node.info.name.clone());
         *per_node.entry(name).or_default() += 1;
     }
-    let keys: Vec<String> = keys.iter().map(|key| names.write(key)).collect();
+    let keys: Vec<String> = keys.iter().map(|key| encoding.encode(key)).collect();
     let mut total_count = keys.len() as u64;
     if glob == b"*" && (cursor.is_some() || continues) {
         // The user may lack permission to run DBSIZE.
-        let all = web.gateway.ask(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
+        let all = web.gateway.call(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
         total_count = all.unwrap_or(0).max(total_count);
     }
     Ok(Json(Listing { pattern, total_count, per_node, keys, cursor }))
@@ -141,7 +143,7 @@ async fn keys(
 
 /// Scans until it has `limit` keys or reaches the step limit. Returns the cursor to continue from.
 async fn scan(
-    web: &Web,
+    web: &AppState,
     pattern: &[u8],
     cursor: Option<String>,
     limit: usize,
@@ -149,17 +151,17 @@ async fn scan(
 ) -> Result<Option<String>, Problem> {
     let mut cursor = cursor.filter(|it| !it.is_empty()).unwrap_or_else(|| "0".to_owned());
     if cursor.parse::<u64>().is_err() {
-        return Err(Problem::bad("cursor must come from the previous response"));
+        return Err(Problem::bad_request("cursor must come from the previous response"));
     }
     let mut step = if pattern == b"*" { limit.min(STEP) } else { STEP };
     for _ in 0..STEPS_MAX {
         let count = step.to_string();
-        let words: [&[u8]; 6] =
+        let args: [&[u8]; 6] =
             [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];
-        let reply = web.gateway.ask(&words).await?;
+        let reply = web.gateway.call(&args).await?;
         let value = reply.value();
-        let Value::Array(parts) = &value else { return Err(Problem::unanswered()) };
-        let [next, Value::Array(keys)] = &parts[..] else { return Err(Problem::unanswered()) };
+        let Value::Array(parts) = &value else { return Err(Problem::bad_reply()) };
+        let [next, Value::Array(keys)] = &parts[..] else { return Err(Problem::bad_reply()) };
         // A cursor cannot point inside a page, so retry with a smaller COUNT if the page exceeds the
         // limit.
         if keys.len() > limit - found.len() && step > 1 {
@@ -204,7 +206,7 @@ struct Tree {
 /// The keys that share a prefix.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[schema(as = Folder)]
+#[schema(as = DataDir)]
 struct PrefixGroup {
     name: String,
     keys: u64,
@@ -227,26 +229,27 @@ struct Leaf {
 #[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeQuery, KeyEncoding),
     responses((status = 200, body = Tree)))]
 async fn tree(
-    State(web): State<Web>,
-    Parameters(wanted): Parameters<TreeQuery>,
-    Parameters(names): Parameters<KeyEncoding>,
+    State(web): State<AppState>,
+    QueryParams(query): QueryParams<TreeQuery>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Tree>, Problem> {
-    let prefix = wanted.prefix.unwrap_or_default();
-    let separator = wanted.separator.filter(|it| !it.is_empty());
-    let separator = separator.unwrap_or_else(|| names.write(b":"));
-    let start = names.read("prefix", &prefix)?;
-    let end = match wanted.flat {
+    let prefix = query.prefix.unwrap_or_default();
+    let separator = query.separator.filter(|it| !it.is_empty());
+    let separator = separator.unwrap_or_else(|| encoding.encode(b":"));
+    let start = encoding.decode("prefix", &prefix)?;
+    let end = match query.flat {
         true => vec![0; LONGER_THAN_KEYS],
-        false => names.read("separator", &separator)?,
+        false => encoding.decode("separator", &separator)?,
     };
-    let reply = web.gateway.ask(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
+    let reply = web.gateway.call(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
     let value = reply.value();
     let [folders, keys, folders_left_out, keys_left_out] = value.items() else {
-        return Err(Problem::unanswered());
+        return Err(Problem::bad_reply());
     };
-    let folders = folders.items().iter().map(|folder| PrefixGroup::of(folder, names)).collect();
+    let folders = folders.items().iter().map(|folder| PrefixGroup::of(folder, encoding)).collect();
     let keys = keys.items().iter().map(|key| {
-        let PrefixGroup { name, bytes, next_expiry_ms: ttl_ms, .. } = PrefixGroup::of(key, names);
+        let PrefixGroup { name, bytes, next_expiry_ms: ttl_ms, .. } =
+            PrefixGroup::of(key, encoding);
         Leaf { name, bytes, ttl_ms }
     });
     let omitted = [folders_left_out, keys_left_out].map(|sum| integer(sum.items().first()));
@@ -256,10 +259,10 @@ async fn tree(
 
 impl PrefixGroup {
     /// Parses an entry of KEYTREE, which uses the same format for single keys.
-    fn of(entry: &Value<'_>, names: KeyEncoding) -> Self {
+    fn of(entry: &Value<'_>, encoding: KeyEncoding) -> Self {
         let fields = entry.items();
         Self {
-            name: names.write_value(fields.first()),
+            name: encoding.encode_value(fields.first()),
             keys: integer(fields.get(1)),
             bytes: integer(fields.get(2)),
             expiring: integer(fields.get(3)),
@@ -290,7 +293,10 @@ struct KeyMetadata {
 #[utoipa::path(get, path = "/cache/{key}/about", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
-async fn about(State(web): State<Web>, Name(key): Name) -> Result<Json<KeyMetadata>, Problem> {
+async fn about(
+    State(web): State<AppState>,
+    PathParams(key): PathParams,
+) -> Result<Json<KeyMetadata>, Problem> {
     describe(&web, key, KeyEncoding::default()).await
 }
 
@@ -305,22 +311,22 @@ struct AnyKey {
 #[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, KeyEncoding),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about_any(
-    State(web): State<Web>,
-    Parameters(AnyKey { key }): Parameters<AnyKey>,
-    Parameters(names): Parameters<KeyEncoding>,
+    State(web): State<AppState>,
+    QueryParams(AnyKey { key }): QueryParams<AnyKey>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<KeyMetadata>, Problem> {
-    describe(&web, key, names).await
+    describe(&web, key, encoding).await
 }
 
 async fn describe(
-    web: &Web,
+    web: &AppState,
     key: String,
-    names: KeyEncoding,
+    encoding: KeyEncoding,
 ) -> Result<Json<KeyMetadata>, Problem> {
-    let name = &names.read("key", &key)?;
+    let name = &encoding.decode("key", &key)?;
     let mut batch = Batch::default();
     // Inspecting a key must not count as an access for eviction.
-    batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
+    batch.add_setup(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     batch.add(&[b"TYPE", name]);
     batch.add(&[b"MEMORY", b"USAGE", name]);
     batch.add(&[b"STRLEN", name]);
@@ -331,13 +337,20 @@ async fn describe(
     let replies = web.gateway.run(batch).await?;
     // Check only the first two: the others fail for collections or under some eviction policies.
     for reply in replies.iter().take(2) {
-        reply.checked().map_err(|problem| problem.about(&key))?;
+        reply.checked().map_err(|problem| problem.with_key(&key))?;
     }
     let values: Vec<Value<'_>> = replies.iter().map(Reply::value).collect();
-    let [kind, Value::Integer(bytes), length, Value::Integer(ttl_ms), idle, encoding, version] =
-        &values[..]
+    let [
+        kind,
+        Value::Integer(bytes),
+        length,
+        Value::Integer(ttl_ms),
+        idle,
+        object_encoding,
+        version,
+    ] = &values[..]
     else {
-        return Err(Problem::no_key(&key));
+        return Err(Problem::key_not_found(&key));
     };
     Ok(Json(KeyMetadata {
         r#type: text(Some(kind)),
@@ -348,7 +361,7 @@ async fn describe(
         ttl_ms: *ttl_ms,
         // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
-        encoding: text(Some(encoding)),
+        encoding: text(Some(object_encoding)),
         slot: velodrome_ring::slot(name),
         version: text(Some(version)),
         key,
@@ -370,35 +383,35 @@ struct Values {
 #[utoipa::path(post, path = "/mget", tag = "Keys", request_body = Names,
     responses((status = 200, body = Values), (status = 400, body = Problem)))]
 async fn mget(
-    State(web): State<Web>,
-    Level(level): Level,
-    Body(Names { keys }): Body<Names>,
+    State(web): State<AppState>,
+    ConsistencyHeader(level): ConsistencyHeader,
+    JsonBody(Names { keys }): JsonBody<Names>,
 ) -> Result<Json<Values>, Problem> {
-    at_most(keys.len())?;
-    let mut batch = Batch::at(level);
+    check_key_count(keys.len())?;
+    let mut batch = Batch::with_consistency(level);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key.as_bytes()]));
     let replies = web.gateway.run(batch).await?;
     let mut values = BTreeMap::new();
     for (key, reply) in keys.into_iter().zip(&replies) {
-        reply.checked().map_err(|problem| problem.about(&key))?;
-        let found = Found::of(reply);
+        reply.checked().map_err(|problem| problem.with_key(&key))?;
+        let found = FetchedItem::of(reply);
         values.insert(key, found.map_or_else(|| JsonValue::Null.into(), |found| found.json()));
     }
     Ok(Json(Values { values }))
 }
 
 /// Validates the number of keys requested for a response.
-fn at_most_all(count: usize) -> Result<usize, Problem> {
+fn check_limit(count: usize) -> Result<usize, Problem> {
     match count {
         1..=KEYS_MAX => Ok(count),
-        _ => Err(Problem::bad(format!("{count} keys: expected 1 to {KEYS_MAX}"))),
+        _ => Err(Problem::bad_request(format!("{count} keys: expected 1 to {KEYS_MAX}"))),
     }
 }
 
-fn at_most(keys: usize) -> Result<(), Problem> {
+fn check_key_count(keys: usize) -> Result<(), Problem> {
     match keys {
         0..=KEYS_MAX => Ok(()),
-        _ => Err(Problem::bad(format!("{keys} keys: expected at most {KEYS_MAX}"))),
+        _ => Err(Problem::bad_request(format!("{keys} keys: expected at most {KEYS_MAX}"))),
     }
 }
 
@@ -423,16 +436,16 @@ struct Message {
 #[utoipa::path(post, path = "/mset", tag = "Keys", request_body = Entries,
     responses((status = 200, body = Message), (status = 400, body = Problem)))]
 async fn mset(
-    State(web): State<Web>,
-    Level(level): Level,
-    Body(Entries { entries, ttl, ttl_ms }): Body<Entries>,
+    State(web): State<AppState>,
+    ConsistencyHeader(level): ConsistencyHeader,
+    JsonBody(Entries { entries, ttl, ttl_ms }): JsonBody<Entries>,
 ) -> Result<Json<Message>, Problem> {
-    at_most(entries.len())?;
-    let ttl_ms = Some(wanted_ms(ttl, ttl_ms)?.unwrap_or(0));
+    check_key_count(entries.len())?;
+    let ttl_ms = Some(requested_ttl_ms(ttl, ttl_ms)?.unwrap_or(0));
     let message = format!("{} values set successfully", entries.len());
     for (key, value) in entries {
-        let entry = Entry { web: web.clone(), key, level };
-        entry.write(&Stored::of_json(&value), ttl_ms, Condition::Always, None).await?;
+        let entry = KeyRequest { web: web.clone(), key, level };
+        entry.write(&StoredValue::from_json(&value), ttl_ms, Condition::Always, None).await?;
     }
     Ok(Json(Message { message }))
 }
@@ -464,26 +477,26 @@ struct Deleted {
 #[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(KeyEncoding), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
-    State(web): State<Web>,
-    Parameters(names): Parameters<KeyEncoding>,
-    Body(wanted): Body<Deletion>,
+    State(web): State<AppState>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
+    JsonBody(request): JsonBody<Deletion>,
 ) -> Result<Json<Deleted>, Problem> {
-    if wanted.pattern.is_empty() {
-        return Err(Problem::bad("pattern is empty: expected one such as user:*"));
+    if request.pattern.is_empty() {
+        return Err(Problem::bad_request("pattern is empty: expected one such as user:*"));
     }
     let mut keys = Vec::new();
-    let glob = names.read("pattern", &wanted.pattern)?;
-    let cursor = scan(&web, &glob, wanted.cursor, DELETED_MAX, &mut keys).await?;
+    let glob = encoding.decode("pattern", &request.pattern)?;
+    let cursor = scan(&web, &glob, request.cursor, DELETED_MAX, &mut keys).await?;
     let (mut bytes, mut deleted) = (0, 0);
-    for some in keys.chunks(KEYS_MAX) {
+    for chunk in keys.chunks(KEYS_MAX) {
         let mut batch = Batch::default();
-        some.iter().for_each(|key| batch.add(&[b"MEMORY", b"USAGE", key]));
-        if !wanted.dry_run {
-            some.iter().for_each(|key| batch.add(&[b"UNLINK", key]));
+        chunk.iter().for_each(|key| batch.add(&[b"MEMORY", b"USAGE", key]));
+        if !request.dry_run {
+            chunk.iter().for_each(|key| batch.add(&[b"UNLINK", key]));
         }
         for (at, reply) in web.gateway.run(batch).await?.iter().enumerate() {
             let number = integer(Some(&reply.checked()?));
-            match at < some.len() {
+            match at < chunk.len() {
                 true => bytes += number,
                 false => deleted += number,
             }
@@ -527,25 +540,25 @@ struct Count {
 #[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
-    State(web): State<Web>,
-    Parameters(Count { count }): Parameters<Count>,
-    Parameters(names): Parameters<KeyEncoding>,
+    State(web): State<AppState>,
+    QueryParams(Count { count }): QueryParams<Count>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
-    let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, names);
+    let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, encoding);
     let first = keys.first().filter(|first| first.share > 0.0);
     let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
 }
 
 /// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
-pub(crate) async fn hottest(web: &Web, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
+pub(crate) async fn hottest(web: &AppState, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
     Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, KeyEncoding::default()))
 }
 
-fn hot_keys_of(reply: &Reply, names: KeyEncoding) -> Vec<HotKey> {
+fn hot_keys_of(reply: &Reply, encoding: KeyEncoding) -> Vec<HotKey> {
     let value = reply.value();
     let keys = value.items().iter().map(|row| HotKey {
-        key: names.write_value(row.field("key")),
+        key: encoding.encode_value(row.field("key")),
         db: integer(row.field("db")),
         accesses: integer(row.field("accesses")),
         share: text(row.field("percent")).parse().unwrap_or(0.0) / 100.0,
@@ -557,29 +570,29 @@ fn hot_keys_of(reply: &Reply, names: KeyEncoding) -> Vec<HotKey> {
 #[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
-    State(web): State<Web>,
-    Parameters(Count { count }): Parameters<Count>,
-    Parameters(names): Parameters<KeyEncoding>,
+    State(web): State<AppState>,
+    QueryParams(Count { count }): QueryParams<Count>,
+    QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<BigKeys>, Problem> {
     let reply = ranking(&web, b"BIGKEYS", count).await?;
     let value = reply.value();
     let keys = value.items().iter().map(|row| BigKey {
-        key: names.write_value(row.field("key")),
+        key: encoding.encode_value(row.field("key")),
         db: integer(row.field("db")),
         bytes: integer(row.field("bytes")),
     });
     Ok(Json(BigKeys { keys: keys.collect() }))
 }
 
-async fn ranking(web: &Web, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
-    let count = at_most_all(count.unwrap_or(10))?.to_string();
-    web.gateway.ask(&[command, b"COUNT", count.as_bytes()]).await
+async fn ranking(web: &AppState, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
+    let count = check_limit(count.unwrap_or(10))?.to_string();
+    web.gateway.call(&[command, b"COUNT", count.as_bytes()]).await
 }
 
 /// Deletes all keys in all databases on all nodes.
 #[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
-async fn flush(State(web): State<Web>) -> Result<Json<Flushed>, Problem> {
-    web.gateway.ask(&[b"FLUSHALL"]).await?;
+async fn flush(State(web): State<AppState>) -> Result<Json<Flushed>, Problem> {
+    web.gateway.call(&[b"FLUSHALL"]).await?;
     let cluster = web.backend.cluster(&web.config);
     let results = cluster.nodes.values().map(|node| FlushedNode {
         node_url: cluster::url_of(&web, &node.info),

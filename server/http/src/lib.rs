@@ -35,14 +35,14 @@ mod guard;
 mod invitation;
 mod json_snapshot;
 mod keyspace;
-mod lifetime;
-mod mistake;
+mod listener;
 mod node;
 mod observer;
 mod pages;
-mod port;
+mod parse_error;
 mod problem;
 mod snapshots;
+mod ttl;
 mod upstash;
 
 use std::io;
@@ -66,21 +66,21 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use velodrome_access::Sessions;
 use velodrome_config::Config;
-use velodrome_monitoring::prometheus::Answered;
+use velodrome_monitoring::prometheus::HttpCounters;
 use velodrome_process::clock::Clock;
 
 use crate::gateway::Gateway;
-use crate::guard::{Rates, allows_all};
+use crate::guard::{RateLimits, allows_all};
 use crate::observer::Observer;
 
 pub use crate::backend::{Backend, CLIENT_ADDRESS};
 
 /// Maximum body size of an unauthenticated request, in bytes.
-const STRANGERS_BODY_MAX: usize = 4096;
+const UNAUTHENTICATED_BODY_MAX: usize = 4096;
 
 /// State shared by all handlers.
 #[derive(Clone)]
-pub(crate) struct Web(Arc<Shared>);
+pub(crate) struct AppState(Arc<Shared>);
 
 pub(crate) struct Shared {
     gateway: Gateway,
@@ -89,14 +89,14 @@ pub(crate) struct Shared {
     /// The startup configuration. `Backend::config` includes later changes.
     config: Config,
     sessions: Sessions,
-    rates: Rates,
-    answered: Answered,
+    rate_limits: RateLimits,
+    http_counters: HttpCounters,
     observer: Observer,
     /// Becomes true when the node shuts down.
     stop: watch::Receiver<bool>,
 }
 
-impl Deref for Web {
+impl Deref for AppState {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
@@ -120,25 +120,25 @@ pub fn start(
     backend: Arc<dyn Backend>,
     clock: Clock,
     sockets: Vec<(OwnedFd, bool)>,
-    settle: impl FnOnce() + Send + 'static,
+    init_thread: impl FnOnce() + Send + 'static,
 ) -> Result<Http, String> {
     let failed = |error| format!("the HTTP thread could not start: {error}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed)?;
     let (stop, stopping) = watch::channel(false);
-    let web = Web(Arc::new(Shared {
+    let web = AppState(Arc::new(Shared {
         gateway: Gateway::new(backend.clone()),
         backend,
         clock,
         config: config.clone(),
         sessions: Sessions::default(),
-        rates: Rates::new(config.http_rate_max),
-        answered: Answered::default(),
+        rate_limits: RateLimits::new(config.http_rate_max),
+        http_counters: HttpCounters::default(),
         observer: Observer::default(),
         stop: stopping,
     }));
     let body = move || {
-        settle();
+        init_thread();
         run(&runtime, &web, sockets);
     };
     let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
@@ -156,13 +156,13 @@ impl Http {
     }
 }
 
-fn run(runtime: &Runtime, web: &Web, sockets: Vec<(OwnedFd, bool)>) {
+fn run(runtime: &Runtime, web: &AppState, sockets: Vec<(OwnedFd, bool)>) {
     runtime.block_on(async {
         let listener = |(socket, is_encrypted): (OwnedFd, bool)| {
             let socket = std::net::TcpListener::from(socket);
             socket.set_nonblocking(true)?;
             let certificates = is_encrypted.then(|| web.backend.certificates().clone());
-            Ok(port::Listener { socket: TcpListener::from_std(socket)?, certificates })
+            Ok(listener::Listener { socket: TcpListener::from_std(socket)?, certificates })
         };
         let listeners: io::Result<Vec<_>> = sockets.into_iter().map(listener).collect();
         let listeners = match listeners {
@@ -170,8 +170,8 @@ fn run(runtime: &Runtime, web: &Web, sockets: Vec<(OwnedFd, bool)>) {
             Err(error) => return tracing::error!(%error, "cannot serve the HTTP port"),
         };
         let observing = tokio::spawn(observer::observe(web.clone()));
-        let inviting = tokio::spawn(invitation::invite_neighbours(web.clone()));
-        port::serve(listeners, router(web), web.stop.clone()).await;
+        let inviting = tokio::spawn(invitation::invite_local_peers(web.clone()));
+        listener::serve(listeners, router(web), web.stop.clone()).await;
         observing.abort();
         inviting.abort();
     });
@@ -184,14 +184,14 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 }
 
 /// Builds the router with all routes and their documentation.
-fn router(web: &Web) -> Router {
+fn router(web: &AppState) -> Router {
     let (api, description) = api(web);
     api.merge(pages::routes())
         .merge(docs::routes(description))
-        .fallback(pages::nothing_here)
-        .method_not_allowed_fallback(pages::other_method)
+        .fallback(pages::not_found)
+        .method_not_allowed_fallback(pages::method_not_allowed)
         .layer(option_layer(cors(&web.config.cors_origins)))
-        .layer(from_fn_with_state(web.clone(), guard::frame))
+        .layer(from_fn_with_state(web.clone(), guard::wrap_request))
         .with_state(web.clone())
 }
 
@@ -220,17 +220,17 @@ fn cors(origins: &[String]) -> Option<CorsLayer> {
     Some(layer)
 }
 
-fn api(web: &Web) -> (Router<Web>, OpenApi) {
+fn api(web: &AppState) -> (Router<AppState>, OpenApi) {
     // Metrics and history compress well. The layer skips event streams.
     let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
     // These routes bypass the shards' ACL checks, so they need a check of their own.
-    let figures = OpenApiRouter::new()
-        .merge(cluster::figures())
-        .merge(node::figures())
-        .merge(snapshots::figures())
-        .merge(observer::figures().layer(gzip))
-        .route_layer(from_fn(guard::for_observers));
-    let users = figures
+    let metrics_routes = OpenApiRouter::new()
+        .merge(cluster::metrics_routes())
+        .merge(node::metrics_routes())
+        .merge(snapshots::metrics_routes())
+        .merge(observer::metrics_routes().layer(gzip))
+        .route_layer(from_fn(guard::require_metrics_access));
+    let authenticated = metrics_routes
         .merge(cache::routes())
         .merge(keyspace::routes())
         .merge(cluster::routes())
@@ -239,9 +239,10 @@ fn api(web: &Web) -> (Router<Web>, OpenApi) {
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())
-        .route_layer(from_fn_with_state(web.clone(), guard::for_users));
+        .route_layer(from_fn_with_state(web.clone(), guard::require_user));
     // Unauthenticated routes get a small body limit.
-    let everybody = node::everybody().layer(DefaultBodyLimit::max(STRANGERS_BODY_MAX));
+    let public_routes =
+        node::public_routes().layer(DefaultBodyLimit::max(UNAUTHENTICATED_BODY_MAX));
     let limit = DefaultBodyLimit::max(web.config.http_body_max as usize);
-    users.merge(everybody).layer(limit).split_for_parts()
+    authenticated.merge(public_routes).layer(limit).split_for_parts()
 }

@@ -18,27 +18,27 @@ use velodrome_access::{Role, SECRET_DIGITS, new_secret};
 use velodrome_config::{redis_names, settings};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
-use velodrome_monitoring::cluster_stats::Figures;
+use velodrome_monitoring::cluster_stats::StatsCounters;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 use velodrome_ring::replication::Member;
 
-use crate::body::Body;
+use crate::body::JsonBody;
 use crate::gateway::{integer, text};
-use crate::guard::Sender;
+use crate::guard::ClientIp;
 use crate::problem::Problem;
-use crate::{Web, cluster, guard};
+use crate::{AppState, cluster, guard};
 
-pub(crate) fn everybody() -> OpenApiRouter<Web> {
+pub(crate) fn public_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(health))
         .routes(routes!(ready))
         .routes(routes!(begin_session, end_session))
 }
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(node))
         .routes(routes!(stats))
@@ -48,7 +48,7 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
         .routes(routes!(show_settings, change_settings))
 }
 
-pub(crate) fn figures() -> OpenApiRouter<Web> {
+pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(info)).routes(routes!(latency))
 }
 
@@ -70,8 +70,8 @@ struct Health {
 /// is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn health(State(web): State<Web>) -> Result<Json<Health>, Problem> {
-    if !web.gateway.every_shard_answers().await {
+async fn health(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
+    if !web.gateway.all_shards_respond().await {
         return Err(unavailable(
             "A shard is unresponsive: check the server log and restart the node",
         ));
@@ -85,7 +85,7 @@ async fn health(State(web): State<Web>) -> Result<Json<Health>, Problem> {
 /// all keys can be served. Requires no authentication.
 #[utoipa::path(get, path = "/ready", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn ready(State(web): State<Web>) -> Result<Json<Health>, Problem> {
+async fn ready(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
     if web.backend.is_loading() {
         return Err(unavailable("The node is loading its data"));
     }
@@ -108,7 +108,7 @@ fn unavailable(text: &str) -> Problem {
 }
 
 impl Health {
-    fn now(web: &Web, status: &'static str) -> Self {
+    fn now(web: &AppState, status: &'static str) -> Self {
         let now_ms = web.clock.now_ms();
         let cluster = web.backend.cluster(&web.config);
         Self {
@@ -133,12 +133,12 @@ struct Login {
 #[utoipa::path(post, path = "/session", tag = "Node", request_body = Login,
     responses((status = 204), (status = 401, body = Problem)))]
 async fn begin_session(
-    State(web): State<Web>,
-    Sender(peer): Sender,
+    State(web): State<AppState>,
+    ClientIp(peer): ClientIp,
     extensions: Extensions,
-    Body(Login { key }): Body<Login>,
+    JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
-    let user = guard::recognise(&web, &key, peer)?;
+    let user = guard::verify_credentials(&web, &key, peer)?;
     let token = new_secret(SECRET_DIGITS)
         .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let cookie = guard::cookie(&extensions, &token);
@@ -148,13 +148,13 @@ async fn begin_session(
 
 /// Ends a browser session.
 #[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
-async fn end_session(State(web): State<Web>, request: Request) -> Result<Response, Problem> {
+async fn end_session(State(web): State<AppState>, request: Request) -> Result<Response, Problem> {
     guard::session_token(request.headers()).iter().for_each(|token| web.sessions.end(token));
     cookie_response(&guard::cookie(request.extensions(), ""))
 }
 
 fn cookie_response(cookie: &str) -> Result<Response, Problem> {
-    let cookie = HeaderValue::from_str(cookie).map_err(|_| Problem::unanswered())?;
+    let cookie = HeaderValue::from_str(cookie).map_err(|_| Problem::bad_reply())?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }
 
@@ -185,7 +185,7 @@ struct Node {
 /// Describes the node and the caller's role.
 #[utoipa::path(get, path = "/node", tag = "Node",
     responses((status = 200, body = Node), (status = 401, body = Problem)))]
-async fn node(State(web): State<Web>, Extension(who): Extension<Arc<User>>) -> Json<Node> {
+async fn node(State(web): State<AppState>, Extension(user): Extension<Arc<User>>) -> Json<Node> {
     let Identity { driver, driver_fallback_reason: note, .. } = web.backend.identity();
     let mut sum = Snapshot::default();
     web.backend.gauges().iter().for_each(|gauges| sum.add(&gauges.snapshot()));
@@ -200,8 +200,8 @@ async fn node(State(web): State<Web>, Extension(who): Extension<Arc<User>>) -> J
         clustered: web.config.is_clustered(),
         resp_port: web.config.resp_port,
         eviction_policy: web.backend.config().eviction.name(),
-        role: Role::of(&who),
-        needs_key: web.backend.users().get().anybody().is_none(),
+        role: Role::of(&user),
+        needs_key: web.backend.users().get().anonymous_user().is_none(),
         database_items: sum.keys.iter().take(databases).copied().collect(),
         nodes_down: cluster::down(&web),
     })
@@ -230,7 +230,7 @@ struct Info {
 
 /// Describes the node's configuration.
 #[utoipa::path(get, path = "/info", tag = "Node", responses((status = 200, body = Info)))]
-async fn info(State(web): State<Web>) -> Json<Info> {
+async fn info(State(web): State<AppState>) -> Json<Info> {
     let config = web.backend.config();
     let limit = web.backend.memory_bytes_max();
     Json(Info {
@@ -262,7 +262,7 @@ struct Stats {
     #[serde(rename = "memoryMB")]
     memory_mb: String,
     #[serde(flatten)]
-    figures: Figures,
+    figures: StatsCounters,
     /// Seconds.
     uptime: u64,
     /// Unix time in milliseconds.
@@ -271,20 +271,20 @@ struct Stats {
 
 /// Returns the node's statistics since startup.
 #[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
-async fn stats(State(web): State<Web>) -> Result<Json<Stats>, Problem> {
+async fn stats(State(web): State<AppState>) -> Result<Json<Stats>, Problem> {
     let all = cluster::stats_of_all(&web).await?.nodes;
     let own = all.into_iter().find(|node| node.name == web.backend.identity().name);
-    let figures = own.and_then(|node| node.figures).unwrap_or_default();
-    let hit_rate = cluster::hit_rate(figures.hits, figures.misses).unwrap_or(0.0);
+    let counters = own.and_then(|node| node.figures).unwrap_or_default();
+    let hit_rate = cluster::hit_rate(counters.hits, counters.misses).unwrap_or(0.0);
     Ok(Json(Stats {
         node_id: web.backend.identity().name.to_owned(),
-        size: figures.items,
+        size: counters.items,
         max_size: web.backend.config().max_items,
         hit_rate: format!("{:.2}%", hit_rate * 100.0),
-        memory_mb: format!("{:.2}", figures.memory_bytes as f64 / f64::from(1 << 20)),
-        uptime: figures.uptime_ms / 1000,
+        memory_mb: format!("{:.2}", counters.memory_bytes as f64 / f64::from(1 << 20)),
+        uptime: counters.uptime_ms / 1000,
         timestamp: wall_ms(),
-        figures,
+        figures: counters,
     }))
 }
 
@@ -307,8 +307,8 @@ struct SlowCommand {
 
 /// Returns the slow log.
 #[utoipa::path(get, path = "/slow-log", tag = "Node", responses((status = 200, body = SlowLog)))]
-async fn slow_log(State(web): State<Web>) -> Result<Json<SlowLog>, Problem> {
-    let reply = web.gateway.ask(&[b"SLOWLOG", b"GET", b"-1"]).await?;
+async fn slow_log(State(web): State<AppState>) -> Result<Json<SlowLog>, Problem> {
+    let reply = web.gateway.call(&[b"SLOWLOG", b"GET", b"-1"]).await?;
     let value = reply.value();
     let entries = value.items().iter().map(|entry| {
         let fields = entry.items();
@@ -335,7 +335,7 @@ struct Latencies {
 
 /// Returns latency percentiles for each command, with and without queueing time.
 #[utoipa::path(get, path = "/latency", tag = "Node", responses((status = 200, body = Latencies)))]
-async fn latency(State(web): State<Web>) -> Json<Latencies> {
+async fn latency(State(web): State<AppState>) -> Json<Latencies> {
     Json(Latencies {
         commands: by_command(web.backend.gauges()).map(CommandLatency::from).collect(),
     })
@@ -370,22 +370,22 @@ struct Segment {
 
 /// Returns the memory layout: every segment of every shard.
 #[utoipa::path(get, path = "/memory/map", tag = "Node", responses((status = 200, body = MemoryMap)))]
-async fn memory_map(State(web): State<Web>) -> Result<Json<MemoryMap>, Problem> {
-    let reply = web.gateway.ask(&[b"MEMORY", b"MAP"]).await?;
+async fn memory_map(State(web): State<AppState>) -> Result<Json<MemoryMap>, Problem> {
+    let reply = web.gateway.call(&[b"MEMORY", b"MAP"]).await?;
     let value = reply.value();
-    let cores = value.items().iter().map(|core| cluster::read(&text(Some(core))));
+    let cores = value.items().iter().map(|core| cluster::parse_reply(&text(Some(core))));
     Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
 }
 
 /// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix.
 #[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
-async fn memory_sizes(State(web): State<Web>) -> Result<Json<SizingReport>, Problem> {
+async fn memory_sizes(State(web): State<AppState>) -> Result<Json<SizingReport>, Problem> {
     sizes(&web).await.map(Json)
 }
 
-pub(crate) async fn sizes(web: &Web) -> Result<SizingReport, Problem> {
-    let reply = web.gateway.ask(&[b"MEMORY", b"FORECAST"]).await?;
-    SizingReport::of_reply(&reply.value()).ok_or_else(Problem::unanswered)
+pub(crate) async fn sizes(web: &AppState) -> Result<SizingReport, Problem> {
+    let reply = web.gateway.call(&[b"MEMORY", b"FORECAST"]).await?;
+    SizingReport::from_reply(&reply.value()).ok_or_else(Problem::bad_reply)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -407,8 +407,8 @@ struct Setting {
 
 /// Lists all settings.
 #[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
-async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem> {
-    let reply = web.gateway.ask(&[b"CONFIG", b"GET", b"*"]).await?;
+async fn show_settings(State(web): State<AppState>) -> Result<Json<Settings>, Problem> {
+    let reply = web.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
     let value = reply.value();
     let live: HashMap<String, String> = (value.items().chunks_exact(2))
         .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
@@ -417,7 +417,7 @@ async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem
         redis_names::get(&web.config, &mut |_| true).into_iter().collect();
     let unset = velodrome_config::Config::default();
     let settings = settings::all().map(|(group, setting)| {
-        let redis_name = redis_names::live_name(setting.name);
+        let redis_name = redis_names::mutable_name(setting.name);
         let hidden = setting.kind.is_secret();
         // CONFIG GET formats some values as Redis does, so use it only for settings changed since
         // startup.
@@ -443,24 +443,24 @@ async fn show_settings(State(web): State<Web>) -> Result<Json<Settings>, Problem
         example = json!({"alert-p99-ms": "10"})),
     responses((status = 200, body = Settings), (status = 400, body = Problem)))]
 async fn change_settings(
-    web: State<Web>,
-    Body(changes): Body<BTreeMap<String, serde_json::Value>>,
+    web: State<AppState>,
+    JsonBody(changes): JsonBody<BTreeMap<String, serde_json::Value>>,
 ) -> Result<Json<Settings>, Problem> {
-    let mut words: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
+    let mut args: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
     for (name, value) in changes {
-        let Some(name) = redis_names::live_name(&name) else {
+        let Some(name) = redis_names::mutable_name(&name) else {
             let text = format!("{name} cannot be changed at runtime");
-            return Err(Problem::bad(text));
+            return Err(Problem::bad_request(text));
         };
-        words.push(name.into());
-        words.push(match value {
+        args.push(name.into());
+        args.push(match value {
             serde_json::Value::String(text) => text.into(),
             other => other.to_string().into(),
         });
     }
-    if words.len() > 2 {
-        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        web.gateway.ask(&words).await?;
+    if args.len() > 2 {
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        web.gateway.call(&args).await?;
     }
     show_settings(web).await
 }

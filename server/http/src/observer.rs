@@ -19,11 +19,11 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
-use velodrome_monitoring::alerts::{Alert, Alerts, ClusterFacts, PastAlert, Transition};
+use velodrome_monitoring::alerts::{Alert, Alerts, ClusterHealth, PastAlert, Transition};
 use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
 use velodrome_monitoring::prometheus;
-use velodrome_monitoring::prometheus::{Saved, Scrape};
+use velodrome_monitoring::prometheus::{PersistenceState, Scrape};
 use velodrome_monitoring::sample::{Reading, Sample};
 use velodrome_monitoring::totals::Totals;
 use velodrome_process::usage::Process;
@@ -31,17 +31,17 @@ use velodrome_ring::NodeId;
 use velodrome_ring::planner::Progress;
 use velodrome_storage::saved;
 
-use crate::body::Parameters;
+use crate::body::QueryParams;
 use crate::problem::Problem;
-use crate::{Web, cluster, guard, keyspace, node, stopped};
+use crate::{AppState, cluster, guard, keyspace, node, stopped};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent `/live` subscribers.
-const FOLLOWERS_MAX: usize = 64;
+const SUBSCRIBERS_MAX: usize = 64;
 /// How many events a subscriber may lag before it misses some.
-const EVENTS_KEPT: usize = 16;
+const EVENT_BUFFER_LEN: usize = 16;
 
-pub(crate) fn figures() -> OpenApiRouter<Web> {
+pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(live))
         .routes(routes!(history))
@@ -63,7 +63,7 @@ pub(crate) struct Observer {
 
 impl Default for Observer {
     fn default() -> Self {
-        let events = broadcast::Sender::new(EVENTS_KEPT);
+        let events = broadcast::Sender::new(EVENT_BUFFER_LEN);
         Self {
             history: Mutex::default(),
             cluster_history: Mutex::default(),
@@ -79,7 +79,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Samples the node once a second until it shuts down.
-pub(crate) async fn observe(web: Web) {
+pub(crate) async fn observe(web: AppState) {
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut minute = 0;
@@ -88,21 +88,21 @@ pub(crate) async fn observe(web: Web) {
         clock.tick().await;
         let now = web.backend.reading(web.clock.now_ms());
         let sample = Sample::between(&before, &now);
-        look(&web, &sample);
-        web.observer.tell("sample", &sample);
+        evaluate_alerts(&web, &sample);
+        web.observer.broadcast("sample", &sample);
         locked(&web.observer.history).push(&sample);
-        add_up(&web, &now);
+        update_cluster_totals(&web, &now);
         before = now;
         web.gateway.close_idle();
         if web.clock.now_ms() / 60_000 != minute {
             minute = web.clock.now_ms() / 60_000;
-            web.rates.forget();
+            web.rate_limits.start_new_minute();
         }
     }
 }
 
 /// Merges the other nodes' reports with this node's reading into the cluster totals.
-fn add_up(web: &Web, own: &Reading) {
+fn update_cluster_totals(web: &AppState, own: &Reading) {
     let others = web.backend.take_reports().into_iter();
     let others =
         others.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
@@ -115,40 +115,40 @@ fn add_up(web: &Web, own: &Reading) {
             .iter()
             .filter(|(_, node)| node.is_down)
             .for_each(|(id, _)| totals.forget(*id));
-        let sample = totals.of_cluster(own.at_ms);
-        web.observer.tell("cluster", &sample);
+        let sample = totals.cluster_sample(own.at_ms);
+        web.observer.broadcast("cluster", &sample);
         locked(&web.observer.cluster_history).push(&sample);
     }
 }
 
 /// Evaluates the alerts, then logs and broadcasts any transitions.
-fn look(web: &Web, sample: &Sample) {
+fn evaluate_alerts(web: &AppState, sample: &Sample) {
     let mut alerts = locked(&web.observer.alerts);
-    let changes = alerts.look(
+    let changes = alerts.evaluate(
         sample.at_ms,
         sample,
-        &state_of_cluster(web),
+        &cluster_health(web),
         &web.backend.config().alert_thresholds(),
     );
     for change in &changes {
         match change {
-            Transition::Began(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
-            Transition::Ended(past) => {
-                tracing::info!(alert = past.alert.name, "resolved: {}", past.alert.text);
+            Transition::Fired(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
+            Transition::Resolved(resolved) => {
+                tracing::info!(alert = resolved.alert.name, "resolved: {}", resolved.alert.text);
             }
         }
     }
     if !changes.is_empty() {
-        web.observer.tell("alerts", &alerts.active().collect::<Vec<_>>());
+        web.observer.broadcast("alerts", &alerts.active().collect::<Vec<_>>());
     }
 }
 
-fn state_of_cluster(web: &Web) -> ClusterFacts {
+fn cluster_health(web: &AppState) -> ClusterHealth {
     if !web.config.is_clustered() {
-        return ClusterFacts { nodes: 1, ..ClusterFacts::default() };
+        return ClusterHealth { nodes: 1, ..ClusterHealth::default() };
     }
     let cluster = web.backend.cluster(&web.config);
-    ClusterFacts {
+    ClusterHealth {
         nodes: cluster.nodes.len(),
         down: cluster::down(web),
         misplaced: Progress::of(&cluster).misplaced,
@@ -158,10 +158,10 @@ fn state_of_cluster(web: &Web) -> ClusterFacts {
 impl Observer {
     /// A node's latest sample; `None` if it has no recent report.
     pub(crate) fn latest_of(&self, node: NodeId) -> Option<Sample> {
-        locked(&self.totals).of_node(node)
+        locked(&self.totals).node_sample(node)
     }
 
-    fn tell(&self, name: &str, data: &impl Serialize) {
+    fn broadcast(&self, name: &str, data: &impl Serialize) {
         if self.events.receiver_count() > 0
             && let Ok(event) = Event::default().event(name).json_data(data)
         {
@@ -178,12 +178,12 @@ impl Observer {
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
 async fn live(
-    State(web): State<Web>,
-    Extension(who): Extension<Arc<User>>,
+    State(web): State<AppState>,
+    Extension(user): Extension<Arc<User>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     let observer = &web.observer;
-    if observer.events.receiver_count() >= FOLLOWERS_MAX {
-        let text = format!("This node already has {FOLLOWERS_MAX} live subscribers: close one");
+    if observer.events.receiver_count() >= SUBSCRIBERS_MAX {
+        let text = format!("This node already has {SUBSCRIBERS_MAX} live subscribers: close one");
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(10));
     }
     // A lagging subscriber skips the events that it missed.
@@ -192,9 +192,10 @@ async fn live(
     let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
     let stop = Box::pin(stopped(web.stop.clone()));
     // End the stream if the user's permission is revoked.
-    let may_stay =
-        move |_: &_| web.backend.users().get().renewed(&who).is_some_and(guard::may_observe);
-    let events = first.chain(events).take_while(may_stay).map(Ok);
+    let is_authorised = move |_: &_| {
+        web.backend.users().get().revalidate(&user).is_some_and(guard::may_read_metrics)
+    };
+    let events = first.chain(events).take_while(is_authorised).map(Ok);
     Ok(Sse::new(futures_util::StreamExt::take_until(events, stop)).keep_alive(KeepAlive::default()))
 }
 
@@ -206,7 +207,7 @@ struct Scope {
 }
 
 impl Scope {
-    fn history<'a>(&self, web: &'a Web) -> MutexGuard<'a, History> {
+    fn history<'a>(&self, web: &'a AppState) -> MutexGuard<'a, History> {
         match self.cluster == Some(true) && web.config.is_clustered() {
             true => locked(&web.observer.cluster_history),
             false => locked(&web.observer.history),
@@ -225,8 +226,8 @@ struct RecentSamples {
 #[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
     responses((status = 200, body = RecentSamples), (status = 400, body = Problem)))]
 async fn history(
-    State(web): State<Web>,
-    Parameters(scope): Parameters<Scope>,
+    State(web): State<AppState>,
+    QueryParams(scope): QueryParams<Scope>,
 ) -> Json<RecentSamples> {
     Json(RecentSamples { samples: scope.history(&web).samples() })
 }
@@ -240,7 +241,7 @@ struct Day {
 /// Returns per-minute metrics of the node or the cluster for the last 24 hours.
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
-async fn day(State(web): State<Web>, Parameters(scope): Parameters<Scope>) -> Json<Day> {
+async fn day(State(web): State<AppState>, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
     Json(Day { minutes: scope.history(&web).minutes() })
 }
 
@@ -253,7 +254,7 @@ struct AllAlerts {
 
 /// Lists firing and recently resolved alerts.
 #[utoipa::path(get, path = "/alerts", tag = "Metrics", responses((status = 200, body = AllAlerts)))]
-async fn alerts(State(web): State<Web>) -> Json<AllAlerts> {
+async fn alerts(State(web): State<AppState>) -> Json<AllAlerts> {
     let alerts = locked(&web.observer.alerts);
     let (active, recent) = (alerts.active().cloned(), alerts.recent().cloned());
     Json(AllAlerts { active: active.collect(), recent: recent.collect() })
@@ -262,7 +263,7 @@ async fn alerts(State(web): State<Web>) -> Json<AllAlerts> {
 /// Returns all metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "Metrics",
     responses((status = 200, body = String, content_type = "text/plain")))]
-async fn metrics(State(web): State<Web>) -> Response {
+async fn metrics(State(web): State<AppState>) -> Response {
     let text = scrape(&web, prometheus::text).await;
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
@@ -270,11 +271,11 @@ async fn metrics(State(web): State<Web>) -> Response {
 /// Returns the Prometheus metrics as JSON.
 #[utoipa::path(get, path = "/metrics/json", tag = "Metrics",
     responses((status = 200, body = serde_json::Value)))]
-async fn metrics_as_json(State(web): State<Web>) -> Json<serde_json::Value> {
+async fn metrics_as_json(State(web): State<AppState>) -> Json<serde_json::Value> {
     Json(scrape(&web, prometheus::json).await)
 }
 
-async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
+async fn scrape<T>(web: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
     // These two need the shards. If they time out, still export the other metrics.
     let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(web, None)).await;
     let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
@@ -282,26 +283,26 @@ async fn scrape<T>(web: &Web, tell: fn(&Scrape<'_>) -> T) -> T {
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
     let directory = web.config.data_dir.clone().filter(|_| web.backend.has_snapshots());
     let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
-    let (saved_at, log_bytes) = match state.await {
-        Ok(Some(Ok((saved_at, log_bytes)))) => (saved_at, Some(log_bytes)),
+    let (saved_at, aof_bytes) = match state.await {
+        Ok(Some(Ok((saved_at, aof_bytes)))) => (saved_at, Some(aof_bytes)),
         _ => (None, None),
     };
-    let has_log = web.backend.is_aof_enabled();
-    let saved = Saved {
-        at_s: saved_at.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
-        log_bytes: log_bytes.filter(|_| has_log),
+    let has_aof = web.backend.is_aof_enabled();
+    let saved = PersistenceState {
+        snapshot_at_s: saved_at.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
+        aof_bytes: aof_bytes.filter(|_| has_aof),
     };
-    tell(&Scrape {
+    render(&Scrape {
         identity: web.backend.identity(),
         gauges: web.backend.gauges(),
         certificate_expires_s: web.backend.certificates().expires_s(),
         config: &web.backend.config(),
         reading: &web.backend.reading(web.clock.now_ms()),
-        cluster: &state_of_cluster(web),
+        cluster: &cluster_health(web),
         process: &Process::read(),
         hot_keys: &hot_keys,
         sizes: &sizes,
-        answered: &web.answered,
-        saved,
+        http_counters: &web.http_counters,
+        persistence: saved,
     })
 }

@@ -8,7 +8,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use static_serve::embed_assets;
 
-use crate::Web;
+use crate::AppState;
 use crate::guard::header_text;
 use crate::problem::Problem;
 
@@ -19,8 +19,9 @@ const DASHBOARD_POLICY: &str = "default-src 'none'; script-src 'self'; style-src
     img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
 
-pub(crate) fn routes() -> Router<Web> {
-    let dashboard = static_router::<Web>().fallback(index).layer(from_fn(protect));
+pub(crate) fn routes() -> Router<AppState> {
+    let dashboard =
+        static_router::<AppState>().fallback(index).layer(from_fn(add_security_headers));
     Router::new()
         .route("/", get(root))
         .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
@@ -43,7 +44,7 @@ async fn index() -> Html<&'static [u8]> {
     Html(include_bytes!("../../../dashboard/dist/index.html"))
 }
 
-async fn protect(request: Request, next: Next) -> Response {
+async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     let policy = HeaderValue::from_static(DASHBOARD_POLICY);
@@ -53,12 +54,12 @@ async fn protect(request: Request, next: Next) -> Response {
     response
 }
 
-pub(crate) async fn nothing_here(request: Request) -> Problem {
+pub(crate) async fn not_found(request: Request) -> Problem {
     let path = request.uri().path();
     Problem::new(StatusCode::NOT_FOUND, format!("No route matches {path}: /docs lists all routes"))
 }
 
-pub(crate) async fn other_method(request: Request) -> Problem {
+pub(crate) async fn method_not_allowed(request: Request) -> Problem {
     let (method, path) = (request.method(), request.uri().path());
     let text = format!("{path} does not support {method}: /docs lists all routes");
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)

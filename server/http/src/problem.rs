@@ -46,20 +46,20 @@ impl Problem {
         }
     }
 
-    pub(crate) fn bad(detail: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
-    pub(crate) fn no_key(key: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "Key not found").about(key)
+    pub(crate) fn key_not_found(key: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Key not found").with_key(key)
     }
 
     /// A 501 Not Implemented problem.
-    pub(crate) fn not_yet(detail: impl Into<String>) -> Self {
+    pub(crate) fn not_implemented(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, detail)
     }
 
-    pub(crate) fn about(self, key: &str) -> Self {
+    pub(crate) fn with_key(self, key: &str) -> Self {
         Self { key: Some(key.into()), ..self }
     }
 
@@ -77,11 +77,11 @@ impl Problem {
     }
 
     /// Maps a RESP error to an HTTP status by its error code.
-    pub(crate) fn refused(error: &[u8]) -> Self {
+    pub(crate) fn from_resp_error(error: &[u8]) -> Self {
         let error = String::from_utf8_lossy(error);
         let (code, text) = error.split_once(' ').unwrap_or(("ERR", &error));
         match code {
-            "ERR" => Self::bad(text),
+            "ERR" => Self::bad_request(text),
             "NOPERM" | "NOAUTH" => Self::new(StatusCode::FORBIDDEN, text),
             "LIMITED" => Self::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(1),
             "WRONGTYPE" => Self::new(StatusCode::CONFLICT, text),
@@ -97,20 +97,20 @@ impl Problem {
             "TRYAGAIN" | "BUSY" | "LOADING" => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(1)
             }
-            _ => Self::bad(&*error),
+            _ => Self::bad_request(&*error),
         }
     }
 
-    pub(crate) fn unanswered() -> Self {
+    pub(crate) fn bad_reply() -> Self {
         Self::new(StatusCode::BAD_GATEWAY, "The command got no valid reply: see the server log")
     }
 
-    pub(crate) fn late() -> Self {
+    pub(crate) fn timed_out() -> Self {
         let text = "The command timed out; it may still be executed";
         Self::new(StatusCode::GATEWAY_TIMEOUT, text)
     }
 
-    pub(crate) fn too_long() -> Self {
+    pub(crate) fn reply_too_large() -> Self {
         let text = "The reply is too large for HTTP: read it over the Redis protocol";
         Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
     }

@@ -22,34 +22,34 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
 use velodrome_collections::{Kind, Row, flat};
-use velodrome_data::{FIELDS_EXPIRE, dumps_of, is_void, kind_of_flags};
-use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead};
+use velodrome_data::{EXPIRING_HASH_FLAGS, is_placeholder, kind_of_flags, restore_payloads};
+use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
 use velodrome_engine::{Change, Effect, ValueRef, Version};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::saved;
-use velodrome_storage::saved::Items;
+use velodrome_storage::saved::SnapshotReader;
 
-use crate::body::{LegacySuccess, Parameters, Stored, is_wanted};
+use crate::body::{LegacySuccess, QueryParams, StoredValue, prefers};
 use crate::gateway::{Batch, DATABASE, Reply, text};
-use crate::guard::refuse_hidden_site;
+use crate::guard::reject_unverifiable_get;
 use crate::json_snapshot::JsonItem;
 use crate::problem::Problem;
-use crate::{Web, json_snapshot};
+use crate::{AppState, json_snapshot};
 
 const FILE_NAME_LEN_MAX: usize = 200;
 /// The default snapshot name on a node without persistence.
-const UNNAMED: &str = "cache.snapshot";
+const DEFAULT_NAME: &str = "cache.snapshot";
 /// Keys per batch.
-const KEYS_AT_ONCE: usize = 64;
+const KEYS_PER_BATCH: usize = 64;
 /// A frame is written once it exceeds this size.
-const FRAME_BYTES_WANTED: usize = 1 << 20;
+const FRAME_BYTES_TARGET: usize = 1 << 20;
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(save)).routes(routes!(load)).routes(routes!(snapshot))
 }
 
-pub(crate) fn figures() -> OpenApiRouter<Web> {
+pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(snapshots))
 }
 
@@ -66,63 +66,63 @@ impl Snapshot {
     /// incomplete files.
     fn check(&self) -> Result<(), Problem> {
         let Some(file) = &self.file else { return Ok(()) };
-        let is_sound = (1..=FILE_NAME_LEN_MAX).contains(&file.len())
+        let is_valid = (1..=FILE_NAME_LEN_MAX).contains(&file.len())
             && !file.starts_with('.')
             && !file.contains(['/', '\\', '\0']);
-        if is_sound {
+        if is_valid {
             Ok(())
         } else {
-            Err(Problem::bad("file must be a plain name, such as monday"))
+            Err(Problem::bad_request("file must be a plain name, such as monday"))
         }
     }
 }
 
 /// The data directory; `None` if persistence is disabled.
-fn data_directory(web: &Web) -> Option<PathBuf> {
+fn data_directory(web: &AppState) -> Option<PathBuf> {
     web.config.data_dir.clone().filter(|_| web.backend.has_snapshots())
 }
 
-async fn directory(web: &Web) -> Result<PathBuf, Problem> {
+async fn directory(web: &AppState) -> Result<PathBuf, Problem> {
     match data_directory(web) {
         Some(directory) => Ok(directory),
         None => {
             let port = web.config.http_port.to_string();
-            on_disk(move || own_folder(&port)).await
+            on_disk(move || fallback_directory(&port)).await
         }
     }
 }
 
 /// Creates the fallback directory, in the user's state directory or else in the temporary directory.
 /// The port distinguishes nodes on the same host.
-fn own_folder(port: &str) -> io::Result<PathBuf> {
-    let create = |folder: &Path| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+fn fallback_directory(port: &str) -> io::Result<PathBuf> {
+    let create = |dir: &Path| DirBuilder::new().recursive(true).mode(0o700).create(dir);
     let variable =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = variable("XDG_STATE_HOME")
         .or_else(|| variable("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("velodrome").join(port));
-    if let Some(folder) = state.filter(|folder| create(folder).is_ok()) {
-        return Ok(folder);
+    if let Some(dir) = state.filter(|dir| create(dir).is_ok()) {
+        return Ok(dir);
     }
-    let own = rustix::process::geteuid().as_raw();
-    let shared = std::env::temp_dir().join(format!("velodrome-{own}"));
+    let uid = rustix::process::geteuid().as_raw();
+    let shared = std::env::temp_dir().join(format!("velodrome-{uid}"));
     create(&shared)?;
     // Another user may have created it first.
     let found = fs::symlink_metadata(&shared)?;
-    if !found.is_dir() || found.uid() != own || found.permissions().mode() & 0o077 != 0 {
+    if !found.is_dir() || found.uid() != uid || found.permissions().mode() & 0o077 != 0 {
         let text = format!("{} is not private to this user: use --data-dir", shared.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
-    let folder = shared.join(port);
-    create(&folder)?;
-    Ok(folder)
+    let dir = shared.join(port);
+    create(&dir)?;
+    Ok(dir)
 }
 
 /// Runs blocking file I/O off the HTTP thread, and maps its errors to problems.
 async fn on_disk<T: Send + 'static>(
     task: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Problem> {
-    let done = tokio::task::spawn_blocking(task).await.map_err(|_| Problem::unanswered())?;
+    let done = tokio::task::spawn_blocking(task).await.map_err(|_| Problem::bad_reply())?;
     done.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
             Problem::new(StatusCode::NOT_FOUND, "There is no such snapshot: /snapshots lists them")
@@ -139,11 +139,12 @@ async fn on_disk<T: Send + 'static>(
     })
 }
 
-fn check_right(who: &User) -> Result<(), Problem> {
-    if who.may_run("save") {
+fn check_permission(user: &User) -> Result<(), Problem> {
+    if user.may_run("save") {
         return Ok(());
     }
-    let text = format!("'{}' may not save or load: this requires permission to run SAVE", who.name);
+    let text =
+        format!("'{}' may not save or load: this requires permission to run SAVE", user.name);
     Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
@@ -159,29 +160,29 @@ struct SavedTo {
 #[utoipa::path(method(get, post), path = "/save", tag = "Legacy routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
 async fn save(
-    State(web): State<Web>,
-    Extension(who): Extension<Arc<User>>,
-    Parameters(snapshot): Parameters<Snapshot>,
+    State(web): State<AppState>,
+    Extension(user): Extension<Arc<User>>,
+    QueryParams(snapshot): QueryParams<Snapshot>,
     method: Method,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    refuse_hidden_site(&method, &headers)?;
+    reject_unverifiable_get(&method, &headers)?;
     snapshot.check()?;
-    check_right(&who)?;
+    check_permission(&user)?;
     let path = match (data_directory(&web), snapshot.file) {
         (Some(directory), file) => {
-            web.gateway.ask(&[b"SAVE"]).await?;
+            web.gateway.call(&[b"SAVE"]).await?;
             match file {
-                Some(file) => Some(on_disk(move || saved::keep(&directory, &file)).await?),
+                Some(file) => Some(on_disk(move || saved::save_as(&directory, &file)).await?),
                 None => None,
             }
         }
         (None, file) => {
             let directory = directory(&web).await?;
-            Some(write_all(&web, &directory, file.as_deref().unwrap_or(UNNAMED)).await?)
+            Some(write_all(&web, &directory, file.as_deref().unwrap_or(DEFAULT_NAME)).await?)
         }
     };
-    if is_wanted(&headers, "text/plain") {
+    if prefers(&headers, "text/plain") {
         return Ok("OK".into_response());
     }
     let file = path.map(|path| path.display().to_string());
@@ -189,36 +190,36 @@ async fn save(
 }
 
 /// Reads all items as a client would and writes them to a snapshot. Returns its path.
-async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
+async fn write_all(web: &AppState, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
     let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|_| Problem::unanswered())?;
+    getrandom::fill(&mut random).map_err(|_| Problem::bad_reply())?;
     let run = u64::from_le_bytes(random);
-    let (folder, name) = (saved::folder(directory), name.to_owned());
-    let new = folder.join(format!(".{run:x}"));
-    let (made, path) = (folder.clone(), new.clone());
+    let (dir, name) = (saved::saved_dir(directory), name.to_owned());
+    let new = dir.join(format!(".{run:x}"));
+    let (dir_to_create, path) = (dir.clone(), new.clone());
     let mut file = on_disk(move || {
-        DirBuilder::new().recursive(true).mode(0o700).create(made)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir_to_create)?;
         let mut file = File::create_new(path)?;
-        file.write_all(&FileHead { run, first: 1 }.encode())?;
+        file.write_all(&FileHeader { run_id: run, first_frame: 1 }.encode())?;
         Ok(file)
     })
     .await?;
     let written = async {
-        let mut writer = Frames { run, next: 1, records: Vec::new() };
+        let mut writer = FrameWriter { run, next: 1, records: Vec::new() };
         for db in 0..web.config.databases {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
-                let (next, mut waiting) = keys_from(web, db, &from).await?;
+                let (next, mut pending) = keys_from(web, db, &from).await?;
                 cursor = next;
-                while let Some(keys) = waiting.pop() {
+                while let Some(keys) = pending.pop() {
                     match read_items(web, db, &keys, &mut writer.records).await {
                         // The replies exceeded the batch size limit: retry in halves.
                         Err(problem) if problem.status == 507 && keys.len() > 1 => {
-                            waiting.extend(keys.chunks(keys.len().div_ceil(2)).map(<[_]>::to_vec));
+                            pending.extend(keys.chunks(keys.len().div_ceil(2)).map(<[_]>::to_vec));
                         }
                         read => read?,
                     }
-                    if writer.records.len() > FRAME_BYTES_WANTED {
+                    if writer.records.len() > FRAME_BYTES_TARGET {
                         let frame = writer.take();
                         file = on_disk(move || file.write_all(&frame).map(|()| file)).await?;
                     }
@@ -226,13 +227,13 @@ async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, P
             }
         }
         let (last, end) = (writer.take(), writer.end());
-        let (new, path) = (new.clone(), folder.join(name));
+        let (new, path) = (new.clone(), dir.join(name));
         on_disk(move || {
             file.write_all(&last)?;
             file.write_all(&end)?;
             file.sync_all()?;
             fs::rename(new, &path)?;
-            File::open(&folder)?.sync_all()?;
+            File::open(&dir)?.sync_all()?;
             Ok(path)
         })
         .await
@@ -245,13 +246,13 @@ async fn write_all(web: &Web, directory: &Path, name: &str) -> Result<PathBuf, P
 }
 
 /// Encodes a snapshot's frames.
-struct Frames {
+struct FrameWriter {
     run: u64,
     next: u64,
     records: Vec<u8>,
 }
 
-impl Frames {
+impl FrameWriter {
     /// Seals the buffered records into a frame. Returns nothing if there are none, because an empty
     /// frame marks the end.
     fn take(&mut self) -> Vec<u8> {
@@ -259,9 +260,9 @@ impl Frames {
     }
 
     fn end(&mut self) -> Vec<u8> {
-        let mut frame = vec![0; FRAME_HEAD_LEN];
+        let mut frame = vec![0; FRAME_HEADER_LEN];
         frame.append(&mut self.records);
-        log::seal(&mut frame, self.run, self.next, 0);
+        aof::seal(&mut frame, self.run, self.next, 0);
         self.next += 1;
         frame
     }
@@ -271,19 +272,19 @@ type Keys = Vec<Vec<u8>>;
 
 /// Scans one page of a database. Returns the next cursor and the keys in batches.
 async fn keys_from(
-    web: &Web,
+    web: &AppState,
     db: u8,
     cursor: &str,
 ) -> Result<(Option<String>, Vec<Keys>), Problem> {
     let mut batch = Batch::default();
-    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     batch.add(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"1000"]);
     let replies = web.gateway.run(batch).await?;
-    let page = replies.first().ok_or_else(Problem::unanswered)?.checked()?;
-    let [next, keys] = page.items() else { return Err(Problem::unanswered()) };
+    let page = replies.first().ok_or_else(Problem::bad_reply)?.checked()?;
+    let [next, keys] = page.items() else { return Err(Problem::bad_reply()) };
     let next = text(Some(next));
     let keys: Keys = keys.items().iter().map(|key| bytes_of(key).to_vec()).collect();
-    let groups = keys.chunks(KEYS_AT_ONCE).map(<[_]>::to_vec).collect();
+    let groups = keys.chunks(KEYS_PER_BATCH).map(<[_]>::to_vec).collect();
     Ok(((next != "0").then_some(next), groups))
 }
 
@@ -293,30 +294,30 @@ fn bytes_of<'a>(value: &'a Value<'_>) -> &'a [u8] {
 
 /// Appends the items of these keys to `records`.
 async fn read_items(
-    web: &Web,
+    web: &AppState,
     db: u8,
     keys: &[Vec<u8>],
     records: &mut Vec<u8>,
 ) -> Result<(), Problem> {
     let mut batch = Batch::default();
-    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     // Saving a key must not count as an access for eviction.
-    batch.first(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
+    batch.add_setup(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
     let (now_ms, replies) = (wall_ms(), web.gateway.run(batch).await?);
-    let mut deadlines = field_deadlines(web, db, keys, &replies).await?;
+    let mut expiry_times = field_expiry_times(web, db, keys, &replies).await?;
     for (key, reply) in keys.iter().zip(replies) {
         // Skip keys that expired or were deleted after the scan.
         let Value::Array(fields) = reply.checked()? else { continue };
         let [_, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
-            return Err(Problem::unanswered());
+            return Err(Problem::bad_reply());
         };
         let kind = matches!(value, Value::Array(_)).then(|| kind_of_flags(*flags as u32));
         let rows = match (value, kind) {
             (Value::Array(parts), Some(kind)) => {
-                let mut deadlines = deadlines.remove(key).unwrap_or_default().into_iter();
-                let rows = rows_of(parts, kind).map(|row| match deadlines.next() {
-                    Some(deadline_ms) => Row::dated(row.name, row.value, deadline_ms),
+                let mut expiry_times = expiry_times.remove(key).unwrap_or_default().into_iter();
+                let rows = rows_of(parts, kind).map(|row| match expiry_times.next() {
+                    Some(expires_at_ms) => Row::with_expiry(row.name, row.value, expires_at_ms),
                     None => row,
                 });
                 Some(flat(kind, rows))
@@ -326,49 +327,50 @@ async fn read_items(
         let change = Change::Written {
             key,
             value: ValueRef::Inline(rows.as_deref().unwrap_or_else(|| bytes_of(value))),
-            deadline_ms: u64::try_from(*ttl_ms).ok().and_then(|it| NonZeroU64::new(now_ms + it)),
+            expires_at_ms: u64::try_from(*ttl_ms).ok().and_then(|it| NonZeroU64::new(now_ms + it)),
             client_flags: if kind.is_some() { 0 } else { *flags as u32 },
             tag: kind.map_or(0, Kind::tag),
         };
         let slot = velodrome_ring::slot(key);
-        log::push_effect(&Effect { slot, db, version: Version(0), change }, records);
+        aof::push_effect(&Effect { slot, db, version: Version(0), change }, records);
     }
     Ok(())
 }
 
 /// Queries the field expiry times of the hashes that GETITEM flags as having any; 0 means no expiry.
-async fn field_deadlines(
-    web: &Web,
+async fn field_expiry_times(
+    web: &AppState,
     db: u8,
     keys: &[Vec<u8>],
     items: &[Reply],
 ) -> Result<HashMap<Vec<u8>, Vec<u64>>, Problem> {
-    let (mut batch, mut asked) = (Batch::default(), Vec::new());
-    batch.first(&[b"SELECT", db.to_string().as_bytes()]);
+    let (mut batch, mut queried) = (Batch::default(), Vec::new());
+    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     for (key, item) in keys.iter().zip(items) {
-        let Value::Array(about) = item.checked()? else { continue };
-        if let [_, _, Value::Integer(flags), Value::Array(parts)] = &about[..]
-            && *flags == i64::from(FIELDS_EXPIRE)
+        let Value::Array(fields) = item.checked()? else { continue };
+        if let [_, _, Value::Integer(flags), Value::Array(parts)] = &fields[..]
+            && *flags == i64::from(EXPIRING_HASH_FLAGS)
         {
             let count = (parts.len() / 2).to_string();
             let names = parts.chunks_exact(2).map(|field| bytes_of(&field[0]));
-            let words = [b"HPEXPIRETIME", &key[..], b"FIELDS", count.as_bytes()].into_iter();
-            batch.add(&words.chain(names).collect::<Vec<_>>());
-            asked.push(key.clone());
+            let args = [b"HPEXPIRETIME", &key[..], b"FIELDS", count.as_bytes()].into_iter();
+            batch.add(&args.chain(names).collect::<Vec<_>>());
+            queried.push(key.clone());
         }
     }
-    if asked.is_empty() {
+    if queried.is_empty() {
         return Ok(HashMap::new());
     }
-    let deadline_of = |reply: &Value<'_>| match reply {
+    let expiry_of = |reply: &Value<'_>| match reply {
         // The field no longer exists, so give it an expiry time in the past.
         Value::Integer(-2) => 1,
-        Value::Integer(deadline_ms) => u64::try_from(*deadline_ms).unwrap_or(0),
+        Value::Integer(expires_at_ms) => u64::try_from(*expires_at_ms).unwrap_or(0),
         _ => 0,
     };
     let replies = web.gateway.run(batch).await?.into_iter();
-    let told = replies.map(|reply| Ok(reply.checked()?.items().iter().map(deadline_of).collect()));
-    asked.into_iter().zip(told).map(|(key, told)| Ok((key, told?))).collect()
+    let expiries =
+        replies.map(|reply| Ok(reply.checked()?.items().iter().map(expiry_of).collect()));
+    queried.into_iter().zip(expiries).map(|(key, expiries)| Ok((key, expiries?))).collect()
 }
 
 /// The rows of a collection in the reply to GETITEM.
@@ -385,7 +387,7 @@ fn rows_of<'a>(parts: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'
 
 /// A snapshot opened for loading.
 enum Opened {
-    Own(Items),
+    Native(SnapshotReader),
     Json(Vec<JsonItem>),
 }
 
@@ -393,11 +395,11 @@ enum Opened {
 /// caches stored theirs.
 fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened> {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-    match (Items::open(directory, name), name) {
+    match (SnapshotReader::open(directory, name), name) {
         (Err(error), Some(name))
             if [InvalidData, NotFound, UnexpectedEof].contains(&error.kind()) =>
         {
-            let file = File::open(saved::folder(directory).join(name));
+            let file = File::open(saved::saved_dir(directory).join(name));
             let file = file.or_else(|_| File::open(directory.join(name)))?;
             let mut json = Vec::new();
             file.take(json_snapshot::LEN_MAX + 1).read_to_end(&mut json)?;
@@ -406,7 +408,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
             }
             json_snapshot::read(&json, now_ms).map(Opened::Json)
         }
-        (opened, _) => opened.map(Opened::Own),
+        (opened, _) => opened.map(Opened::Native),
     }
 }
 
@@ -416,48 +418,48 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
 async fn load(
-    State(web): State<Web>,
-    Extension(who): Extension<Arc<User>>,
-    Parameters(snapshot): Parameters<Snapshot>,
+    State(web): State<AppState>,
+    Extension(user): Extension<Arc<User>>,
+    QueryParams(snapshot): QueryParams<Snapshot>,
     method: Method,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    refuse_hidden_site(&method, &headers)?;
+    reject_unverifiable_get(&method, &headers)?;
     snapshot.check()?;
-    check_right(&who)?;
+    check_permission(&user)?;
     let (directory, now_ms) = (directory(&web).await?, wall_ms());
-    let folder = saved::folder(&directory);
+    let dir = saved::saved_dir(&directory);
     let file = match data_directory(&web) {
         Some(_) => snapshot.file,
-        None => snapshot.file.or_else(|| Some(UNNAMED.to_owned())),
+        None => snapshot.file.or_else(|| Some(DEFAULT_NAME.to_owned())),
     };
     let opened = on_disk(move || open(&directory, file.as_deref(), now_ms)).await;
     let opened = opened.map_err(|problem| match problem.status {
         404 => {
-            let text = format!("There is no such snapshot in {}", folder.display());
+            let text = format!("There is no such snapshot in {}", dir.display());
             Problem::new(StatusCode::NOT_FOUND, text)
         }
         _ => problem,
     })?;
     let count = match opened {
-        Opened::Own(items) => load_own(&web, items).await?,
+        Opened::Native(items) => load_native(&web, items).await?,
         Opened::Json(items) => load_json(&web, &items).await?,
     };
-    Ok(LegacySuccess::answer(&headers, format!("{count} keys loaded").into(), "OK"))
+    Ok(LegacySuccess::respond(&headers, format!("{count} keys loaded").into(), "OK"))
 }
 
-async fn load_own(web: &Web, mut items: Items) -> Result<usize, Problem> {
+async fn load_native(web: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
     let mut count = 0;
     while let Some((records, rest)) = on_disk(move || items.read()).await? {
         items = rest;
         let mut batch = Batch::default();
         let mut db = DATABASE.try_with(|db| *db as u8).unwrap_or(0);
-        for effect in log::effects(&records, |_| {}) {
+        for effect in aof::effects(&records, |_| {}) {
             let unknown = "The snapshot was written by an incompatible version of Velodrome";
-            let effect = effect.ok_or_else(|| Problem::bad(unknown))?;
+            let effect = effect.ok_or_else(|| Problem::bad_request(unknown))?;
             if effect.db != db {
                 db = effect.db;
-                batch.add_unknown(&[b"SELECT", db.to_string().as_bytes()]);
+                batch.add_stateful(&[b"SELECT", db.to_string().as_bytes()]);
             }
             count += usize::from(restore(&effect.change, wall_ms(), &mut batch));
         }
@@ -466,16 +468,16 @@ async fn load_own(web: &Web, mut items: Items) -> Result<usize, Problem> {
     Ok(count)
 }
 
-async fn load_json(web: &Web, items: &[JsonItem]) -> Result<usize, Problem> {
+async fn load_json(web: &AppState, items: &[JsonItem]) -> Result<usize, Problem> {
     let mut count = 0;
-    for some in items.chunks(KEYS_AT_ONCE) {
+    for chunk in items.chunks(KEYS_PER_BATCH) {
         let mut batch = Batch::default();
-        for JsonItem { key, value, deadline_ms } in some {
-            let Stored { bytes, flags } = Stored::of_json(value);
+        for JsonItem { key, value, expires_at_ms } in chunk {
+            let StoredValue { bytes, flags } = StoredValue::from_json(value);
             let change = Change::Written {
                 key: key.as_bytes(),
                 value: ValueRef::Inline(&bytes),
-                deadline_ms: deadline_ms.and_then(NonZeroU64::new),
+                expires_at_ms: expires_at_ms.and_then(NonZeroU64::new),
                 client_flags: flags,
                 tag: 0,
             };
@@ -487,7 +489,7 @@ async fn load_json(web: &Web, items: &[JsonItem]) -> Result<usize, Problem> {
 }
 
 /// Runs a batch and fails on the first error reply.
-async fn run(web: &Web, batch: Batch) -> Result<(), Problem> {
+async fn run(web: &AppState, batch: Batch) -> Result<(), Problem> {
     let replies = web.gateway.run(batch).await?;
     replies.iter().try_for_each(|reply| reply.checked().map(drop))
 }
@@ -495,30 +497,30 @@ async fn run(web: &Web, batch: Batch) -> Result<(), Problem> {
 /// Adds the commands that restore a snapshot item. Returns false if the item is skipped, for example
 /// because it has expired.
 fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
-    let Change::Written { key, value, deadline_ms, client_flags, tag } = change else {
+    let Change::Written { key, value, expires_at_ms, client_flags, tag } = change else {
         return false;
     };
     let value = &value.as_bytes();
-    let deadline_ms = deadline_ms.map_or(u64::MAX, NonZeroU64::get);
-    if deadline_ms <= now_ms || is_void(*tag, value) {
+    let expires_at_ms = expires_at_ms.map_or(u64::MAX, NonZeroU64::get);
+    if expires_at_ms <= now_ms || is_placeholder(*tag, value) {
         return false;
     }
-    let (deadline, flags) = (deadline_ms.to_string(), client_flags.to_string());
-    let expires = deadline_ms < u64::MAX;
+    let (expires_at, flags) = (expires_at_ms.to_string(), client_flags.to_string());
+    let expires = expires_at_ms < u64::MAX;
     if let Some(kind) = Kind::of(*tag) {
-        let ttl = if expires { deadline.as_bytes() } else { b"0" };
-        for (payload, at) in dumps_of(kind, value).zip(0..) {
-            let how: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
-            batch.add(&[b"RESTORE", key, ttl, &payload, how, b"ABSTTL"]);
+        let ttl = if expires { expires_at.as_bytes() } else { b"0" };
+        for (payload, at) in restore_payloads(kind, value).zip(0..) {
+            let mode: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
+            batch.add(&[b"RESTORE", key, ttl, &payload, mode, b"ABSTTL"]);
         }
         return true;
     }
-    let mut words: Vec<&[u8]> = vec![b"SET", key, value, b"FLAGS", flags.as_bytes()];
+    let mut args: Vec<&[u8]> = vec![b"SET", key, value, b"FLAGS", flags.as_bytes()];
     match expires {
-        true => words.extend([&b"PXAT"[..], deadline.as_bytes()]),
-        false => words.push(b"NOTTL"),
+        true => args.extend([&b"PXAT"[..], expires_at.as_bytes()]),
+        false => args.push(b"NOTTL"),
     }
-    batch.add(&words);
+    batch.add(&args);
     true
 }
 
@@ -526,15 +528,15 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
 #[utoipa::path(post, path = "/snapshot", tag = "Legacy routes",
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "There is no data directory")))]
-async fn snapshot(State(web): State<Web>, headers: HeaderMap) -> Result<Response, Problem> {
+async fn snapshot(State(web): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
     if data_directory(&web).is_none() {
-        return Err(Problem::not_yet(
+        return Err(Problem::not_implemented(
             "Persistence is disabled on this node: use /save, or start it with --data-dir (in \
              a cluster, also with --appendonly)",
         ));
     }
-    web.gateway.ask(&[b"BGSAVE"]).await?;
-    Ok(LegacySuccess::answer(&headers, "Snapshot started".into(), "Snapshot started"))
+    web.gateway.call(&[b"BGSAVE"]).await?;
+    Ok(LegacySuccess::respond(&headers, "Snapshot started".into(), "Snapshot started"))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -550,7 +552,7 @@ struct Saved {
 /// Lists the latest snapshot and all named snapshots.
 #[utoipa::path(get, path = "/snapshots", tag = "Legacy routes",
     responses((status = 200, body = [Saved])))]
-async fn snapshots(State(web): State<Web>) -> Result<Json<Vec<Saved>>, Problem> {
+async fn snapshots(State(web): State<AppState>) -> Result<Json<Vec<Saved>>, Problem> {
     let directory = directory(&web).await?;
     let saved = on_disk(move || saved::list(&directory)).await?.into_iter().map(|found| Saved {
         file: found.name,

@@ -10,15 +10,15 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{AnyJson, List};
+use crate::body::{AnyJson, JsonArray};
 use crate::gateway::{Batch, Reply};
 use crate::problem::Problem;
-use crate::{Web, console};
+use crate::{AppState, console};
 
 /// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
 
-pub(crate) fn routes() -> OpenApiRouter<Web> {
+pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(command))
         .routes(routes!(pipeline))
@@ -31,14 +31,14 @@ pub(crate) fn routes() -> OpenApiRouter<Web> {
         example = json!(["SET", "visits", 41])),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command(
-    State(web): State<Web>,
+    State(web): State<AppState>,
     headers: HeaderMap,
-    List(words): List<AnyJson>,
+    JsonArray(args): JsonArray<AnyJson>,
 ) -> Result<Json<JsonValue>, Problem> {
-    let batch = batch_of(vec![words])?;
+    let batch = batch_of(vec![args])?;
     let replies = web.gateway.run(batch).await?;
     match replies.first().map_or(Value::Null, Reply::value) {
-        Value::Error(error) => Err(Problem::bad(String::from_utf8_lossy(error))),
+        Value::Error(error) => Err(Problem::bad_request(String::from_utf8_lossy(error))),
         value => Ok(Json(outcome(&value, wants_base64(&headers)))),
     }
 }
@@ -49,9 +49,9 @@ async fn command(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn pipeline(
-    State(web): State<Web>,
+    State(web): State<AppState>,
     headers: HeaderMap,
-    List(commands): List<Vec<AnyJson>>,
+    JsonArray(commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
     let batch = batch_of(commands)?;
     let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
@@ -64,9 +64,9 @@ async fn pipeline(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn transaction(
-    State(web): State<Web>,
+    State(web): State<AppState>,
     headers: HeaderMap,
-    List(mut commands): List<Vec<AnyJson>>,
+    JsonArray(mut commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
     commands.insert(0, vec![json!("MULTI").into()]);
     commands.push(vec![json!("EXEC").into()]);
@@ -76,8 +76,8 @@ async fn transaction(
     if let Value::Error(_) = executed {
         // The first error is more informative than EXECABORT.
         let refused = replies.iter().map(Reply::value).find(|it| matches!(it, Value::Error(_)));
-        let Some(Value::Error(error)) = refused else { return Err(Problem::unanswered()) };
-        return Err(Problem::bad(String::from_utf8_lossy(error)));
+        let Some(Value::Error(error)) = refused else { return Err(Problem::bad_reply()) };
+        return Err(Problem::bad_request(String::from_utf8_lossy(error)));
     }
     Ok(Json(executed.items().iter().map(|reply| outcome(reply, base64)).collect()))
 }
@@ -85,12 +85,14 @@ async fn transaction(
 fn batch_of(commands: Vec<Vec<AnyJson>>) -> Result<Batch, Problem> {
     if commands.len() > COMMANDS_MAX {
         let count = commands.len();
-        return Err(Problem::bad(format!("{count} commands: expected at most {COMMANDS_MAX}")));
+        return Err(Problem::bad_request(format!(
+            "{count} commands: expected at most {COMMANDS_MAX}"
+        )));
     }
     let mut batch = Batch::default();
-    for words in commands {
-        let words: Vec<String> = words.into_iter().map(AnyJson::into_word).collect();
-        console::add(&mut batch, &words)?;
+    for args in commands {
+        let args: Vec<String> = args.into_iter().map(AnyJson::into_argument).collect();
+        console::add(&mut batch, &args)?;
     }
     Ok(batch)
 }

@@ -1,6 +1,6 @@
 //! Replacements and guards for Lua's base and coroutine libraries.
 
-use crate::lua::{Context, Error, GLOBALS, Guard, Result, Slot, Stack, Value};
+use crate::lua::{Context, Error, GLOBALS, Guard, RegistryKey, Result, Stack, Value};
 
 pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.set_functions(GLOBALS, &[("pcall", pcall), ("xpcall", xpcall), ("loadstring", loadstring)]);
@@ -29,7 +29,7 @@ pub(crate) fn ensure_writable(lua: &mut Stack<'_>) -> Result<()> {
     if lua.top() == 0 || !lua.has_metatable(1) {
         return Ok(());
     }
-    lua.push_stored(Slot::ReadOnly);
+    lua.push_stored(RegistryKey::ReadOnly);
     lua.push_copy(1);
     lua.get(lua.top() - 1);
     let is_shared = lua.is_true(-1);
@@ -94,7 +94,7 @@ fn loadstring(lua: &mut Stack<'_>) -> Result<i32> {
     let source = lua.bytes_argument(1)?;
     let name = lua.optional(2, Stack::bytes_argument)?.unwrap_or(source);
     lua.push_nil();
-    match lua.compile(source, name, Slot::ScriptGlobals) {
+    match lua.compile(source, name, RegistryKey::ScriptGlobals) {
         Ok(()) => return Ok(1),
         Err(Error::Raised) => lua.context().recover()?,
         Err(Error::Message(text)) => lua.push_bytes(text.as_bytes())?,

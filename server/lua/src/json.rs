@@ -15,7 +15,7 @@ pub(crate) struct Settings {
     /// Significant digits of numbers.
     digits: usize,
     /// Encode infinities and NaN, although the result is not valid JSON.
-    writes_invalid: bool,
+    encodes_invalid_numbers: bool,
     /// Encode excessively sparse arrays as objects instead of failing.
     converts_sparse: bool,
     sparse_ratio: u64,
@@ -28,7 +28,7 @@ impl Default for Settings {
             encode_depth_max: DEPTH_MAX,
             decode_depth_max: DEPTH_MAX,
             digits: 14,
-            writes_invalid: false,
+            encodes_invalid_numbers: false,
             converts_sparse: false,
             sparse_ratio: 2,
             sparse_safe: 10,
@@ -85,8 +85,9 @@ fn set(lua: &mut Stack<'_>, change: fn(&mut Settings, usize)) -> Result<i32> {
 }
 
 fn set_invalid_numbers(lua: &mut Stack<'_>) -> Result<i32> {
-    let (settings, writes_invalid) = (&lua.context().json, lua.value(1) == Value::Boolean(true));
-    settings.set(Settings { writes_invalid, ..settings.get() });
+    let (settings, encodes_invalid_numbers) =
+        (&lua.context().json, lua.value(1) == Value::Boolean(true));
+    settings.set(Settings { encodes_invalid_numbers, ..settings.get() });
     Ok(0)
 }
 
@@ -124,11 +125,14 @@ impl Writer<'_, '_> {
             Value::String(text) => write_string(self.lua, text, &mut self.text)?,
             Value::Table if depth_left == 0 => {
                 let depth = self.settings.encode_depth_max + 1;
-                return refuse(&format!(", excessive nesting ({depth})"));
+                return serialise_error(&format!(", excessive nesting ({depth})"));
             }
             Value::Table => self.table(self.lua.top(), depth_left - 1)?,
             Value::Function | Value::Coroutine => {
-                return refuse(&format!(" {}: type not supported", self.lua.type_name(-1)));
+                return serialise_error(&format!(
+                    " {}: type not supported",
+                    self.lua.type_name(-1)
+                ));
             }
         }
         self.lua.pop(1);
@@ -158,7 +162,9 @@ impl Writer<'_, '_> {
                 }
                 _ => {
                     let found = self.lua.type_name(-2);
-                    return refuse(&format!(" {found}: table key must be a number or string"));
+                    return serialise_error(&format!(
+                        " {found}: table key must be a number or string"
+                    ));
                 }
             }
             self.write(b":")?;
@@ -175,7 +181,7 @@ impl Writer<'_, '_> {
         let is_sparse =
             ratio > 0 && last as u64 > ratio.saturating_mul(count as u64) && last as u64 > safe;
         if is_sparse && !converts_sparse {
-            refuse(" table: excessively sparse array")?;
+            serialise_error(" table: excessively sparse array")?;
         }
         Ok((!is_sparse).then_some(last))
     }
@@ -183,8 +189,8 @@ impl Writer<'_, '_> {
     fn number(&mut self, number: f64) -> Result<()> {
         let text = match number.is_finite() {
             true => significant(number, self.settings.digits),
-            false if self.settings.writes_invalid => number.to_string().to_lowercase(),
-            false => return refuse(" number: must not be NaN or Inf"),
+            false if self.settings.encodes_invalid_numbers => number.to_string().to_lowercase(),
+            false => return serialise_error(" number: must not be NaN or Inf"),
         };
         self.write(text.as_bytes())
     }
@@ -194,8 +200,8 @@ impl Writer<'_, '_> {
     }
 }
 
-fn refuse(why: &str) -> Result<()> {
-    Err(Error::Message(format!("Cannot serialise{why}")))
+fn serialise_error(reason: &str) -> Result<()> {
+    Err(Error::Message(format!("Cannot serialise{reason}")))
 }
 
 fn write_string(lua: &Stack<'_>, text: &[u8], out: &mut Buffer<'_>) -> Result<()> {
@@ -393,8 +399,8 @@ impl Reader<'_, '_> {
             if is_end {
                 return unescaped.finish(self.lua);
             }
-            let letter = self.escaped()?;
-            unescaped.extend(self.lua, letter.encode_utf8(&mut [0; 4]).as_bytes())?;
+            let character = self.escaped()?;
+            unescaped.extend(self.lua, character.encode_utf8(&mut [0; 4]).as_bytes())?;
         }
         self.failed("Expected value but found unexpected end of string", start)
     }
@@ -412,7 +418,7 @@ impl Reader<'_, '_> {
             Some(b'r') => Ok('\r'),
             Some(byte @ (b'"' | b'\\' | b'/')) => Ok(byte.into()),
             Some(b'u') => match self.code_point() {
-                Some(letter) => Ok(letter),
+                Some(character) => Ok(character),
                 None => self.failed("Expected value but found invalid unicode escape code", start),
             },
             _ => self.failed("Expected value but found invalid escape code", start),

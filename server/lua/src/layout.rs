@@ -8,7 +8,7 @@ const INTEGER_LEN_MAX: usize = 8;
 
 /// One field of a format string.
 #[derive(Clone, Copy)]
-enum Part {
+enum Field {
     Integer {
         len: usize,
         is_signed: bool,
@@ -20,20 +20,20 @@ enum Part {
     /// length from the previous value.
     Chars(usize),
     /// A NUL-terminated string.
-    Ended,
+    CString,
     Padding,
 }
 
 /// Parses a format string field by field, tracking the current endianness and alignment.
 struct Format<'a> {
     rest: &'a [u8],
-    is_little: bool,
+    is_little_endian: bool,
     align_max: usize,
 }
 
 impl<'a> Format<'a> {
     fn new(format: &'a [u8]) -> Self {
-        Self { rest: format, is_little: cfg!(target_endian = "little"), align_max: 1 }
+        Self { rest: format, is_little_endian: cfg!(target_endian = "little"), align_max: 1 }
     }
 
     fn number(&mut self, default: usize) -> Result<usize> {
@@ -48,14 +48,14 @@ impl<'a> Format<'a> {
     }
 
     /// Returns the next field, and the padding needed to align it at offset `at`.
-    fn next(&mut self, at: usize) -> Result<Option<(Part, usize)>> {
-        let integer = |len: usize, is_signed: bool| Part::Integer { len, is_signed };
+    fn next(&mut self, at: usize) -> Result<Option<(Field, usize)>> {
+        let integer = |len: usize, is_signed: bool| Field::Integer { len, is_signed };
         while let Some(option) = self.rest.split_off_first() {
-            let part = match option {
+            let field = match option {
                 b' ' => continue,
                 b'<' | b'>' | b'=' => {
                     let is_native_little = cfg!(target_endian = "little");
-                    self.is_little = *option == b'<' || *option == b'=' && is_native_little;
+                    self.is_little_endian = *option == b'<' || *option == b'=' && is_native_little;
                     continue;
                 }
                 b'!' => {
@@ -83,11 +83,11 @@ impl<'a> Format<'a> {
                     }
                     integer(len, *option == b'i')
                 }
-                b'f' => Part::Float { len: 4 },
-                b'd' | b'n' => Part::Float { len: 8 },
-                b'c' => Part::Chars(self.number(1)?),
-                b's' => Part::Ended,
-                b'x' => Part::Padding,
+                b'f' => Field::Float { len: 4 },
+                b'd' | b'n' => Field::Float { len: 8 },
+                b'c' => Field::Chars(self.number(1)?),
+                b's' => Field::CString,
+                b'x' => Field::Padding,
                 other => {
                     return Err(Error::argument(
                         1,
@@ -95,12 +95,12 @@ impl<'a> Format<'a> {
                     ));
                 }
             };
-            let align = match part {
-                Part::Integer { len, .. } | Part::Float { len } => len.min(self.align_max),
+            let align = match field {
+                Field::Integer { len, .. } | Field::Float { len } => len.min(self.align_max),
                 _ => 1,
             };
-            let before = if align > 1 { at.next_multiple_of(align) - at } else { 0 };
-            return Ok(Some((part, before)));
+            let padding = if align > 1 { at.next_multiple_of(align) - at } else { 0 };
+            return Ok(Some((field, padding)));
         }
         Ok(None)
     }
@@ -115,15 +115,15 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
 
 fn size(lua: &mut Stack<'_>) -> Result<i32> {
     let (mut format, mut len) = (Format::new(lua.bytes_argument(1)?), 0);
-    while let Some((part, before)) = format.next(len)? {
+    while let Some((field, padding)) = format.next(len)? {
         lua.context().spend(1)?;
-        len += before;
-        len += match part {
-            Part::Integer { len, .. } | Part::Float { len } => len,
-            Part::Chars(0) => return Err(Error::argument(1, "option 'c0' has no fixed size")),
-            Part::Ended => return Err(Error::argument(1, "option 's' has no fixed size")),
-            Part::Chars(count) => count,
-            Part::Padding => 1,
+        len += padding;
+        len += match field {
+            Field::Integer { len, .. } | Field::Float { len } => len,
+            Field::Chars(0) => return Err(Error::argument(1, "option 'c0' has no fixed size")),
+            Field::CString => return Err(Error::argument(1, "option 's' has no fixed size")),
+            Field::Chars(count) => count,
+            Field::Padding => 1,
         };
     }
     lua.push_number(len as f64);
@@ -133,23 +133,25 @@ fn size(lua: &mut Stack<'_>) -> Result<i32> {
 fn pack(lua: &mut Stack<'_>) -> Result<i32> {
     let (mut format, mut bytes) = (Format::new(lua.bytes_argument(1)?), Buffer::new(lua));
     let mut position = 1;
-    while let Some((part, before)) = format.next(bytes.len())? {
+    while let Some((field, padding)) = format.next(bytes.len())? {
         lua.context().spend(1)?;
-        bytes.extend(lua, &[0; LEN_MAX][..before])?;
-        position += i32::from(!matches!(part, Part::Padding));
-        let (bits, len) = match part {
-            Part::Padding => (0, 1),
-            Part::Integer { len, .. } => {
+        bytes.extend(lua, &[0; LEN_MAX][..padding])?;
+        position += i32::from(!matches!(field, Field::Padding));
+        let (bits, len) = match field {
+            Field::Padding => (0, 1),
+            Field::Integer { len, .. } => {
                 let number = lua.number_argument(position)?;
                 (if number < 0.0 { number as i64 as u64 } else { number as u64 }, len)
             }
-            Part::Float { len: 4 } => ((lua.number_argument(position)? as f32).to_bits().into(), 4),
-            Part::Float { .. } => (lua.number_argument(position)?.to_bits(), 8),
-            Part::Chars(0) | Part::Ended => {
-                bytes.extend(lua, lua.bytes_argument(position)?)?;
-                (0, usize::from(matches!(part, Part::Ended)))
+            Field::Float { len: 4 } => {
+                ((lua.number_argument(position)? as f32).to_bits().into(), 4)
             }
-            Part::Chars(len) => {
+            Field::Float { .. } => (lua.number_argument(position)?.to_bits(), 8),
+            Field::Chars(0) | Field::CString => {
+                bytes.extend(lua, lua.bytes_argument(position)?)?;
+                (0, usize::from(matches!(field, Field::CString)))
+            }
+            Field::Chars(len) => {
                 let text = lua.bytes_argument(position)?.get(..len);
                 bytes.extend(
                     lua,
@@ -158,7 +160,7 @@ fn pack(lua: &mut Stack<'_>) -> Result<i32> {
                 continue;
             }
         };
-        match format.is_little {
+        match format.is_little_endian {
             true => bytes.extend(lua, &bits.to_le_bytes()[..len])?,
             false => bytes.extend(lua, &bits.to_be_bytes()[8 - len..])?,
         }
@@ -176,44 +178,44 @@ fn unpack(lua: &mut Stack<'_>) -> Result<i32> {
         position => position as usize - 1,
     };
     let arguments = lua.top();
-    while let Some((part, before)) = format.next(at)? {
+    while let Some((field, padding)) = format.next(at)? {
         lua.context().spend(1)?;
         lua.ensure_slots(2)?;
-        at += before;
+        at += padding;
         let rest = text.get(at..).ok_or_else(too_short)?;
-        let len = match part {
-            Part::Integer { len, .. } | Part::Float { len } => len,
-            Part::Chars(0) => {
+        let len = match field {
+            Field::Integer { len, .. } | Field::Float { len } => len,
+            Field::Chars(0) => {
                 let len = lua.to_number(-1).filter(|len| lua.top() > arguments && *len >= 0.0);
                 let len = len.ok_or_else(|| Error::message("format 'c0' needs a previous size"))?;
                 lua.pop(1);
                 len as usize
             }
-            Part::Chars(count) => count,
-            Part::Padding => 1,
-            Part::Ended => memchr::memchr(0, rest)
+            Field::Chars(count) => count,
+            Field::Padding => 1,
+            Field::CString => memchr::memchr(0, rest)
                 .ok_or_else(|| Error::message("unfinished string in data"))?,
         };
         let bytes = rest.get(..len).ok_or_else(too_short)?;
-        at += len + usize::from(matches!(part, Part::Ended));
+        at += len + usize::from(matches!(field, Field::CString));
         let bits = || {
             let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
-            if format.is_little {
+            if format.is_little_endian {
                 bytes.iter().rfold(0, append)
             } else {
                 bytes.iter().fold(0, append)
             }
         };
-        match part {
-            Part::Integer { len, is_signed: true } => {
+        match field {
+            Field::Integer { len, is_signed: true } => {
                 let unused = 64 - 8 * len as u32;
                 lua.push_number(((bits() << unused) as i64 >> unused) as f64);
             }
-            Part::Integer { .. } => lua.push_number(bits() as f64),
-            Part::Float { len: 4 } => lua.push_number(f32::from_bits(bits() as u32).into()),
-            Part::Float { .. } => lua.push_number(f64::from_bits(bits())),
-            Part::Padding => {}
-            Part::Chars(_) | Part::Ended => lua.push_bytes(bytes)?,
+            Field::Integer { .. } => lua.push_number(bits() as f64),
+            Field::Float { len: 4 } => lua.push_number(f32::from_bits(bits() as u32).into()),
+            Field::Float { .. } => lua.push_number(f64::from_bits(bits())),
+            Field::Padding => {}
+            Field::Chars(_) | Field::CString => lua.push_bytes(bytes)?,
         }
     }
     lua.push_number(at as f64 + 1.0);

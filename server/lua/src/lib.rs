@@ -20,15 +20,15 @@ mod json;
 mod layout;
 mod library;
 mod lua;
-mod machine;
 mod msgpack;
 mod pattern;
 mod redis;
 mod strings;
 mod tables;
 mod values;
+mod vm;
 
 pub use library::{Function, Library};
 pub use lua::Event;
-pub use machine::{Machine, Run, Script};
 pub use redis::sha1_of;
+pub use vm::{LuaVm, Script, ScriptRun};

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use crate::lua::{self, Fiber, Progress, Runtime, SOURCE_LEN_MAX, Slot, Stack, Value};
-use crate::machine::{Script, no_memory};
+use crate::lua::{self, Fiber, Progress, RegistryKey, Runtime, SOURCE_LEN_MAX, Stack, Value};
 use crate::values;
+use crate::vm::{Script, out_of_memory};
 
 /// Time slices that a library may take to register its functions: a million instructions, or half a second.
 const LOAD_SLICES_MAX: usize = 100;
@@ -34,11 +34,11 @@ pub struct Function {
 pub(crate) fn load(
     runtime: &Rc<Runtime>,
     text: &[u8],
-    last_place: &mut i32,
+    last_index: &mut i32,
 ) -> Result<Library, String> {
     let (name, body) = name_and_body(text)?;
     let mut registered = run(runtime, body)?;
-    let functions = read_functions(&mut registered.stack(), last_place).map_err(no_memory)?;
+    let functions = read_functions(&mut registered.stack(), last_index).map_err(out_of_memory)?;
     if functions.is_empty() {
         return Err("ERR No functions registered".to_owned());
     }
@@ -46,10 +46,10 @@ pub(crate) fn load(
 }
 
 /// Pops a compiled function and stores it in the function table at `function_index`.
-pub(crate) fn store_function(lua: &mut Stack<'_>, place: i32) -> lua::Result<()> {
-    lua.push_stored(Slot::Functions);
+pub(crate) fn store_function(lua: &mut Stack<'_>, function_index: i32) -> lua::Result<()> {
+    lua.push_stored(RegistryKey::Functions);
     lua.insert(-2);
-    lua.set_item(lua.top() - 1, place)?;
+    lua.set_item(lua.top() - 1, function_index)?;
     lua.pop(1);
     Ok(())
 }
@@ -58,11 +58,12 @@ pub(crate) fn store_function(lua: &mut Stack<'_>, place: i32) -> lua::Result<()>
 fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
     // One byte over the limit is enough to trigger the error, so copy no more.
     let body = body[..body.len().min(SOURCE_LEN_MAX + 1)].to_vec();
-    let compile =
-        move |lua: &mut Stack<'_>| lua.compile(&body, b"@user_function", Slot::LibraryGlobals);
-    let mut compiled = Fiber::new(runtime, compile).map_err(no_memory)?;
+    let compile = move |lua: &mut Stack<'_>| {
+        lua.compile(&body, b"@user_function", RegistryKey::LibraryGlobals)
+    };
+    let mut compiled = Fiber::new(runtime, compile).map_err(out_of_memory)?;
     match compiled.finish_within(LOAD_SLICES_MAX) {
-        Progress::Returned => compiled.stack().store(Slot::Loading),
+        Progress::Returned => compiled.stack().store(RegistryKey::Loading),
         Progress::Failed => {
             let reason = values::error_message(&compiled.stack());
             return Err(format!("ERR Error compiling function: {reason}"));
@@ -74,17 +75,17 @@ fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
     // that all functions use.
     let end = |lua: &mut Stack<'_>| {
         lua.push_nil();
-        lua.store(Slot::Loading);
-        lua.push_stored(Slot::EndLibrary);
+        lua.store(RegistryKey::Loading);
+        lua.push_stored(RegistryKey::EndLibrary);
         lua.call(0, 1)
     };
-    let mut end = Fiber::new(runtime, end).map_err(no_memory)?;
+    let mut end = Fiber::new(runtime, end).map_err(out_of_memory)?;
     let begin = |lua: &mut Stack<'_>| {
-        lua.push_stored(Slot::BeginLibrary);
-        lua.push_stored(Slot::Loading);
+        lua.push_stored(RegistryKey::BeginLibrary);
+        lua.push_stored(RegistryKey::Loading);
         lua.call(1, 0)
     };
-    let mut begin = Fiber::new(runtime, begin).map_err(no_memory)?;
+    let mut begin = Fiber::new(runtime, begin).map_err(out_of_memory)?;
     let failure = match begin.finish_within(LOAD_SLICES_MAX) {
         Progress::Returned => None,
         Progress::Failed => Some(values::error_reply(&mut begin.stack())),
@@ -94,12 +95,12 @@ fn run(runtime: &Rc<Runtime>, body: &[u8]) -> Result<Fiber, String> {
     match (failure, end.resume()) {
         (Some(reason), _) => Err(format!("ERR Error registering functions: {reason}")),
         (None, Progress::Returned) => Ok(end),
-        (None, _) => Err(no_memory(lua::Error::Memory)),
+        (None, _) => Err(out_of_memory(lua::Error::Memory)),
     }
 }
 
 /// Reads the function list built by `functions.lua`, which must be the only value on the stack.
-fn read_functions(lua: &mut Stack<'_>, last_place: &mut i32) -> lua::Result<Vec<Function>> {
+fn read_functions(lua: &mut Stack<'_>, last_index: &mut i32) -> lua::Result<Vec<Function>> {
     const LIST: i32 = 1;
     const ENTRY: i32 = 2;
     const FLAGS: i32 = 3;
@@ -110,26 +111,27 @@ fn read_functions(lua: &mut Stack<'_>, last_place: &mut i32) -> lua::Result<Vec<
         let flags_len = lua.len(FLAGS);
         let flag = |key| {
             lua.push_item(FLAGS, key);
-            pop_text(lua)
+            pop_string(lua)
         };
         let flags: Vec<String> = (1..=flags_len).filter_map(flag).collect();
         let [name, description] = ["name", "description"].map(|field| {
             lua.push_field(ENTRY, field);
-            pop_text(lua)
+            pop_string(lua)
         });
-        *last_place -= 1;
+        *last_index -= 1;
         lua.push_field(ENTRY, "run");
-        store_function(lua, *last_place)?;
+        store_function(lua, *last_index)?;
         lua.set_top(LIST);
         let name = name.expect("every function has a name").into();
-        let only_reads = flags.iter().any(|flag| flag == "no-writes");
-        let script = Script { name, only_reads, declares_writes: !only_reads, place: *last_place };
+        let read_only = flags.iter().any(|flag| flag == "no-writes");
+        let script =
+            Script { name, read_only, declares_writes: !read_only, function_index: *last_index };
         functions.push(Function { script, description, flags });
     }
     Ok(functions)
 }
 
-fn pop_text(lua: &mut Stack<'_>) -> Option<String> {
+fn pop_string(lua: &mut Stack<'_>) -> Option<String> {
     let text = match lua.value(-1) {
         Value::String(text) => Some(String::from_utf8_lossy(text).into_owned()),
         _ => None,

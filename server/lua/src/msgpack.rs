@@ -57,24 +57,24 @@ impl Writer<'_, '_> {
         self.budget.take(self.bytes.len())?;
         self.lua.context().spend(1)?;
         match self.lua.value(-1) {
-            Value::Boolean(is_true) => self.head(if is_true { 0xc3 } else { 0xc2 }, 0, 0)?,
+            Value::Boolean(is_true) => self.header(if is_true { 0xc3 } else { 0xc2 }, 0, 0)?,
             Value::Number(number) if number as i64 as f64 == number && number < i64::MAX as f64 => {
                 self.integer(number as i64)?;
             }
             Value::Number(number) if f64::from(number as f32) == number => {
-                self.head(0xca, (number as f32).to_bits().into(), 4)?;
+                self.header(0xca, (number as f32).to_bits().into(), 4)?;
             }
-            Value::Number(number) => self.head(0xcb, number.to_bits(), 8)?,
+            Value::Number(number) => self.header(0xcb, number.to_bits(), 8)?,
             Value::String(text) => {
                 match text.len() {
-                    len @ 0..32 => self.head(0xa0 | len as u8, 0, 0)?,
-                    len @ 32..0x100 => self.head(0xd9, len as u64, 1)?,
-                    len => self.long_head(len, [0xda, 0xdb])?,
+                    len @ 0..32 => self.header(0xa0 | len as u8, 0, 0)?,
+                    len @ 32..0x100 => self.header(0xd9, len as u64, 1)?,
+                    len => self.long_header(len, [0xda, 0xdb])?,
                 }
                 self.bytes.extend(self.lua, self.lua.to_bytes(-1).unwrap_or_default())?;
             }
             Value::Table if depth_left > 0 => self.table(self.lua.top(), depth_left - 1)?,
-            _ => self.head(0xc0, 0, 0)?,
+            _ => self.header(0xc0, 0, 0)?,
         }
         self.lua.pop(1);
         Ok(())
@@ -82,14 +82,14 @@ impl Writer<'_, '_> {
 
     fn integer(&mut self, number: i64) -> Result<()> {
         let (first, len) = match number {
-            -32..0x80 => return self.head(number as u8, 0, 0),
+            -32..0x80 => return self.header(number as u8, 0, 0),
             -0x80..0x100 => ([0xcc, 0xd0], 1),
             -0x8000..0x1_0000 => ([0xcd, 0xd1], 2),
             -0x8000_0000..0x1_0000_0000 => ([0xce, 0xd2], 4),
             _ => ([0xcf, 0xd3], 8),
         };
         // In two's complement, the low bytes are the same for signed and unsigned types.
-        self.head(first[usize::from(number < 0)], number as u64, len)
+        self.header(first[usize::from(number < 0)], number as u64, len)
     }
 
     fn table(&mut self, table: i32, depth_left: usize) -> Result<()> {
@@ -98,8 +98,8 @@ impl Writer<'_, '_> {
             && count == last
         {
             match count {
-                0..16 => self.head(0x90 | count as u8, 0, 0)?,
-                _ => self.long_head(count as usize, [0xdc, 0xdd])?,
+                0..16 => self.header(0x90 | count as u8, 0, 0)?,
+                _ => self.long_header(count as usize, [0xdc, 0xdd])?,
             }
             for key in 1..=count {
                 self.lua.push_item(table, key);
@@ -113,8 +113,8 @@ impl Writer<'_, '_> {
             count += 1;
         }
         match count {
-            0..16 => self.head(0x80 | count as u8, 0, 0)?,
-            _ => self.long_head(count, [0xde, 0xdf])?,
+            0..16 => self.header(0x80 | count as u8, 0, 0)?,
+            _ => self.long_header(count, [0xde, 0xdf])?,
         }
         let mut cursor = self.lua.traverse(table);
         while self.lua.next(&mut cursor)? {
@@ -125,12 +125,16 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    fn long_head(&mut self, len: usize, [short, long]: [u8; 2]) -> Result<()> {
-        if len <= 0xffff { self.head(short, len as u64, 2) } else { self.head(long, len as u64, 4) }
+    fn long_header(&mut self, len: usize, [short, long]: [u8; 2]) -> Result<()> {
+        if len <= 0xffff {
+            self.header(short, len as u64, 2)
+        } else {
+            self.header(long, len as u64, 4)
+        }
     }
 
     /// Writes a byte, and then the lowest `len` bytes of a number in big-endian order.
-    fn head(&mut self, first: u8, number: u64, len: usize) -> Result<()> {
+    fn header(&mut self, first: u8, number: u64, len: usize) -> Result<()> {
         self.bytes.extend(self.lua, &[first])?;
         self.bytes.extend(self.lua, &number.to_be_bytes()[8 - len..])
     }
@@ -167,21 +171,21 @@ fn number(rest: &mut &[u8], len: usize) -> Result<u64> {
     Ok(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
-fn bad() -> Error {
+fn bad_format() -> Error {
     Error::message("Bad data format in input.")
 }
 
 /// The decoded header of a value.
-enum Head {
+enum Header {
     Nil,
     Boolean(bool),
     Number(f64),
-    Text(usize),
+    String(usize),
     Array(usize),
     Map(usize),
 }
 
-fn head(rest: &mut &[u8]) -> Result<Head> {
+fn header(rest: &mut &[u8]) -> Result<Header> {
     let first = take(rest, 1)?[0];
     let len = |rest: &mut &[u8], len: usize| number(rest, len).map(|len| len as usize);
     let signed = |rest: &mut &[u8], len: usize| {
@@ -189,38 +193,38 @@ fn head(rest: &mut &[u8]) -> Result<Head> {
         number(rest, len).map(|bits| (bits << unused) as i64 >> unused)
     };
     Ok(match first {
-        0..0x80 => Head::Number(first.into()),
-        0x80..0x90 => Head::Map((first & 15).into()),
-        0x90..0xa0 => Head::Array((first & 15).into()),
-        0xa0..0xc0 => Head::Text((first & 31).into()),
-        0xc0 => Head::Nil,
-        0xc2 | 0xc3 => Head::Boolean(first == 0xc3),
-        0xc4 | 0xd9 => Head::Text(len(rest, 1)?),
-        0xc5 | 0xda => Head::Text(len(rest, 2)?),
-        0xc6 | 0xdb => Head::Text(len(rest, 4)?),
-        0xca => Head::Number(f32::from_bits(number(rest, 4)? as u32).into()),
-        0xcb => Head::Number(f64::from_bits(number(rest, 8)?)),
-        0xcc..=0xcf => Head::Number(number(rest, 1 << (first - 0xcc))? as f64),
-        0xd0..=0xd3 => Head::Number(signed(rest, 1 << (first - 0xd0))? as f64),
-        0xdc => Head::Array(len(rest, 2)?),
-        0xdd => Head::Array(len(rest, 4)?),
-        0xde => Head::Map(len(rest, 2)?),
-        0xdf => Head::Map(len(rest, 4)?),
-        0xe0..=0xff => Head::Number((first as i8).into()),
-        _ => return Err(bad()),
+        0..0x80 => Header::Number(first.into()),
+        0x80..0x90 => Header::Map((first & 15).into()),
+        0x90..0xa0 => Header::Array((first & 15).into()),
+        0xa0..0xc0 => Header::String((first & 31).into()),
+        0xc0 => Header::Nil,
+        0xc2 | 0xc3 => Header::Boolean(first == 0xc3),
+        0xc4 | 0xd9 => Header::String(len(rest, 1)?),
+        0xc5 | 0xda => Header::String(len(rest, 2)?),
+        0xc6 | 0xdb => Header::String(len(rest, 4)?),
+        0xca => Header::Number(f32::from_bits(number(rest, 4)? as u32).into()),
+        0xcb => Header::Number(f64::from_bits(number(rest, 8)?)),
+        0xcc..=0xcf => Header::Number(number(rest, 1 << (first - 0xcc))? as f64),
+        0xd0..=0xd3 => Header::Number(signed(rest, 1 << (first - 0xd0))? as f64),
+        0xdc => Header::Array(len(rest, 2)?),
+        0xdd => Header::Array(len(rest, 4)?),
+        0xde => Header::Map(len(rest, 2)?),
+        0xdf => Header::Map(len(rest, 4)?),
+        0xe0..=0xff => Header::Number((first as i8).into()),
+        _ => return Err(bad_format()),
     })
 }
 
 /// Pushes the next value.
 fn read(lua: &mut Stack<'_>, rest: &mut &[u8], depth_left: usize) -> Result<()> {
     lua.context().spend(1)?;
-    match head(rest)? {
-        Head::Nil => lua.push_nil(),
-        Head::Boolean(is_true) => lua.push_boolean(is_true),
-        Head::Number(number) => lua.push_number(number),
-        Head::Text(len) => lua.push_bytes(take(rest, len)?)?,
-        Head::Array(_) | Head::Map(_) if depth_left == 0 => return Err(bad()),
-        Head::Array(count) => {
+    match header(rest)? {
+        Header::Nil => lua.push_nil(),
+        Header::Boolean(is_true) => lua.push_boolean(is_true),
+        Header::Number(number) => lua.push_number(number),
+        Header::String(len) => lua.push_bytes(take(rest, len)?)?,
+        Header::Array(_) | Header::Map(_) if depth_left == 0 => return Err(bad_format()),
+        Header::Array(count) => {
             lua.ensure_slots(2)?;
             // The count is untrusted, so do not preallocate. The input runs out before `key` can
             // overflow an `i32`.
@@ -230,7 +234,7 @@ fn read(lua: &mut Stack<'_>, rest: &mut &[u8], depth_left: usize) -> Result<()> 
                 lua.set_item(table, key as i32)?;
             }
         }
-        Head::Map(count) => {
+        Header::Map(count) => {
             lua.ensure_slots(3)?;
             let table = lua.push_table(0, 0)?;
             for _ in 0..count {

@@ -30,7 +30,7 @@ pub(crate) struct Matcher<'a> {
     pattern: &'a [u8],
     context: &'a Context,
     captures: Vec<Capture>,
-    choices: Vec<Choice>,
+    backtrack_stack: Vec<BacktrackPoint>,
     /// Work that has not been charged to the script yet.
     work: usize,
 }
@@ -39,15 +39,15 @@ pub(crate) struct Matcher<'a> {
 type State = (usize, usize);
 
 /// An alternative to try, or a capture to undo, if the rest of the pattern fails.
-enum Choice {
+enum BacktrackPoint {
     /// `?`, `*` or `+` has matched up to `at`, and can backtrack down to `min_end`.
-    Shorter {
-        least: usize,
+    Greedy {
+        min_end: usize,
         at: usize,
         rest: usize,
     },
     /// `-` has matched up to `at`, and can take another byte of its class.
-    Longer {
+    Lazy {
         at: usize,
         class: Range<usize>,
     },
@@ -60,7 +60,7 @@ impl<'a> Matcher<'a> {
     pub(crate) fn new(subject: &'a [u8], pattern: &'a [u8], context: &'a Context) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
         let work = pattern.len() / 32;
-        Self { subject, pattern, context, captures: Vec::new(), choices: Vec::new(), work }
+        Self { subject, pattern, context, captures: Vec::new(), backtrack_stack: Vec::new(), work }
     }
 
     /// The first match that begins at `start` or, unless it is anchored, later.
@@ -81,7 +81,7 @@ impl<'a> Matcher<'a> {
 
     fn match_at(&mut self, start: usize) -> Result<Option<usize>> {
         self.captures.clear();
-        self.choices.clear();
+        self.backtrack_stack.clear();
         let mut state = (start, 0);
         while state.1 < self.pattern.len() {
             state = match self.advance(state)? {
@@ -122,44 +122,48 @@ impl<'a> Matcher<'a> {
     fn quantified(&mut self, at: usize, item: usize) -> Result<Option<State>> {
         let class = item..self.class_end(item)?;
         let rest = class.end + 1;
-        let (least, most) = match self.pattern.get(class.end) {
+        let (min_end, max_end) = match self.pattern.get(class.end) {
             Some(b'?') => (at, at + 1),
             Some(b'*') => (at, usize::MAX),
             Some(b'+') => (at + 1, usize::MAX),
             Some(b'-') => {
-                self.remember(Choice::Longer { at, class })?;
+                self.push_backtrack_point(BacktrackPoint::Lazy { at, class })?;
                 return Ok(Some((at, rest)));
             }
             _ => return Ok(self.accepts(at, &class)?.then_some((at + 1, class.end))),
         };
         let mut end = at;
-        while end < most && self.accepts(end, &class)? {
+        while end < max_end && self.accepts(end, &class)? {
             end += 1;
         }
-        if end > least && rest < self.pattern.len() {
-            self.remember(Choice::Shorter { least, at: end, rest })?;
+        if end > min_end && rest < self.pattern.len() {
+            self.push_backtrack_point(BacktrackPoint::Greedy { min_end, at: end, rest })?;
         }
-        Ok((end >= least).then_some((end, rest)))
+        Ok((end >= min_end).then_some((end, rest)))
     }
 
     fn backtrack(&mut self) -> Result<Option<State>> {
-        while let Some(choice) = self.choices.pop() {
-            match choice {
-                Choice::Shorter { least, at, rest } => {
-                    if at - 1 > least {
-                        self.choices.push(Choice::Shorter { least, at: at - 1, rest });
+        while let Some(point) = self.backtrack_stack.pop() {
+            match point {
+                BacktrackPoint::Greedy { min_end, at, rest } => {
+                    if at - 1 > min_end {
+                        self.backtrack_stack.push(BacktrackPoint::Greedy {
+                            min_end,
+                            at: at - 1,
+                            rest,
+                        });
                     }
                     return Ok(Some((at - 1, rest)));
                 }
-                Choice::Longer { at, class } => {
+                BacktrackPoint::Lazy { at, class } => {
                     if self.accepts(at, &class)? {
                         let rest = class.end + 1;
-                        self.choices.push(Choice::Longer { at: at + 1, class });
+                        self.backtrack_stack.push(BacktrackPoint::Lazy { at: at + 1, class });
                         return Ok(Some((at + 1, rest)));
                     }
                 }
-                Choice::Opened => drop(self.captures.pop()),
-                Choice::Closed(number) => {
+                BacktrackPoint::Opened => drop(self.captures.pop()),
+                BacktrackPoint::Closed(number) => {
                     if let Capture::Text(text) = &self.captures[number] {
                         self.captures[number] = Capture::Open(text.start);
                     }
@@ -174,14 +178,14 @@ impl<'a> Matcher<'a> {
             return Err(Error::message("too many captures"));
         }
         self.captures.push(capture);
-        self.remember(Choice::Opened)
+        self.push_backtrack_point(BacktrackPoint::Opened)
     }
 
     fn close(&mut self, end: usize) -> Result<()> {
         for (number, capture) in self.captures.iter_mut().enumerate().rev() {
             if let Capture::Open(start) = *capture {
                 *capture = Capture::Text(start..end);
-                return self.remember(Choice::Closed(number));
+                return self.push_backtrack_point(BacktrackPoint::Closed(number));
             }
         }
         Err(Error::message("invalid pattern capture"))
@@ -255,11 +259,11 @@ impl<'a> Matcher<'a> {
         Ok(self.subject.get(at).is_some_and(|byte| is_in_class(*byte, class)))
     }
 
-    fn remember(&mut self, choice: Choice) -> Result<()> {
-        if self.choices.len() == DEPTH_MAX {
+    fn push_backtrack_point(&mut self, point: BacktrackPoint) -> Result<()> {
+        if self.backtrack_stack.len() == DEPTH_MAX {
             return Err(Error::message("pattern too complex"));
         }
-        self.choices.push(choice);
+        self.backtrack_stack.push(point);
         Ok(())
     }
 

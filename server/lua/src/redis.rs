@@ -14,7 +14,7 @@ const LOG_LEN_MAX: usize = 1024;
 /// Larger buffers are not kept for the next script.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 /// The number of bytes hashed between checks of the time slice.
-const HASHED_PIECE_LEN: usize = 4096;
+const HASH_CHUNK_LEN: usize = 4096;
 
 const NO_COMMAND: &str = "ERR Please specify at least one argument for this redis lib call";
 const NOT_A_STRING: &str = "ERR Lua redis lib command arguments must be strings or integers";
@@ -69,9 +69,9 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     lua.set_functions(
         library,
         &[
-            ("call", |lua| raising(lua, Event::Calls)),
-            ("pcall", |lua| request(lua, Event::Calls).map(|_| 1)),
-            ("acl_check_cmd", |lua| raising(lua, Event::Asks)),
+            ("call", |lua| request_or_raise(lua, Event::Call)),
+            ("pcall", |lua| request(lua, Event::Call).map(|_| 1)),
+            ("acl_check_cmd", |lua| request_or_raise(lua, Event::AclCheck)),
             ("setresp", set_resp),
             ("sha1hex", sha1hex),
             ("log", log),
@@ -80,7 +80,7 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
-fn raising(lua: &mut Stack<'_>, event: Event) -> Result<i32> {
+fn request_or_raise(lua: &mut Stack<'_>, event: Event) -> Result<i32> {
     if request(lua, event)? { Ok(1) } else { Err(Error::Raised) }
 }
 
@@ -97,7 +97,7 @@ fn request(lua: &mut Stack<'_>, event: Event) -> Result<bool> {
             context.suspend(event)?;
             call = context.call.take();
         }
-        Err(refusal) => call.set_reply(format!("-{refusal}\r\n").as_bytes()),
+        Err(error) => call.set_reply(format!("-{error}\r\n").as_bytes()),
     }
     context.spend_on_bytes(call.bytes.len())?;
     values::push_reply(lua, &call.reply)?;
@@ -108,24 +108,24 @@ fn request(lua: &mut Stack<'_>, event: Event) -> Result<bool> {
 
 fn set_resp(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() != 1 {
-        return refuse(lua, "ERR redis.setresp() requires one argument.");
+        return raise_error(lua, "ERR redis.setresp() requires one argument.");
     }
     lua.context().proto.set(match lua.to_number(1).map(|version| version as i64) {
         Some(2) => Proto::Resp2,
         Some(3) => Proto::Resp3,
-        _ => return refuse(lua, "ERR RESP version must be 2 or 3."),
+        _ => return raise_error(lua, "ERR RESP version must be 2 or 3."),
     });
     Ok(0)
 }
 
 fn sha1hex(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() != 1 {
-        return refuse(lua, "ERR wrong number of arguments");
+        return raise_error(lua, "ERR wrong number of arguments");
     }
     let mut hasher = Sha1::new();
-    for piece in lua.to_bytes(1).unwrap_or_default().chunks(HASHED_PIECE_LEN) {
-        lua.context().spend(piece.len() / 64)?;
-        hasher.update(piece);
+    for chunk in lua.to_bytes(1).unwrap_or_default().chunks(HASH_CHUNK_LEN) {
+        lua.context().spend(chunk.len() / 64)?;
+        hasher.update(chunk);
     }
     lua.push_bytes(hexadecimal(&hasher.finalize()).as_bytes())?;
     Ok(1)
@@ -133,10 +133,10 @@ fn sha1hex(lua: &mut Stack<'_>) -> Result<i32> {
 
 fn log(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() < 2 {
-        return refuse(lua, "ERR redis.log() requires two arguments or more.");
+        return raise_error(lua, "ERR redis.log() requires two arguments or more.");
     }
     let Some(level) = lua.to_number(1) else {
-        return refuse(lua, "ERR First argument must be a number (log level).");
+        return raise_error(lua, "ERR First argument must be a number (log level).");
     };
     let words = (2..=lua.top()).filter_map(|position| lua.to_bytes(position));
     let text = words.flat_map(|word| b" ".iter().chain(word)).skip(1).take(LOG_LEN_MAX);
@@ -146,13 +146,13 @@ fn log(lua: &mut Stack<'_>) -> Result<i32> {
         0 | 1 => tracing::debug!("script log: {text}"),
         2 => tracing::info!("script log: {text}"),
         3 => tracing::warn!("script log: {text}"),
-        _ => return refuse(lua, "ERR Invalid debug level."),
+        _ => return raise_error(lua, "ERR Invalid debug level."),
     }
     Ok(0)
 }
 
 /// Raises an error reply.
-fn refuse(lua: &mut Stack<'_>, text: &str) -> Result<i32> {
+fn raise_error(lua: &mut Stack<'_>, text: &str) -> Result<i32> {
     values::push_reply(lua, format!("-{text}\r\n").as_bytes())?;
     Err(Error::Raised)
 }

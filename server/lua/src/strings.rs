@@ -7,7 +7,7 @@ use crate::lua::{Buffer, Error, GLOBALS, Result, Stack, Value, upvalue};
 use crate::pattern::{Capture, Matcher};
 
 /// `string.rep` copies chunks of about this length.
-const REPEATED_PIECE_LEN: usize = 4096;
+const REPEAT_CHUNK_LEN: usize = 4096;
 
 pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.push_field(GLOBALS, "string");
@@ -166,10 +166,10 @@ fn repeat(lua: &mut Stack<'_>) -> Result<i32> {
     let count = lua.integer_argument(2)?.max(0) as usize;
     let len = text.len().saturating_mul(count);
     let mut result = Buffer::with_capacity(lua, len)?;
-    let several = text.repeat(count.min(REPEATED_PIECE_LEN / text.len().max(1)));
-    let piece = if several.is_empty() { text } else { &several };
+    let repeated = text.repeat(count.min(REPEAT_CHUNK_LEN / text.len().max(1)));
+    let chunk = if repeated.is_empty() { text } else { &repeated };
     while result.len() < len {
-        result.extend(lua, &piece[..piece.len().min(len - result.len())])?;
+        result.extend(lua, &chunk[..chunk.len().min(len - result.len())])?;
     }
     result.finish(lua)?;
     Ok(1)

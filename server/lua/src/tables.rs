@@ -3,7 +3,7 @@
 //! Memory does not bound them: a table with 31 well-chosen keys has a length of 2^30.
 
 use crate::base::{ensure_writable, guard};
-use crate::lua::{Buffer, Error, GLOBALS, Result, Slot, Stack, Value, upvalue};
+use crate::lua::{Buffer, Error, GLOBALS, RegistryKey, Result, Stack, Value, upvalue};
 
 /// An array of numbers or short strings up to this length is sorted without interruption.
 const QUICK_SORT_ITEMS_MAX: i32 = 1_000;
@@ -134,7 +134,7 @@ fn meter_comparisons(lua: &mut Stack<'_>) -> Result<()> {
         return lua.context().spend(lua.len(1) as usize);
     }
     lua.set_top(1);
-    lua.push_stored(Slot::LessThan);
+    lua.push_stored(RegistryKey::LessThan);
     lua.guard(|lua| match lua.value(1) {
         Value::Number(_) => lua.context().spend(1),
         Value::String(text) => lua.context().spend_on_bytes(text.len()),

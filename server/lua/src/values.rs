@@ -15,10 +15,10 @@ pub(crate) const MEMORY_LIMIT: &str =
 
 /// Encodes the value on top of the stack as a reply. On failure, replaces the partial output with
 /// an error.
-pub(crate) fn answer(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
+pub(crate) fn encode_reply(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
     let start = out.written_len();
-    let mut answer = Answer { lua, start, budget: Budget::new(), out: &mut *out };
-    if let Err(error) = answer.value(DEPTH_MAX) {
+    let mut encode_reply = ReplyWriter { lua, start, budget: Budget::new(), out: &mut *out };
+    if let Err(error) = encode_reply.value(DEPTH_MAX) {
         out.bytes().truncate(start);
         let text = if let Error::Message(text) = &error { text } else { MEMORY_LIMIT };
         out.error(&format!("ERR {text}"));
@@ -26,14 +26,14 @@ pub(crate) fn answer(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
 }
 
 /// Encodes Lua values as one reply.
-struct Answer<'s, 'l, 'o> {
+struct ReplyWriter<'s, 'l, 'o> {
     lua: &'s mut Stack<'l>,
     start: usize,
     budget: Budget,
     out: &'s mut Encoder<'o>,
 }
 
-impl Answer<'_, '_, '_> {
+impl ReplyWriter<'_, '_, '_> {
     /// Writes the value on top, and pops it.
     fn value(&mut self, depth_left: usize) -> Result<()> {
         self.budget.take(self.out.written_len() - self.start)?;

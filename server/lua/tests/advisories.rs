@@ -5,16 +5,16 @@ mod harness;
 
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use harness::{machine, run_with};
+use harness::{run_with, vm};
 
 /// Checks that each script's reply contains the expected text, and that the VM still works
 /// afterwards.
 fn check(cases: &[(&str, &str)]) {
-    let mut machine = machine();
+    let mut vm = vm();
     for (text, expected) in cases {
-        let reply = run_with(&mut machine, text, &[]);
+        let reply = run_with(&mut vm, text, &[]);
         assert!(reply.contains(expected), "{text}: {reply:.300}");
-        assert_eq!(run_with(&mut machine, "return redis.call('one')", &[]), ":1");
+        assert_eq!(run_with(&mut vm, "return redis.call('one')", &[]), ":1");
     }
 }
 
@@ -166,7 +166,7 @@ fn library_size_arguments_do_not_overflow() {
 /// CVE-2025-67733.
 #[test]
 fn replies_cannot_be_forged() {
-    let mut machine = machine();
+    let mut vm = vm();
     for text in [
         r"return redis.error_reply('A\r\n+OK')",
         r"return {ok = 'A\r\n+OK'}",
@@ -174,10 +174,10 @@ fn replies_cannot_be_forged() {
         r"error('A\r\n+OK')",
         r"error({err = 'A\r\n+OK'})",
     ] {
-        let script = machine.load(text.as_bytes()).expect("the script compiles");
+        let script = vm.load(text.as_bytes()).expect("the script compiles");
         let (nothing, mut reply) = (std::iter::empty, Vec::new());
-        let mut run = machine.begin(&script, nothing(), nothing()).expect("enough memory");
-        machine.go_on(&mut run, None, &mut Encoder::new(&mut reply, Proto::Resp3));
+        let mut run = vm.start(&script, nothing(), nothing()).expect("enough memory");
+        vm.resume(&mut run, None, &mut Encoder::new(&mut reply, Proto::Resp3));
         assert_eq!(reply.iter().filter(|byte| **byte == b'\n').count(), 1, "{text}");
     }
 }
@@ -186,9 +186,9 @@ fn replies_cannot_be_forged() {
 #[test]
 fn a_suspended_script_outlives_a_flush() {
     let text = "local kept = {'value'} redis.call('one') return kept[1]";
-    let reply = harness::run_within(&mut machine(), text, &[], 10, |machine| {
-        machine.forget();
-        assert_eq!(run_with(machine, "return #('x'):rep(4e7)", &[]), ":40000000");
+    let reply = harness::run_within(&mut vm(), text, &[], 10, |vm| {
+        vm.flush_scripts();
+        assert_eq!(run_with(vm, "return #('x'):rep(4e7)", &[]), ":40000000");
     });
     assert_eq!(reply, "$5 value");
 }

@@ -61,14 +61,14 @@ fn patterns_survive_mutations() {
 fn check(properties: &str, samples: &[&[u8]]) {
     let seed = std::env::var("VELODROME_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     println!("VELODROME_SEED={seed}");
-    let (mut machine, mut rng) = (harness::machine(), SmallRng::seed_from_u64(seed));
+    let (mut vm, mut rng) = (harness::vm(), SmallRng::seed_from_u64(seed));
     let mut accepted = 0;
     for sample in samples.iter().cycle().take(MUTANTS) {
         let mut input = sample.to_vec();
         for _ in 0..rng.random_range(1..4) {
             mutate(&mut input, samples, &mut rng);
         }
-        let reply = harness::run_with(&mut machine, properties, &[&input]);
+        let reply = harness::run_with(&mut vm, properties, &[&input]);
         assert!(matches!(&*reply, ":0" | ":1"), "{}: {reply}", input.escape_ascii());
         accepted += usize::from(reply == ":1");
     }

@@ -3,7 +3,7 @@
 mod harness;
 
 use velodrome_protocol::resp::{Args, Encoder, Proto, Span};
-use velodrome_scripts::{Event, Machine, sha1_of};
+use velodrome_scripts::{Event, LuaVm, sha1_of};
 
 use harness::{run, run_with};
 
@@ -83,10 +83,10 @@ fn errors_report_their_location() {
     ] {
         assert_eq!(run(text), format!("{reply} {}", at(text, line)), "{text}");
     }
-    let refusal = run("return return");
+    let error = run("return return");
     assert!(
-        refusal.starts_with("ERR Error compiling script (new function): user_script:1:"),
-        "{refusal}"
+        error.starts_with("ERR Error compiling script (new function): user_script:1:"),
+        "{error}"
     );
     assert!(run("return 1 end, function()").starts_with("ERR Error compiling"));
 }
@@ -149,11 +149,11 @@ fn coroutines_can_call_commands() {
 
 #[test]
 fn exhausting_memory_does_not_affect_later_scripts() {
-    let mut machine = Machine::new("7.4.0").expect("enough memory");
+    let mut vm = LuaVm::new("7.4.0").expect("enough memory");
     for text in ["local all = {} while true do all[#all + 1] = {} end", "return #('x'):rep(1e9)"] {
-        let reply = run_with(&mut machine, text, &[]);
+        let reply = run_with(&mut vm, text, &[]);
         assert!(reply.starts_with("-ERR not enough memory") || reply.contains("rests"), "{reply}");
-        let reply = run_with(&mut machine, "return #('x'):rep(1e7)", &[]);
+        let reply = run_with(&mut vm, "return #('x'):rep(1e7)", &[]);
         assert_eq!(reply, ":10000000");
     }
 }
@@ -191,9 +191,9 @@ fn large_tables_are_encoded_completely_or_fail() {
 
 #[test]
 fn concurrent_runs_share_a_vm() {
-    let mut machine = Machine::new("7.4.0").expect("enough memory");
+    let mut vm = LuaVm::new("7.4.0").expect("enough memory");
     let script =
-        machine.load(b"return redis.call('say', KEYS[1], ARGV[1])").expect("the script compiles");
+        vm.load(b"return redis.call('say', KEYS[1], ARGV[1])").expect("the script compiles");
     let words: Vec<(Vec<u8>, Vec<Span>)> =
         ["a", "b", "c"].map(|word| (word.as_bytes().to_vec(), vec![Span::of_request(0, 1)])).into();
     let mut reply = Vec::new();
@@ -202,15 +202,15 @@ fn concurrent_runs_share_a_vm() {
         .iter()
         .map(|(bytes, spans)| {
             let args = Args::new(bytes, spans);
-            machine.begin(&script, args.iter(), args.iter()).expect("enough memory")
+            vm.start(&script, args.iter(), args.iter()).expect("enough memory")
         })
         .collect();
     for run in &mut runs {
-        assert!(matches!(machine.go_on(run, None, &mut out), Event::Calls));
+        assert!(matches!(vm.resume(run, None, &mut out), Event::Call));
     }
     for (run, (word, _)) in runs.iter_mut().zip(&words).rev() {
         assert_eq!(run.args().get(1), word);
-        assert!(matches!(machine.go_on(run, Some(b":1\r\n"), &mut out), Event::Ends));
+        assert!(matches!(vm.resume(run, Some(b":1\r\n"), &mut out), Event::Finished));
     }
     assert_eq!(reply, b":1\r\n:1\r\n:1\r\n");
 }
@@ -246,10 +246,10 @@ fn libraries_behave_as_in_redis() {
         ("return loadstring('return redis.call(\"one\")')()", ":1"),
     ] {
         let start = |reply: &str| reply.split_once(' ').map(|(_, text)| text.to_owned());
-        let told = run(text);
+        let actual = run(text);
         match reply.starts_with('$') {
-            true => assert_eq!(start(&told), start(reply), "{text}"),
-            false => assert_eq!(told, reply, "{text}"),
+            true => assert_eq!(start(&actual), start(reply), "{text}"),
+            false => assert_eq!(actual, reply, "{text}"),
         }
     }
 }

@@ -25,9 +25,9 @@ pub struct Activity {
     /// In the last whole second.
     pub per_s: Traffic,
     /// The most frequent recent commands.
-    pub commands: Favourites,
+    pub commands: HeavyHitters,
     /// The first keys of these commands.
-    pub keys: Favourites,
+    pub keys: HeavyHitters,
     /// When the current second began, and the total by then.
     since: (u64, Traffic),
 }
@@ -41,26 +41,26 @@ impl Activity {
     /// Updates the rates if a second has elapsed.
     pub fn tick(&mut self, now_ms: u64) {
         let ((since_ms, before), total) = (self.since, self.total);
-        let passed_ms = now_ms.saturating_sub(since_ms);
-        if passed_ms < 1000 {
+        let elapsed_ms = now_ms.saturating_sub(since_ms);
+        if elapsed_ms < 1000 {
             return;
         }
-        let rate = |now: u64, before| (now.saturating_sub(before) * 1000).div_ceil(passed_ms);
+        let rate = |now: u64, before| (now.saturating_sub(before) * 1000).div_ceil(elapsed_ms);
         self.per_s = Traffic {
             commands: rate(total.commands, before.commands),
             input_bytes: rate(total.input_bytes, before.input_bytes),
             output_bytes: rate(total.output_bytes, before.output_bytes),
         };
         self.since = (now_ms, total);
-        self.commands.fade();
-        self.keys.fade();
+        self.commands.decay();
+        self.keys.decay();
     }
 }
 
 /// The most frequent names, by the Space-Saving algorithm. A new name replaces the smallest
 /// counter, so any name with a share above one eighth is present.
 #[derive(Debug, Default)]
-pub struct Favourites(Vec<Counter>);
+pub struct HeavyHitters(Vec<Counter>);
 
 #[derive(Debug, Default)]
 struct Counter {
@@ -70,7 +70,7 @@ struct Counter {
     error: u64,
 }
 
-impl Favourites {
+impl HeavyHitters {
     /// Counts a sample that stands for `weight` uses.
     pub fn add(&mut self, name: &[u8], weight: u32) {
         let name = &name[..name.len().min(NAME_LEN_MAX)];
@@ -98,7 +98,7 @@ impl Favourites {
 
     /// Decays the counts, with a half-life of five calls. An idle client's counters are eventually
     /// freed.
-    fn fade(&mut self) {
+    fn decay(&mut self) {
         self.0.retain_mut(|counter| {
             (counter.count, counter.error) = (counter.count * 7 / 8, counter.error * 7 / 8);
             counter.count > 0

@@ -48,13 +48,13 @@ impl Buckets {
 
     /// The total duration of all calls, estimated from the bucket midpoints.
     pub fn sum_us(&self) -> u64 {
-        let middle_us = |at| (least_us(at) + least_us(at + 1)) / 2;
+        let middle_us = |at| (lower_bound_us(at) + lower_bound_us(at + 1)) / 2;
         self.0.iter().enumerate().map(|(at, calls)| middle_us(at) * calls).sum()
     }
 
     /// The calls that came after an earlier reading of the same buckets.
     pub fn since(&self, before: &Self) -> Self {
-        Self(std::array::from_fn(|at| risen(before.0[at], self.0[at])))
+        Self(std::array::from_fn(|at| counter_delta(before.0[at], self.0[at])))
     }
 
     /// Adds the calls of another shard.
@@ -68,7 +68,7 @@ impl Buckets {
         let mut before = 0;
         for (at, calls) in self.0.iter().enumerate() {
             if before + calls >= rank {
-                let (low, next) = (least_us(at), least_us(at + 1));
+                let (low, next) = (lower_bound_us(at), lower_bound_us(at + 1));
                 return low + (next - low) * (rank - before) / (calls + 1);
             }
             before += calls;
@@ -78,7 +78,7 @@ impl Buckets {
 }
 
 /// The increase of a counter between two readings, allowing for a reset by CONFIG RESETSTAT.
-pub fn risen(before: u64, now: u64) -> u64 {
+pub fn counter_delta(before: u64, now: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }
 
@@ -93,7 +93,7 @@ fn bucket_of(us: u64) -> usize {
 }
 
 /// The lower bound of a bucket.
-pub fn least_us(bucket: usize) -> u64 {
+pub fn lower_bound_us(bucket: usize) -> u64 {
     let shift = (bucket >> STEP_BITS).saturating_sub(1);
     ((bucket - (shift << STEP_BITS)) as u64) << shift
 }
@@ -106,11 +106,12 @@ mod tests {
     fn every_duration_is_within_its_buckets_bounds() {
         for us in (0..5_000).chain([9_999_999, 10_000_000, 14_680_064]) {
             let at = bucket_of(us);
-            assert!(least_us(at) <= us && us < least_us(at + 1), "{us} in {at}");
+            assert!(lower_bound_us(at) <= us && us < lower_bound_us(at + 1), "{us} in {at}");
         }
         assert_eq!(bucket_of(14_680_063) + 1, bucket_of(14_680_064));
         assert_eq!(bucket_of(u64::MAX), BUCKET_COUNT - 1);
-        let widest = (4..BUCKET_COUNT).map(|at| least_us(at + 1) as f64 / least_us(at) as f64);
+        let widest =
+            (4..BUCKET_COUNT).map(|at| lower_bound_us(at + 1) as f64 / lower_bound_us(at) as f64);
         assert!(widest.fold(0.0, f64::max) <= 1.25);
     }
 

@@ -52,7 +52,7 @@ impl Calls {
 
     /// Reverts the last count, for a command that does not count or will be retried and counted
     /// again.
-    pub fn take_back(&mut self, spec: &Spec) {
+    pub fn uncount(&mut self, spec: &Spec) {
         // It may have been CONFIG RESETSTAT.
         let called = &mut self.called[usize::from(spec.id)];
         *called = called.saturating_sub(1);
@@ -60,8 +60,8 @@ impl Calls {
 
     /// Counts the command as failed if its reply is an error. A prefix of `reply` is enough.
     #[inline]
-    pub fn answered(&mut self, spec: &Spec, answer: &[u8]) {
-        if let [b'-', error @ ..] = answer {
+    pub fn record_reply(&mut self, spec: &Spec, reply: &[u8]) {
+        if let [b'-', error @ ..] = reply {
             self.failed(spec, error);
         }
     }
@@ -123,9 +123,9 @@ mod tests {
     fn errors_are_counted_by_command_and_by_code() {
         let mut calls = Calls::default();
         let get = find(b"get").unwrap();
-        calls.answered(get, b"$1\r\n-\r\n");
-        calls.answered(get, b"");
-        calls.answered(get, b"-OOM no memory\r\n");
+        calls.record_reply(get, b"$1\r\n-\r\n");
+        calls.record_reply(get, b"");
+        calls.record_reply(get, b"-OOM no memory\r\n");
         calls.rejected(Some(get), "ERR wrong");
         calls.rejected(None, "ERRwithoutablankinthefirstthirtytwobytes x");
         let id = usize::from(get.id);

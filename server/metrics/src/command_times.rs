@@ -8,7 +8,7 @@
 use velodrome_protocol::command::{SPEC_COUNT, Spec, find};
 use velodrome_protocol::resp::Args;
 
-use crate::buckets::{Buckets, risen};
+use crate::buckets::{Buckets, counter_delta};
 
 /// Writing a value of at least this many bytes may take long, so it is always timed.
 pub const HEAVY_VALUE_BYTES: usize = 16 << 10;
@@ -26,7 +26,7 @@ pub const TIMED_PER_TICK: u64 = 400;
 const PERIODS: [u32; 8] = [1, 3, 7, 17, 37, 79, 149, 251];
 
 /// Commands that are fast if they have at most this many arguments, including the name.
-const LIGHT: [(u8, &str); 3] = [
+const FAST_COMMANDS: [(u8, &str); 3] = [
     (
         8,
         "get set setex psetex setnx incr decr incrby decrby ping multi expire pexpire ttl pttl persist strlen type \
@@ -40,19 +40,19 @@ const LIGHT: [(u8, &str); 3] = [
 #[derive(Debug, Default)]
 struct Times {
     sum_ns: u64,
-    spread: Spread,
+    latencies: Latencies,
 }
 
 /// Latency histograms, which are published for other threads.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Spread {
+pub struct Latencies {
     /// Execution time.
     pub executed: Buckets,
     /// Execution time plus queue time.
     pub total: Buckets,
 }
 
-impl Spread {
+impl Latencies {
     fn add(&mut self, queued_ns: u64, took_ns: u64, calls: u64) {
         self.executed.add((took_ns / 1000).max(1), calls);
         self.total.add(((queued_ns + took_ns) / 1000).max(1), calls);
@@ -64,67 +64,67 @@ impl Spread {
 pub struct CommandTimes {
     by_id: Vec<Option<Box<Times>>>,
     /// All commands together.
-    pub spread: Spread,
+    pub latencies: Latencies,
     /// Total queue time.
     pub queued_ns: u64,
     /// The sampling period for fast commands.
     period: u32,
     until_sample: u32,
     /// The weighted number of timed calls at the last tick.
-    calls_by_tick: u64,
+    calls_at_last_tick: u64,
     /// When the current requests started queueing.
     pub since_ns: u64,
     /// Their client, if it has enabled CLIENT COST.
-    pub curious: Option<u64>,
+    pub cost_client: Option<u64>,
     /// Whether every request is timed: permanently, and for the current requests.
-    always_all: bool,
-    all: bool,
+    always_time_all: bool,
+    time_all: bool,
     /// The maximum argument count at which a command is fast, by `Spec::id`.
-    light: Box<[u8]>,
+    fast_args_max: Box<[u8]>,
     /// The same, but only for commands that have been timed once.
-    sampled: Box<[u8]>,
+    sampled_args_max: Box<[u8]>,
 }
 
 impl CommandTimes {
     /// `slow_us` is the threshold of the slow log.
     pub fn new(slow_us: i64) -> Self {
-        let mut light = vec![0; SPEC_COUNT].into_boxed_slice();
-        for (words_max, names) in LIGHT {
+        let mut fast_args_max = vec![0; SPEC_COUNT].into_boxed_slice();
+        for (args_max, names) in FAST_COMMANDS {
             let specs = names.split(' ').filter_map(|name| find(name.as_bytes()));
-            specs.for_each(|spec| light[usize::from(spec.id)] = words_max);
+            specs.for_each(|spec| fast_args_max[usize::from(spec.id)] = args_max);
         }
         let mut times = Self {
             by_id: Vec::new(),
-            spread: Spread::default(),
+            latencies: Latencies::default(),
             queued_ns: 0,
             period: PERIODS[0],
             until_sample: PERIODS[0],
-            calls_by_tick: 0,
+            calls_at_last_tick: 0,
             since_ns: 0,
-            curious: None,
-            always_all: false,
-            all: false,
-            light,
-            sampled: vec![0; SPEC_COUNT].into_boxed_slice(),
+            cost_client: None,
+            always_time_all: false,
+            time_all: false,
+            fast_args_max,
+            sampled_args_max: vec![0; SPEC_COUNT].into_boxed_slice(),
         };
-        times.slow_from(slow_us);
+        times.set_slow_threshold(slow_us);
         times
     }
 
     /// Sets the threshold of the slow log in microseconds; negative if it is off.
-    pub fn slow_from(&mut self, slow_us: i64) {
-        self.always_all = (0..TIME_ALL_BELOW_US).contains(&slow_us);
-        self.all = self.always_all;
+    pub fn set_slow_threshold(&mut self, slow_us: i64) {
+        self.always_time_all = (0..TIME_ALL_BELOW_US).contains(&slow_us);
+        self.time_all = self.always_time_all;
     }
 
     /// Adapts the sampling period to the number of commands since the last tick.
     pub fn tick(&mut self) {
-        let calls = self.spread.executed.calls();
-        let wanted = risen(self.calls_by_tick, calls) / TIMED_PER_TICK;
+        let calls = self.latencies.executed.calls();
+        let wanted = counter_delta(self.calls_at_last_tick, calls) / TIMED_PER_TICK;
         let longest = PERIODS[PERIODS.len() - 1];
         let fits = |period: &u32| u64::from(*period) >= wanted;
         let period = PERIODS.into_iter().find(fits).unwrap_or(longest);
-        self.calls_by_tick = calls;
+        self.calls_at_last_tick = calls;
         if period != self.period {
             (self.period, self.until_sample) = (period, period);
         }
@@ -133,19 +133,19 @@ impl CommandTimes {
     /// Starts a run of requests queued since `since_ns`. `cost_client` is their client if it has
     /// enabled CLIENT COST.
     #[inline]
-    pub fn begin_run(&mut self, since_ns: u64, curious: Option<u64>) {
-        (self.since_ns, self.curious) = (since_ns, curious);
-        self.all = self.always_all | curious.is_some();
+    pub fn begin_run(&mut self, since_ns: u64, cost_client: Option<u64>) {
+        (self.since_ns, self.cost_client) = (since_ns, cost_client);
+        self.time_all = self.always_time_all | cost_client.is_some();
     }
 
     /// The sampling weight of this call; 0 if it is not timed.
     #[inline]
     pub fn weight_of(&mut self, spec: &Spec, args: Args<'_>, request_len: usize) -> u32 {
         let id = usize::from(spec.id);
-        let short =
-            request_len <= HEAVY_VALUE_BYTES && args.len().max(1) <= self.sampled[id].into();
-        if self.all || !short {
-            self.sampled[id] = self.light[id];
+        let short = request_len <= HEAVY_VALUE_BYTES
+            && args.len().max(1) <= self.sampled_args_max[id].into();
+        if self.time_all || !short {
+            self.sampled_args_max[id] = self.fast_args_max[id];
             return 1;
         }
         self.until_sample -= 1;
@@ -160,21 +160,21 @@ impl CommandTimes {
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;
-        self.spread.add(queued_ns, took_ns, calls);
+        self.latencies.add(queued_ns, took_ns, calls);
         if self.by_id.is_empty() {
             self.by_id.resize_with(SPEC_COUNT, || None);
         }
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();
         times.sum_ns += took_ns * calls;
-        times.spread.add(queued_ns, took_ns, calls);
+        times.latencies.add(queued_ns, took_ns, calls);
     }
 
     /// Resets all timings.
     pub fn reset(&mut self) {
         self.by_id = Vec::new();
-        self.spread = Spread::default();
+        self.latencies = Latencies::default();
         self.queued_ns = 0;
-        self.sampled.fill(0);
+        self.sampled_args_max.fill(0);
     }
 
     /// The total time of all calls of each command in microseconds, by `Spec::id`.
@@ -184,8 +184,8 @@ impl CommandTimes {
     }
 
     /// The latencies of each command, by `Spec::id`. Empty if none was timed.
-    pub fn spreads(&self) -> impl Iterator<Item = Option<&Spread>> {
-        self.by_id.iter().map(|times| times.as_ref().map(|times| &times.spread))
+    pub fn latencies_by_id(&self) -> impl Iterator<Item = Option<&Latencies>> {
+        self.by_id.iter().map(|times| times.as_ref().map(|times| &times.latencies))
     }
 }
 
@@ -195,14 +195,14 @@ pub enum Extent {
     /// All of it.
     Whole,
     /// A part of it.
-    Part,
+    Partial,
     /// Other shards ran it, and time it themselves.
     Nothing,
 }
 
 /// A command that is being timed.
 #[derive(Clone, Copy, Debug)]
-pub struct Timed {
+pub struct TimingSample {
     /// When it began.
     pub began_ns: u64,
     /// The sampling weight: how many calls this one represents.
@@ -228,9 +228,9 @@ mod tests {
         assert_eq!(weights.iter().filter(|weight| **weight > 0).count(), 2);
         assert_eq!([weigh(&mut times, append), weigh(&mut times, append)], [1, 1]);
         assert_eq!(times.weight_of(get, NONE, HEAVY_VALUE_BYTES + 1), 1);
-        times.slow_from(0);
+        times.set_slow_threshold(0);
         assert_eq!(weigh(&mut times, get), 1);
-        times.slow_from(-1);
+        times.set_slow_threshold(-1);
         assert_eq!(weigh(&mut times, get), 0);
         times.begin_run(0, Some(7));
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1], "CLIENT COST is on");
@@ -247,10 +247,10 @@ mod tests {
         let (mut times, get) = (CommandTimes::new(10_000), find(b"get").unwrap());
         times.add(get, 8_000, 2_000, 3);
         assert_eq!((times.queued_ns, times.sums_us().sum::<u64>()), (24_000, 6));
-        let Spread { executed, total } = times.spread;
+        let Latencies { executed, total } = times.latencies;
         assert_eq!((executed.quantile_us(0.5), total.calls()), (2, 3));
         assert!((10..12).contains(&total.quantile_us(0.5)));
         times.reset();
-        assert_eq!((times.sums_us().sum::<u64>(), times.spread.total.calls()), (0, 0));
+        assert_eq!((times.sums_us().sum::<u64>(), times.latencies.total.calls()), (0, 0));
     }
 }

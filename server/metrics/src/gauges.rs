@@ -12,7 +12,7 @@ use velodrome_protocol::command::SPEC_COUNT;
 
 use crate::buckets::{BUCKET_COUNT, Buckets};
 use crate::calls::Calls;
-use crate::command_times::{CommandTimes, Spread};
+use crate::command_times::{CommandTimes, Latencies};
 
 /// Shortest time over which a rate is measured.
 const RATE_MS_MIN: u64 = 1000;
@@ -268,10 +268,10 @@ impl CallGauges {
 
 /// How long the calls of each command took, by `Spec::id`; only for commands that were timed.
 #[derive(Debug)]
-pub struct TimeGauges(Box<[OnceLock<Box<SpreadGauges>>]>);
+pub struct TimeGauges(Box<[OnceLock<Box<LatencyGauges>>]>);
 
 #[derive(Debug, Default)]
-struct SpreadGauges {
+struct LatencyGauges {
     executed: BucketGauges,
     total: BucketGauges,
 }
@@ -283,11 +283,11 @@ impl Default for TimeGauges {
 }
 
 impl TimeGauges {
-    fn publish<'a>(&self, times: impl Iterator<Item = Option<&'a Spread>>) {
+    fn publish<'a>(&self, times: impl Iterator<Item = Option<&'a Latencies>>) {
         // After CONFIG RESETSTAT there are no timings, but existing gauges must be zeroed.
-        for (gauges, spread) in self.0.iter().zip(times.chain(std::iter::repeat(None))) {
-            if spread.is_some() || gauges.get().is_some() {
-                let Spread { executed, total } = spread.copied().unwrap_or_default();
+        for (gauges, latencies) in self.0.iter().zip(times.chain(std::iter::repeat(None))) {
+            if latencies.is_some() || gauges.get().is_some() {
+                let Latencies { executed, total } = latencies.copied().unwrap_or_default();
                 let gauges = gauges.get_or_init(Box::default);
                 gauges.executed.publish(&executed);
                 gauges.total.publish(&total);
@@ -311,27 +311,27 @@ impl Gauges {
         self.calls_failed.publish(calls.failed.iter().copied());
         self.calls_rejected.publish(calls.rejected.iter().copied());
         self.took_us.publish(times.sums_us());
-        self.times.publish(times.spreads());
+        self.times.publish(times.latencies_by_id());
     }
 
     /// The rate over the last complete measurement, which lasts at least a second.
     fn commands_per_s(&self, commands: u64, now_ms: u64) -> u64 {
         let [since_ms, before] = self.measured.each_ref().map(|word| word.load(Ordering::Relaxed));
         let rate = self.commands_per_s.load(Ordering::Relaxed);
-        let passed_ms = now_ms.saturating_sub(since_ms);
-        if passed_ms < RATE_MS_MIN {
+        let elapsed_ms = now_ms.saturating_sub(since_ms);
+        if elapsed_ms < RATE_MS_MIN {
             return rate;
         }
         self.measured[0].store(now_ms, Ordering::Relaxed);
         self.measured[1].store(commands, Ordering::Relaxed);
         // The first measurement has no start, and CONFIG RESETSTAT sets the count back to 0.
-        if since_ms == 0 { 0 } else { commands.saturating_sub(before) * 1000 / passed_ms }
+        if since_ms == 0 { 0 } else { commands.saturating_sub(before) * 1000 / elapsed_ms }
     }
 }
 
 impl Snapshot {
     /// The engine's metrics; all others are 0.
-    pub fn of_engine(engine: &Engine<impl Effects>) -> Self {
+    pub fn from_engine(engine: &Engine<impl Effects>) -> Self {
         let stats = engine.stats();
         let limits = engine.limits();
         let db = |at: usize| at as u8;
@@ -353,23 +353,23 @@ impl Snapshot {
             copied_bytes: stats.copied_bytes,
             written_bytes: stats.written_bytes,
             stalls: stats.stalls,
-            packed_items: stats.packed_items,
-            packed_raw_bytes: stats.packed_raw_bytes,
-            packed_stored_bytes: stats.packed_stored_bytes,
-            packs: stats.packs,
-            poor_packs: stats.poor_packs,
-            pack_skips: stats.pack_skips,
-            pack_waiting: stats.pack_waiting,
-            unpacks: stats.unpacks,
-            pack_us: stats.pack_ns / 1000,
-            unpack_us: stats.unpack_ns / 1000,
+            packed_items: stats.compressed_items,
+            packed_raw_bytes: stats.compressed_raw_bytes,
+            packed_stored_bytes: stats.compressed_stored_bytes,
+            packs: stats.compressions,
+            poor_packs: stats.incompressible,
+            pack_skips: stats.compression_skips,
+            pack_waiting: stats.compression_queued,
+            unpacks: stats.decompressions,
+            pack_us: stats.compress_ns / 1000,
+            unpack_us: stats.decompress_ns / 1000,
             worker_us: stats.worker_ns / 1000,
             step_items: stats.longest_step.items as u64,
             step_bytes: stats.longest_step.bytes as u64,
             step_tables: stats.longest_step.tables as u64,
             step_entries: stats.longest_step.entries as u64,
             keys: std::array::from_fn(|at| engine.len(db(at))),
-            expires: std::array::from_fn(|at| engine.len_with_deadline(db(at))),
+            expires: std::array::from_fn(|at| engine.len_with_ttl(db(at))),
             ..Self::default()
         }
     }

@@ -71,13 +71,13 @@ impl LatencyEvents {
     }
 
     /// Removes the spikes of all `selected` kinds; returns how many kinds had any.
-    pub fn reset(&mut self, meant: impl Fn(&str) -> bool) -> usize {
-        let mut forgotten = 0;
-        for (_, history) in NAMES.iter().zip(&mut self.0).filter(|(name, _)| meant(name)) {
-            forgotten += usize::from(!history.events.is_empty());
+    pub fn reset(&mut self, selected: impl Fn(&str) -> bool) -> usize {
+        let mut cleared = 0;
+        for (_, history) in NAMES.iter().zip(&mut self.0).filter(|(name, _)| selected(name)) {
+            cleared += usize::from(!history.events.is_empty());
             *history = History::default();
         }
-        forgotten
+        cleared
     }
 }
 

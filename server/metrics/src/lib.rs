@@ -18,7 +18,7 @@ use crate::costs::Costs;
 use crate::latency_events::LatencyEvents;
 use crate::slow_log::SlowLog;
 use crate::turn_times::TurnTimes;
-use crate::waits::Looks;
+use crate::waits::PollTimes;
 
 /// What one shard has counted and timed since its start.
 #[derive(Debug)]
@@ -26,13 +26,13 @@ pub struct Metrics {
     /// The commands of this shard's clients, and their errors.
     pub calls: Calls,
     /// Those that ran wholly or partly on other shards.
-    pub crossed: u64,
+    pub cross_shard_commands: u64,
     /// The current command runs elsewhere or later, so it cannot be timed now.
-    pub sent_away: bool,
+    pub runs_elsewhere: bool,
     /// Turns of the shard's loop.
     pub turns: u64,
     /// When the shard last polled for input.
-    pub looks: Looks,
+    pub poll_times: PollTimes,
     /// How long turns take.
     pub turn_times: TurnTimes,
     /// How long commands take.
@@ -50,10 +50,10 @@ impl Metrics {
     pub fn new(slow_us: i64) -> Self {
         Self {
             calls: Calls::default(),
-            crossed: 0,
-            sent_away: false,
+            cross_shard_commands: 0,
+            runs_elsewhere: false,
             turns: 0,
-            looks: Looks::default(),
+            poll_times: PollTimes::default(),
             turn_times: TurnTimes::default(),
             command_times: CommandTimes::new(slow_us),
             costs: Costs::default(),

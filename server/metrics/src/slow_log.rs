@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use velodrome_access::audit::secret_from;
+use velodrome_access::audit::first_secret_arg;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -24,7 +24,7 @@ struct Entry {
 }
 
 /// A slow command.
-pub struct Slow<'a> {
+pub struct SlowCommand<'a> {
     /// Higher than that of all earlier entries.
     pub id: u64,
     /// When it ended, as Unix time in seconds.
@@ -45,13 +45,13 @@ pub struct SlowLog(VecDeque<Entry>);
 
 impl SlowLog {
     /// Adds a command and removes the oldest entries beyond `len_max`.
-    pub fn enter(&mut self, slow: &Slow<'_>, len_max: usize) {
+    pub fn record(&mut self, slow: &SlowCommand<'_>, len_max: usize) {
         let (peer, name) = slow.client;
         self.0.push_front(Entry {
             id: slow.id,
             at_s: slow.at_s,
             took_us: slow.took_us,
-            args: kept(slow),
+            args: truncated_args(slow),
             peer: peer.to_owned(),
             name: name.to_owned(),
         });
@@ -59,7 +59,7 @@ impl SlowLog {
     }
 
     /// Removes the entries with ids below `id`.
-    pub fn forget_before(&mut self, id: u64) {
+    pub fn remove_before(&mut self, id: u64) {
         self.0.truncate(self.0.partition_point(|entry| entry.id >= id));
     }
 
@@ -90,13 +90,13 @@ impl SlowLog {
 }
 
 /// The arguments, truncated and redacted for the slow log.
-fn kept(slow: &Slow<'_>) -> Vec<Vec<u8>> {
+fn truncated_args(slow: &SlowCommand<'_>) -> Vec<Vec<u8>> {
     let count = slow.args.len();
-    let whole = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
-    let secret = secret_from(slow.spec, slow.args);
-    let mut kept: Vec<Vec<u8>> = Vec::with_capacity(whole + 1);
-    for (index, arg) in slow.args.iter().take(whole).enumerate() {
-        kept.push(match arg.len() {
+    let kept_count = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
+    let secret = first_secret_arg(slow.spec, slow.args);
+    let mut truncated_args: Vec<Vec<u8>> = Vec::with_capacity(kept_count + 1);
+    for (index, arg) in slow.args.iter().take(kept_count).enumerate() {
+        truncated_args.push(match arg.len() {
             _ if secret.is_some_and(|from| index >= from) => b"(redacted)".to_vec(),
             ..=ARG_BYTES_MAX => arg.to_vec(),
             len => {
@@ -105,10 +105,10 @@ fn kept(slow: &Slow<'_>) -> Vec<Vec<u8>> {
             }
         });
     }
-    if count > whole {
-        kept.push(format!("... ({} more arguments)", count - whole).into_bytes());
+    if count > kept_count {
+        truncated_args.push(format!("... ({} more arguments)", count - kept_count).into_bytes());
     }
-    kept
+    truncated_args
 }
 
 #[cfg(test)]
@@ -124,18 +124,18 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
-    fn enter(log: &mut SlowLog, id: u64, command: &str, arg: &str, count: usize) {
+    fn record(log: &mut SlowLog, id: u64, command: &str, arg: &str, count: usize) {
         let spans = vec![Span::of_request(0, arg.len()); count];
         let args = Args::new(arg.as_bytes(), &spans);
         let client = ("10.0.0.1:7", "me");
         let spec = find_full(command.as_bytes()).unwrap();
-        log.enter(&Slow { id, at_s: 5, took_us: 9, spec, args, client }, 2);
+        log.record(&SlowCommand { id, at_s: 5, took_us: 9, spec, args, client }, 2);
     }
 
     #[test]
     fn entries_are_newest_first_and_the_oldest_are_dropped() {
         let mut log = SlowLog::default();
-        (1..=3).for_each(|id| enter(&mut log, id, "get", "get", 1));
+        (1..=3).for_each(|id| record(&mut log, id, "get", "get", 1));
         let entry = |id| {
             format!(
                 "*6\r\n:{id}\r\n:5\r\n:9\r\n*1\r\n$3\r\nget\r\n$10\r\n10.0.0.1:7\r\n$2\r\nme\r\n"
@@ -149,12 +149,12 @@ mod tests {
     #[test]
     fn arguments_are_truncated_and_secrets_redacted() {
         let mut log = SlowLog::default();
-        enter(&mut log, 1, "mget", &"x".repeat(200), 40);
+        record(&mut log, 1, "mget", &"x".repeat(200), 40);
         let text = written(&log);
         assert!(text.contains("xx... (72 more bytes)\r\n"), "{text}");
         assert!(text.contains("*32\r\n") && text.contains("... (9 more arguments)"), "{text}");
         log.reset();
-        enter(&mut log, 2, "config|set", "word", 4);
+        record(&mut log, 2, "config|set", "word", 4);
         assert!(written(&log).contains("*4\r\n$4\r\nword\r\n$4\r\nword\r\n$10\r\n(redacted)\r\n"));
     }
 }

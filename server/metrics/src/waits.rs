@@ -8,11 +8,11 @@
 const POLL_NS_MIN: u64 = 5_000;
 /// After a long turn there are more requests to receive, so a poll may take 1/16 of that turn
 /// longer.
-const TURN_SHARE: u64 = 16;
+const TURN_DIVISOR: u64 = 16;
 
 /// One poll for input.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Look {
+pub struct PollTime {
     at_ns: u64,
     /// When the requests that it found started queueing.
     pub since_ns: u64,
@@ -20,9 +20,9 @@ pub struct Look {
 
 /// The times of a shard's polls.
 #[derive(Debug, Default)]
-pub struct Looks {
+pub struct PollTimes {
     /// The most recent poll.
-    pub latest: Look,
+    pub latest: PollTime,
     /// End of the previous turn.
     ended_ns: u64,
     /// Recent CPU time per poll, excluding sleep.
@@ -34,14 +34,14 @@ pub struct Looks {
     pub cpu_ns: u64,
 }
 
-impl Looks {
+impl PollTimes {
     /// A poll has ended and a turn begins.
-    pub fn look(&mut self, now_ns: u64) {
+    pub fn poll(&mut self, now_ns: u64) {
         let polled_ns = now_ns.saturating_sub(self.ended_ns);
         let before_ns = self.latest.at_ns;
         let turn_ns = self.ended_ns.saturating_sub(before_ns);
-        let slept = polled_ns > POLL_NS_MIN + 2 * self.poll_ns + turn_ns / TURN_SHARE;
-        self.latest = Look { at_ns: now_ns, since_ns: if slept { now_ns } else { before_ns } };
+        let slept = polled_ns > POLL_NS_MIN + 2 * self.poll_ns + turn_ns / TURN_DIVISOR;
+        self.latest = PollTime { at_ns: now_ns, since_ns: if slept { now_ns } else { before_ns } };
     }
 
     /// The turn has ended.
@@ -63,31 +63,31 @@ impl Looks {
 ///
 /// One mark covers many requests: all that arrived before it count as old as the first.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Leftover {
+pub struct Backlog {
     since_ns: u64,
     /// Bytes that had arrived when the mark was set, and when that was.
     marked_bytes: usize,
     marked_ns: u64,
 }
 
-impl Leftover {
+impl Backlog {
     /// A turn has run `consumed` bytes of the connection's requests and left `remaining`, possibly
     /// 0.
-    pub fn left(&mut self, done: usize, rest: usize, look: Look) {
-        if rest == 0 {
+    pub fn advance(&mut self, consumed: usize, remaining: usize, poll: PollTime) {
+        if remaining == 0 {
             *self = Self::default();
-        } else if done < self.marked_bytes {
-            self.marked_bytes -= done;
+        } else if consumed < self.marked_bytes {
+            self.marked_bytes -= consumed;
         } else {
             let is_first = self.marked_bytes == 0;
-            self.since_ns = if is_first { look.since_ns } else { self.marked_ns };
-            (self.marked_bytes, self.marked_ns) = (rest, look.at_ns);
+            self.since_ns = if is_first { poll.since_ns } else { self.marked_ns };
+            (self.marked_bytes, self.marked_ns) = (remaining, poll.at_ns);
         }
     }
 
     /// When the oldest request started queueing.
-    pub fn since_ns(&self, look: Look) -> u64 {
-        if self.marked_bytes == 0 { look.since_ns } else { self.since_ns }
+    pub fn since_ns(&self, poll: PollTime) -> u64 {
+        if self.marked_bytes == 0 { poll.since_ns } else { self.since_ns }
     }
 }
 
@@ -96,50 +96,50 @@ mod tests {
     use super::*;
 
     /// A shard whose polls take 10 µs of CPU time and whose turns take 20 µs.
-    fn busy() -> Looks {
-        let mut looks = Looks::default();
+    fn busy() -> PollTimes {
+        let mut poll_times = PollTimes::default();
         for turn in 1..=16 {
-            looks.look(turn * 30_000);
-            looks.turn_ended(turn * 30_000 + 20_000);
+            poll_times.poll(turn * 30_000);
+            poll_times.turn_ended(turn * 30_000 + 20_000);
         }
-        looks.measure(16 * 30_000);
-        looks
+        poll_times.measure(16 * 30_000);
+        poll_times
     }
 
     #[test]
     fn on_a_busy_shard_requests_are_queued_since_the_previous_poll() {
-        let mut looks = busy();
-        looks.look(510_000);
-        assert_eq!(looks.latest.since_ns, 480_000);
+        let mut poll_times = busy();
+        poll_times.poll(510_000);
+        assert_eq!(poll_times.latest.since_ns, 480_000);
         // Many requests queue up during a 5 ms turn, and take long to receive.
-        looks.turn_ended(5_510_000);
-        looks.look(5_800_000);
-        assert_eq!(looks.latest.since_ns, 510_000);
+        poll_times.turn_ended(5_510_000);
+        poll_times.poll(5_800_000);
+        assert_eq!(poll_times.latest.since_ns, 510_000);
     }
 
     #[test]
     fn a_request_that_wakes_a_shard_has_not_waited() {
-        let mut looks = busy();
-        looks.look(600_000);
-        assert_eq!(looks.latest.since_ns, 600_000);
+        let mut poll_times = busy();
+        poll_times.poll(600_000);
+        assert_eq!(poll_times.latest.since_ns, 600_000);
     }
 
     #[test]
     fn a_backlog_is_queued_since_the_turn_in_which_it_arrived() {
-        let (mut left, mut looks) = (Leftover::default(), busy());
-        looks.look(510_000);
-        assert_eq!(left.since_ns(looks.latest), 480_000);
-        left.left(0, 100, looks.latest);
-        looks.turn_ended(530_000);
-        looks.look(540_000);
+        let (mut backlog, mut poll_times) = (Backlog::default(), busy());
+        poll_times.poll(510_000);
+        assert_eq!(backlog.since_ns(poll_times.latest), 480_000);
+        backlog.advance(0, 100, poll_times.latest);
+        poll_times.turn_ended(530_000);
+        poll_times.poll(540_000);
         // 50 bytes have arrived in this turn, and 60 have run.
-        left.left(60, 90, looks.latest);
-        assert_eq!(left.since_ns(looks.latest), 480_000);
-        looks.turn_ended(560_000);
-        looks.look(570_000);
-        left.left(40, 50, looks.latest);
-        assert_eq!(left.since_ns(looks.latest), 510_000, "they came after the mark");
-        left.left(50, 0, looks.latest);
-        assert_eq!(left.since_ns(looks.latest), looks.latest.since_ns);
+        backlog.advance(60, 90, poll_times.latest);
+        assert_eq!(backlog.since_ns(poll_times.latest), 480_000);
+        poll_times.turn_ended(560_000);
+        poll_times.poll(570_000);
+        backlog.advance(40, 50, poll_times.latest);
+        assert_eq!(backlog.since_ns(poll_times.latest), 510_000, "they came after the mark");
+        backlog.advance(50, 0, poll_times.latest);
+        assert_eq!(backlog.since_ns(poll_times.latest), poll_times.latest.since_ns);
     }
 }

@@ -13,15 +13,15 @@ use velodrome_config::Thresholds;
 use crate::sample::Sample;
 
 /// How long a metric must breach its threshold before the alert fires.
-const HOLDS_MS: u64 = 10_000;
+const FIRE_AFTER_MS: u64 = 10_000;
 /// How long a metric must stay recovered before the alert resolves.
-const CALM_MS: u64 = 30_000;
+const RESOLVE_AFTER_MS: u64 = 30_000;
 /// The relative distance from its threshold at which a metric counts as recovered.
 const MARGIN: f64 = 0.05;
 /// Minimum reads in roughly the last 30 seconds for the hit-ratio alert to fire.
 const READS_MIN: f64 = 100.0;
 /// Per-second decay factor of the read counts.
-const READS_KEPT: f64 = 29.0 / 30.0;
+const READS_DECAY: f64 = 29.0 / 30.0;
 /// Resolved alerts to keep.
 const RECENT_MAX: usize = 100;
 
@@ -68,14 +68,14 @@ pub struct PastAlert {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Transition {
     /// The alert fired.
-    Began(Alert),
+    Fired(Alert),
     /// The alert resolved.
-    Ended(PastAlert),
+    Resolved(PastAlert),
 }
 
 /// The cluster state that alerts and metrics depend on.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterFacts {
+pub struct ClusterHealth {
     /// The number of nodes, this one included.
     pub nodes: usize,
     /// The names of the nodes that are down.
@@ -90,24 +90,24 @@ pub struct Alerts {
     conditions: BTreeMap<&'static str, Condition>,
     recent: VecDeque<PastAlert>,
     /// Exponentially decaying counts of hits and of all reads.
-    found: f64,
-    read: f64,
+    recent_hits: f64,
+    recent_reads: f64,
     /// When each node was first seen down.
     down_since_ms: BTreeMap<String, u64>,
     /// When the current rebalance began.
-    moving_since_ms: Option<u64>,
+    rebalance_since_ms: Option<u64>,
 }
 
 impl Alerts {
     /// Evaluates all alerts against the latest sample. Returns those that fired or resolved.
-    pub fn look(
+    pub fn evaluate(
         &mut self,
         at_ms: u64,
         sample: &Sample,
-        cluster: &ClusterFacts,
+        cluster: &ClusterHealth,
         thresholds: &Thresholds,
     ) -> Vec<Transition> {
-        let figures = [
+        let measurements = [
             self.hit_ratio(sample, thresholds),
             p99(sample, thresholds),
             memory(sample, thresholds),
@@ -115,13 +115,13 @@ impl Alerts {
             self.rebalance(at_ms, cluster, thresholds),
         ];
         let mut changes = Vec::new();
-        for figure in figures {
-            let condition = self.conditions.entry(figure.name).or_default();
-            changes.extend(condition.look(at_ms, figure));
+        for measurement in measurements {
+            let condition = self.conditions.entry(measurement.name).or_default();
+            changes.extend(condition.evaluate(at_ms, measurement));
         }
         for change in &changes {
-            if let Transition::Ended(past) = change {
-                self.recent.push_front(past.clone());
+            if let Transition::Resolved(resolved) = change {
+                self.recent.push_front(resolved.clone());
             }
         }
         self.recent.truncate(RECENT_MAX);
@@ -138,48 +138,59 @@ impl Alerts {
         self.recent.iter()
     }
 
-    fn hit_ratio(&mut self, sample: &Sample, thresholds: &Thresholds) -> Figure {
-        self.found = self.found * READS_KEPT + sample.hits as f64;
-        self.read = self.read * READS_KEPT + (sample.hits + sample.misses) as f64;
-        let ratio = if self.read >= READS_MIN { self.found / self.read } else { 1.0 };
-        let least = f64::from(thresholds.hit_ratio_permille) / 1000.0;
-        Figure {
+    fn hit_ratio(&mut self, sample: &Sample, thresholds: &Thresholds) -> Measurement {
+        self.recent_hits = self.recent_hits * READS_DECAY + sample.hits as f64;
+        self.recent_reads = self.recent_reads * READS_DECAY + (sample.hits + sample.misses) as f64;
+        let ratio =
+            if self.recent_reads >= READS_MIN { self.recent_hits / self.recent_reads } else { 1.0 };
+        let min_ratio = f64::from(thresholds.hit_ratio_permille) / 1000.0;
+        Measurement {
             name: "hit-ratio",
             severity: Severity::Warning,
             text: format!("Low cache hit ratio: {:.1}%", ratio * 100.0),
             value: ratio,
-            threshold: least,
-            is_beyond: ratio < least,
+            threshold: min_ratio,
+            is_breached: ratio < min_ratio,
             // Scale the margin by the distance to 1, so that recovery stays reachable.
-            is_back: ratio >= least + MARGIN * (1.0 - least),
-            holds_ms: HOLDS_MS,
+            is_recovered: ratio >= min_ratio + MARGIN * (1.0 - min_ratio),
+            fire_after_ms: FIRE_AFTER_MS,
             lasted_ms: 0,
         }
     }
 
-    fn nodes_down(&mut self, at_ms: u64, cluster: &ClusterFacts, limits: &Thresholds) -> Figure {
+    fn nodes_down(
+        &mut self,
+        at_ms: u64,
+        cluster: &ClusterHealth,
+        limits: &Thresholds,
+    ) -> Measurement {
         self.down_since_ms.retain(|node, _| cluster.down.contains(node));
         for node in &cluster.down {
             self.down_since_ms.entry(node.clone()).or_insert(at_ms);
         }
         let down_ms = |since_ms: &u64| at_ms.saturating_sub(*since_ms);
-        let long = self.down_since_ms.iter().filter(|it| down_ms(it.1) >= limits.node_down_ms);
-        let names: Vec<&str> = long.map(|(node, _)| node.as_str()).collect();
+        let overdue = self.down_since_ms.iter().filter(|it| down_ms(it.1) >= limits.node_down_ms);
+        let names: Vec<&str> = overdue.map(|(node, _)| node.as_str()).collect();
         let longest_ms = self.down_since_ms.values().map(down_ms).max().unwrap_or(0);
-        Figure {
+        Measurement {
             name: "node-down",
             severity: Severity::Critical,
             text: format!("Node down for {} s: {}", longest_ms / 1000, names.join(", ")),
-            is_back: names.is_empty(),
-            ..Figure::lasting(longest_ms, limits.node_down_ms)
+            is_recovered: names.is_empty(),
+            ..Measurement::from_duration(longest_ms, limits.node_down_ms)
         }
     }
 
-    fn rebalance(&mut self, at_ms: u64, cluster: &ClusterFacts, limits: &Thresholds) -> Figure {
-        self.moving_since_ms =
-            (cluster.misplaced > 0).then(|| self.moving_since_ms.unwrap_or(at_ms));
-        let took_ms = self.moving_since_ms.map_or(0, |since_ms| at_ms.saturating_sub(since_ms));
-        Figure {
+    fn rebalance(
+        &mut self,
+        at_ms: u64,
+        cluster: &ClusterHealth,
+        limits: &Thresholds,
+    ) -> Measurement {
+        self.rebalance_since_ms =
+            (cluster.misplaced > 0).then(|| self.rebalance_since_ms.unwrap_or(at_ms));
+        let took_ms = self.rebalance_since_ms.map_or(0, |since_ms| at_ms.saturating_sub(since_ms));
+        Measurement {
             name: "rebalance",
             severity: Severity::Warning,
             text: format!(
@@ -187,70 +198,70 @@ impl Alerts {
                 took_ms / 1000,
                 cluster.misplaced
             ),
-            ..Figure::lasting(took_ms, limits.rebalance_ms)
+            ..Measurement::from_duration(took_ms, limits.rebalance_ms)
         }
     }
 }
 
-fn p99(sample: &Sample, thresholds: &Thresholds) -> Figure {
-    let (us, most_us) = (sample.total.map_or(0, |it| it.p99_us) as f64, thresholds.p99_us as f64);
-    Figure {
+fn p99(sample: &Sample, thresholds: &Thresholds) -> Measurement {
+    let (us, max_us) = (sample.total.map_or(0, |it| it.p99_us) as f64, thresholds.p99_us as f64);
+    Measurement {
         name: "p99-latency",
         severity: Severity::Warning,
         text: format!("High p99 latency: {:.1} ms", us / 1000.0),
         value: us / 1000.0,
-        threshold: most_us / 1000.0,
-        is_beyond: us > most_us,
-        is_back: us <= most_us * (1.0 - MARGIN),
-        holds_ms: HOLDS_MS,
+        threshold: max_us / 1000.0,
+        is_breached: us > max_us,
+        is_recovered: us <= max_us * (1.0 - MARGIN),
+        fire_after_ms: FIRE_AFTER_MS,
         lasted_ms: 0,
     }
 }
 
-fn memory(sample: &Sample, thresholds: &Thresholds) -> Figure {
+fn memory(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     let used = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
-    let most = f64::from(thresholds.memory_permille) / 1000.0;
-    Figure {
+    let max_ratio = f64::from(thresholds.memory_permille) / 1000.0;
+    Measurement {
         name: "memory",
         severity: Severity::Warning,
         text: format!("High memory usage: {:.1}%", used * 100.0),
         value: used,
-        threshold: most,
-        is_beyond: used > most,
-        is_back: used <= most * (1.0 - MARGIN),
-        holds_ms: HOLDS_MS,
+        threshold: max_ratio,
+        is_breached: used > max_ratio,
+        is_recovered: used <= max_ratio * (1.0 - MARGIN),
+        fire_after_ms: FIRE_AFTER_MS,
         lasted_ms: 0,
     }
 }
 
 /// A metric's current value, compared with its threshold.
-struct Figure {
+struct Measurement {
     name: &'static str,
     severity: Severity,
     text: String,
     value: f64,
     /// 0 if the alert is disabled.
     threshold: f64,
-    is_beyond: bool,
-    is_back: bool,
+    is_breached: bool,
+    is_recovered: bool,
     /// How long the threshold must be breached before the alert fires.
-    holds_ms: u64,
+    fire_after_ms: u64,
     /// How long the condition has already lasted, if the metric is itself a duration.
     lasted_ms: u64,
 }
 
-impl Figure {
+impl Measurement {
     /// A duration metric. Its alert fires as soon as the threshold is reached.
-    fn lasting(ms: u64, most_ms: u64) -> Self {
+    fn from_duration(ms: u64, max_ms: u64) -> Self {
         Self {
             name: "",
             severity: Severity::Warning,
             text: String::new(),
             value: ms as f64 / 1000.0,
-            threshold: most_ms as f64 / 1000.0,
-            is_beyond: ms >= most_ms,
-            is_back: ms < most_ms,
-            holds_ms: 0,
+            threshold: max_ms as f64 / 1000.0,
+            is_breached: ms >= max_ms,
+            is_recovered: ms < max_ms,
+            fire_after_ms: 0,
             lasted_ms: ms,
         }
     }
@@ -265,28 +276,31 @@ struct Condition {
 }
 
 impl Condition {
-    fn look(&mut self, at_ms: u64, figure: Figure) -> Option<Transition> {
-        let is_on = figure.threshold > 0.0;
+    fn evaluate(&mut self, at_ms: u64, measurement: Measurement) -> Option<Transition> {
+        let is_enabled = measurement.threshold > 0.0;
         let Some(alert) = &mut self.alert else {
-            self.since_ms = (is_on && figure.is_beyond).then(|| self.since_ms.unwrap_or(at_ms));
-            let since_ms =
-                self.since_ms.filter(|ms| at_ms.saturating_sub(*ms) >= figure.holds_ms)?;
-            let since_ms = since_ms.saturating_sub(figure.lasted_ms);
-            let Figure { name, severity, text, value, threshold, .. } = figure;
+            self.since_ms =
+                (is_enabled && measurement.is_breached).then(|| self.since_ms.unwrap_or(at_ms));
+            let since_ms = self
+                .since_ms
+                .filter(|ms| at_ms.saturating_sub(*ms) >= measurement.fire_after_ms)?;
+            let since_ms = since_ms.saturating_sub(measurement.lasted_ms);
+            let Measurement { name, severity, text, value, threshold, .. } = measurement;
             let alert = Alert { name: name.into(), severity, text, since_ms, value, threshold };
             (self.since_ms, self.alert) = (None, Some(alert.clone()));
-            return Some(Transition::Began(alert));
+            return Some(Transition::Fired(alert));
         };
-        if figure.is_beyond {
-            (alert.text, alert.value) = (figure.text, figure.value);
+        if measurement.is_breached {
+            (alert.text, alert.value) = (measurement.text, measurement.value);
         }
-        alert.threshold = figure.threshold;
-        self.since_ms = (!is_on || figure.is_back).then(|| self.since_ms.unwrap_or(at_ms));
-        let calm_ms = if is_on { CALM_MS } else { 0 };
-        self.since_ms.filter(|ms| at_ms.saturating_sub(*ms) >= calm_ms)?;
+        alert.threshold = measurement.threshold;
+        self.since_ms =
+            (!is_enabled || measurement.is_recovered).then(|| self.since_ms.unwrap_or(at_ms));
+        let resolve_after_ms = if is_enabled { RESOLVE_AFTER_MS } else { 0 };
+        self.since_ms.filter(|ms| at_ms.saturating_sub(*ms) >= resolve_after_ms)?;
         self.since_ms = None;
-        let past = self.alert.take().map(|alert| PastAlert { alert, ended_ms: at_ms });
-        past.map(Transition::Ended)
+        let resolved = self.alert.take().map(|alert| PastAlert { alert, ended_ms: at_ms });
+        resolved.map(Transition::Resolved)
     }
 }
 
@@ -311,18 +325,20 @@ mod tests {
         alerts: &mut Alerts,
         seconds: std::ops::Range<u64>,
         sample: &Sample,
-        cluster: &ClusterFacts,
+        cluster: &ClusterHealth,
     ) -> Vec<(u64, String)> {
-        let mut heard = Vec::new();
+        let mut transitions = Vec::new();
         for s in seconds {
-            for change in alerts.look(s * 1000, sample, cluster, &Thresholds::default()) {
-                heard.push(match change {
-                    Transition::Began(alert) => (s, alert.text),
-                    Transition::Ended(past) => (s, format!("end of {}", past.alert.name)),
+            for change in alerts.evaluate(s * 1000, sample, cluster, &Thresholds::default()) {
+                transitions.push(match change {
+                    Transition::Fired(alert) => (s, alert.text),
+                    Transition::Resolved(resolved) => {
+                        (s, format!("end of {}", resolved.alert.name))
+                    }
                 });
             }
         }
-        heard
+        transitions
     }
 
     fn one(s: u64, text: &str) -> Vec<(u64, String)> {
@@ -331,70 +347,73 @@ mod tests {
 
     #[test]
     fn alerts_fire_and_resolve_with_hysteresis() {
-        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
-        let mut see = |seconds, us| watch(&mut alerts, seconds, &slow(us), &alone);
-        assert_eq!(see(0..9, 9_000), []);
-        assert_eq!(see(9..10, 100), []);
-        assert_eq!(see(10..30, 7_250), one(20, "High p99 latency: 7.2 ms"));
-        assert_eq!(see(30..200, 4_900), [], "within the margin");
-        assert_eq!(see(200..229, 4_000), []);
-        assert_eq!(see(229..231, 6_000), [], "breached again");
-        assert_eq!(see(231..300, 100), one(261, "end of p99-latency"));
+        let (mut alerts, standalone) = (Alerts::default(), ClusterHealth::default());
+        let mut run = |seconds, us| watch(&mut alerts, seconds, &slow(us), &standalone);
+        assert_eq!(run(0..9, 9_000), []);
+        assert_eq!(run(9..10, 100), []);
+        assert_eq!(run(10..30, 7_250), one(20, "High p99 latency: 7.2 ms"));
+        assert_eq!(run(30..200, 4_900), [], "within the margin");
+        assert_eq!(run(200..229, 4_000), []);
+        assert_eq!(run(229..231, 6_000), [], "breached again");
+        assert_eq!(run(231..300, 100), one(261, "end of p99-latency"));
         assert_eq!(alerts.active().count(), 0);
-        let past = alerts.recent().next().unwrap();
-        assert_eq!((past.alert.since_ms, past.ended_ms, past.alert.value), (10_000, 261_000, 6.0));
-        let json = serde_json::to_string(past).unwrap();
+        let resolved = alerts.recent().next().unwrap();
+        assert_eq!(
+            (resolved.alert.since_ms, resolved.ended_ms, resolved.alert.value),
+            (10_000, 261_000, 6.0)
+        );
+        let json = serde_json::to_string(resolved).unwrap();
         assert!(json.contains(r#""severity":"warning""#) && json.contains(r#""endedMs":261000"#));
     }
 
     #[test]
     fn the_hit_ratio_alert_needs_enough_reads() {
-        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
+        let (mut alerts, standalone) = (Alerts::default(), ClusterHealth::default());
         let reads = |hits, misses| Sample { hits, misses, ..quiet() };
-        assert_eq!(watch(&mut alerts, 0..100, &reads(1, 2), &alone), []);
-        let heard = watch(&mut alerts, 100..130, &reads(85, 15), &alone);
-        assert_eq!(heard.len(), 1);
-        assert!(heard[0].1.starts_with("Low cache hit ratio: 8"), "{heard:?}");
+        assert_eq!(watch(&mut alerts, 0..100, &reads(1, 2), &standalone), []);
+        let transitions = watch(&mut alerts, 100..130, &reads(85, 15), &standalone);
+        assert_eq!(transitions.len(), 1);
+        assert!(transitions[0].1.starts_with("Low cache hit ratio: 8"), "{transitions:?}");
         assert_eq!(alerts.active().next().map(|alert| alert.threshold), Some(0.9));
     }
 
     #[test]
     fn high_memory_usage_fires_an_alert() {
         let full = Sample { memory_bytes: 951, ..quiet() };
-        let heard = watch(&mut Alerts::default(), 0..60, &full, &ClusterFacts::default());
-        assert_eq!(heard, one(10, "High memory usage: 95.1%"));
+        let transitions = watch(&mut Alerts::default(), 0..60, &full, &ClusterHealth::default());
+        assert_eq!(transitions, one(10, "High memory usage: 95.1%"));
     }
 
     #[test]
     fn node_down_and_rebalance_alerts_fire_after_their_grace_periods() {
         let mut alerts = Alerts::default();
-        let cluster = |down: &[&str], misplaced| ClusterFacts {
+        let cluster = |down: &[&str], misplaced| ClusterHealth {
             nodes: 3,
             down: down.iter().map(|name| (*name).to_owned()).collect(),
             misplaced,
         };
-        let mut see = |seconds, cluster| watch(&mut alerts, seconds, &quiet(), &cluster);
-        assert_eq!(see(0..29, cluster(&["b"], 0)), []);
-        assert_eq!(see(29..30, cluster(&["c"], 3)), []);
-        assert_eq!(see(30..60, cluster(&["b", "c"], 3)), one(59, "Node down for 30 s: c"));
-        assert_eq!(see(60..120, cluster(&[], 3)), one(90, "end of node-down"));
+        let mut run = |seconds, cluster| watch(&mut alerts, seconds, &quiet(), &cluster);
+        assert_eq!(run(0..29, cluster(&["b"], 0)), []);
+        assert_eq!(run(29..30, cluster(&["c"], 3)), []);
+        assert_eq!(run(30..60, cluster(&["b", "c"], 3)), one(59, "Node down for 30 s: c"));
+        assert_eq!(run(60..120, cluster(&[], 3)), one(90, "end of node-down"));
         let text = "Rebalance has taken 300 s: 3 slot groups remain to be migrated";
-        assert_eq!(see(120..400, cluster(&[], 3)), one(329, text));
-        assert_eq!(see(400..500, cluster(&[], 0)), one(430, "end of rebalance"));
+        assert_eq!(run(120..400, cluster(&[], 3)), one(329, text));
+        assert_eq!(run(400..500, cluster(&[], 0)), one(430, "end of rebalance"));
         assert_eq!(
-            alerts.recent().map(|past| past.alert.since_ms).collect::<Vec<_>>(),
+            alerts.recent().map(|resolved| resolved.alert.since_ms).collect::<Vec<_>>(),
             [29_000; 2]
         );
     }
 
     #[test]
     fn a_disabled_alert_resolves_immediately() {
-        let (mut alerts, alone) = (Alerts::default(), ClusterFacts::default());
-        watch(&mut alerts, 0..20, &slow(9_000), &alone);
+        let (mut alerts, standalone) = (Alerts::default(), ClusterHealth::default());
+        watch(&mut alerts, 0..20, &slow(9_000), &standalone);
         assert_eq!(alerts.active().count(), 1);
         let off = Thresholds { p99_us: 0, ..Thresholds::default() };
-        let changes = alerts.look(20_000, &slow(9_000), &alone, &off);
-        assert!(matches!(&changes[..], [Transition::Ended(_)]) && alerts.active().count() == 0);
-        assert_eq!(alerts.look(60_000, &slow(9_000), &alone, &off), []);
+        let changes = alerts.evaluate(20_000, &slow(9_000), &standalone, &off);
+        assert!(matches!(&changes[..], [Transition::Resolved(_)]) && alerts.active().count() == 0);
+        assert_eq!(alerts.evaluate(60_000, &slow(9_000), &standalone, &off), []);
     }
 }

@@ -11,7 +11,7 @@ use crate::sample::Latency;
 
 /// One command's statistics since startup or the last CONFIG RESETSTAT.
 #[derive(Clone, Debug)]
-pub struct OfCommand {
+pub struct CommandStats {
     /// The command's entry in the command table.
     pub spec: &'static Spec,
     /// Calls that were executed.
@@ -30,15 +30,15 @@ pub struct OfCommand {
 
 /// Returns the statistics of every command that was executed. Reads only published gauges, so it never
 /// waits for a shard.
-pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
+pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = CommandStats> {
     called_or_rejected(shards).filter(|command| command.calls > 0)
 }
 
 /// Like [`by_command`], but includes commands whose calls were all rejected.
-pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = OfCommand> {
-    let sum_of = |figures: fn(&Gauges) -> &CallGauges| {
+pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = CommandStats> {
+    let sum_of = |gauge_of: fn(&Gauges) -> &CallGauges| {
         let mut sums = vec![0; SPEC_COUNT];
-        shards.iter().for_each(|gauges| figures(gauges).add_to(&mut sums));
+        shards.iter().for_each(|gauges| gauge_of(gauges).add_to(&mut sums));
         sums
     };
     let sums = [
@@ -55,7 +55,7 @@ pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item 
         for gauges in shards {
             gauges.times.add_to(id, &mut executed, &mut total);
         }
-        OfCommand { spec, calls, failed, rejected, took_us, executed, total }
+        CommandStats { spec, calls, failed, rejected, took_us, executed, total }
     });
     all.filter(|command| command.calls + command.rejected > 0)
 }
@@ -79,8 +79,8 @@ pub struct CommandLatency {
     pub total_ms: f64,
 }
 
-impl From<OfCommand> for CommandLatency {
-    fn from(command: OfCommand) -> Self {
+impl From<CommandStats> for CommandLatency {
+    fn from(command: CommandStats) -> Self {
         Self {
             name: command.spec.full_name.to_owned(),
             calls: command.calls,

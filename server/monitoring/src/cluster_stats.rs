@@ -21,14 +21,14 @@ pub struct NodeStats {
     pub answers: bool,
     /// The node's counters.
     #[serde(flatten)]
-    pub figures: Option<Figures>,
+    pub figures: Option<StatsCounters>,
 }
 
 /// The counters of one shard, or their sum over a node's shards.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Figures)]
-pub struct Figures {
+pub struct StatsCounters {
     /// Time since the node started, in milliseconds.
     pub uptime_ms: u64,
     /// Items stored as primary, excluding replicas.
@@ -55,7 +55,7 @@ pub struct Figures {
     pub connections: u64,
 }
 
-impl Figures {
+impl StatsCounters {
     /// Merges in the counters of another shard of the same node.
     pub fn add(&mut self, other: &Self) {
         self.uptime_ms = self.uptime_ms.max(other.uptime_ms);

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use velodrome_config::Config;
-use velodrome_metrics::buckets::{Buckets, least_us};
+use velodrome_metrics::buckets::{Buckets, lower_bound_us};
 use velodrome_metrics::calls::{DELETES, SETS};
 use velodrome_metrics::gauges::Gauges;
 use velodrome_metrics::gauges::Snapshot;
@@ -23,8 +23,8 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::flags;
 
-use crate::alerts::ClusterFacts;
-use crate::by_command::{OfCommand, called_or_rejected};
+use crate::alerts::ClusterHealth;
+use crate::by_command::{CommandStats, called_or_rejected};
 use crate::sample::Reading;
 use crate::sizes::SizingReport;
 
@@ -61,7 +61,7 @@ pub struct Scrape<'a> {
     /// The current metrics of all shards.
     pub reading: &'a Reading,
     /// The cluster as this node sees it.
-    pub cluster: &'a ClusterFacts,
+    pub cluster: &'a ClusterHealth,
     /// The process's resource usage.
     pub process: &'a Process,
     /// The most frequently accessed keys.
@@ -69,30 +69,30 @@ pub struct Scrape<'a> {
     /// The hit-ratio curve.
     pub sizes: &'a SizingReport,
     /// The HTTP request counters.
-    pub answered: &'a Answered,
+    pub http_counters: &'a HttpCounters,
     /// The state of the snapshot and the append-only log.
-    pub saved: Saved,
+    pub persistence: PersistenceState,
 }
 
 /// The state of the files in the data directory.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Saved {
+pub struct PersistenceState {
     /// When the latest snapshot was written, as Unix time in seconds.
-    pub at_s: Option<u64>,
+    pub snapshot_at_s: Option<u64>,
     /// The size of the append-only log, if it is enabled.
-    pub log_bytes: Option<u64>,
+    pub aof_bytes: Option<u64>,
 }
 
 /// HTTP request counters.
 #[derive(Debug, Default)]
-pub struct Answered {
+pub struct HttpCounters {
     requests: AtomicU64,
     /// Responses with a 5xx status.
     failed: AtomicU64,
     took_us: AtomicU64,
 }
 
-impl Answered {
+impl HttpCounters {
     /// Records one response.
     pub fn count(&self, has_failed: bool, took_us: u64) {
         self.requests.fetch_add(1, Relaxed);
@@ -124,20 +124,20 @@ pub fn text(scrape: &Scrape<'_>) -> String {
 /// Renders the body of `GET /metrics/json`: a number for each metric or, if it has labels, a list. The
 /// legacy fields `cache`, `http`, `system`, `uptime` and `timestamp` are included.
 pub fn json(scrape: &Scrape<'_>) -> Value {
-    let shown = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
+    let exported = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
     let mut all: Map<String, Value> =
-        shown.map(|family| (family.name.to_owned(), family.json())).collect();
-    let cache = all.iter().filter_map(|(name, figure)| {
+        exported.map(|family| (family.name.to_owned(), family.json())).collect();
+    let cache = all.iter().filter_map(|(name, number)| {
         let name = name.strip_prefix("cache_")?;
-        Some((name.trim_end_matches("_total").to_owned(), figure.clone()))
+        Some((name.trim_end_matches("_total").to_owned(), number.clone()))
     });
     let cache: Map<String, Value> = cache.collect();
     all.insert("cache".to_owned(), cache.into());
-    let Answered { requests, failed, took_us } = scrape.answered;
+    let HttpCounters { requests, failed, took_us } = scrape.http_counters;
     let count = requests.load(Relaxed);
     let average_ms = took_us.load(Relaxed) as f64 / 1000.0 / count.max(1) as f64;
     let Process { resident_bytes, user_s, system_s, .. } = scrape.process;
-    let others = [
+    let legacy_fields = [
         (
             "http",
             json!({ "count": count, "average_time_ms": average_ms, "errors": failed.load(Relaxed) }),
@@ -147,10 +147,10 @@ pub fn json(scrape: &Scrape<'_>) -> Value {
             json!({ "memory_bytes": resident_bytes, "cpu_seconds": user_s + system_s,
                 "cores": scrape.gauges.len() }),
         ),
-        ("uptime", json!(up_s(scrape))),
+        ("uptime", json!(uptime_s(scrape))),
         ("timestamp", json!(wall_ms())),
     ];
-    all.extend(others.map(|(name, figures)| (name.to_owned(), figures)));
+    all.extend(legacy_fields.map(|(name, values)| (name.to_owned(), values)));
     all.into()
 }
 
@@ -179,12 +179,12 @@ impl Family {
         Self { name, kind, help, points: Vec::new() }
     }
 
-    fn one(name: &'static str, kind: Kind, help: &'static str, figure: f64) -> Self {
-        Self::new(name, kind, help).with([(Vec::new(), figure)])
+    fn one(name: &'static str, kind: Kind, help: &'static str, value: f64) -> Self {
+        Self::new(name, kind, help).with([(Vec::new(), value)])
     }
 
     fn with(mut self, points: impl IntoIterator<Item = (Labels, f64)>) -> Self {
-        self.points.extend(points.into_iter().map(|(labels, figure)| ("", labels, figure)));
+        self.points.extend(points.into_iter().map(|(labels, value)| ("", labels, value)));
         self
     }
 
@@ -200,7 +200,7 @@ impl Family {
         let with = |value: String| [labels, &[("le", value)]].concat();
         let mut calls = 0;
         for (bucket, in_bucket) in times.0.iter().enumerate() {
-            let low_us = least_us(bucket) as f64;
+            let low_us = lower_bound_us(bucket) as f64;
             if bucket > 0 && bucket % step == 0 {
                 self.points.push(("_bucket", with((low_us / unit_us).to_string()), calls as f64));
             }
@@ -237,27 +237,27 @@ impl Family {
         };
         // Writing to a string cannot fail.
         let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {kind}", self.name, self.help, self.name);
-        for (suffix, labels, figure) in &self.points {
+        for (suffix, labels, number) in &self.points {
             let _ = write!(out, "{}{suffix}", self.name);
             for (at, (name, value)) in labels.iter().enumerate() {
                 let before = if at == 0 { '{' } else { ',' };
                 let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
                 let _ = write!(out, "{before}{name}=\"{value}\"");
             }
-            let _ = writeln!(out, "{} {figure}", if labels.is_empty() { "" } else { "}" });
+            let _ = writeln!(out, "{} {number}", if labels.is_empty() { "" } else { "}" });
         }
     }
 
     fn json(self) -> Value {
-        if let [(_, labels, figure)] = &self.points[..]
+        if let [(_, labels, number)] = &self.points[..]
             && labels.is_empty()
         {
-            return json!(figure);
+            return json!(number);
         }
-        let point = |(_, labels, figure): (&str, Labels, f64)| {
+        let point = |(_, labels, number): (&str, Labels, f64)| {
             let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
             Value::Object(
-                labels.chain([("value".to_owned(), json!(figure))]).collect::<Map<_, _>>(),
+                labels.chain([("value".to_owned(), json!(number))]).collect::<Map<_, _>>(),
             )
         };
         // Omit the `_sum` and `_count` series of summaries.
@@ -269,17 +269,17 @@ impl Family {
 fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     let mut sum = Snapshot::default();
     scrape.reading.shards.iter().for_each(|shard| sum.add(shard));
-    let mut commands: Vec<OfCommand> = called_or_rejected(scrape.gauges).collect();
-    let failures = of_failures(scrape, &commands);
+    let mut commands: Vec<CommandStats> = called_or_rejected(scrape.gauges).collect();
+    let failures = failure_families(scrape, &commands);
     commands.retain(|command| command.calls > 0);
-    let mut all = of_node(scrape, &sum);
-    all.extend(of_cores(&scrape.reading.shards));
-    all.extend(of_commands(&sum, &commands));
+    let mut all = node_families(scrape, &sum);
+    all.extend(shard_families(&scrape.reading.shards));
+    all.extend(command_families(&sum, &commands));
     all.extend(failures);
-    all.extend(as_older_caches(scrape, &sum, &commands));
+    all.extend(legacy_families(scrape, &sum, &commands));
     if scrape.config.metrics_redis_names {
-        all.extend(as_redis(scrape, &sum, &commands));
-        all.extend(as_memcached(scrape, &sum, &commands));
+        all.extend(redis_families(scrape, &sum, &commands));
+        all.extend(memcached_families(scrape, &sum, &commands));
     }
     all.retain(|family| !family.points.is_empty());
     all
@@ -289,20 +289,20 @@ fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-fn up_s(scrape: &Scrape<'_>) -> f64 {
+fn uptime_s(scrape: &Scrape<'_>) -> f64 {
     (scrape.reading.at_ms.saturating_sub(scrape.identity.started_ms) / 1000) as f64
 }
 
 /// One series for database 0 and each non-empty database, labelled with `label(db)`.
 fn by_db<'a>(
-    figures: &'a [u64],
+    values: &'a [u64],
     label: impl Fn(usize) -> String + 'a,
 ) -> impl Iterator<Item = (Labels, f64)> + 'a {
-    let used = figures.iter().enumerate().filter(|(db, items)| *db == 0 || **items > 0);
+    let used = values.iter().enumerate().filter(|(db, items)| *db == 0 || **items > 0);
     used.map(move |(db, items)| (vec![("db", label(db))], *items as f64))
 }
 
-fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
+fn node_families(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
     let Scrape { identity, cluster, reading, .. } = scrape;
     let info = vec![
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
@@ -311,15 +311,15 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
         ("eviction", scrape.config.eviction.name().to_owned()),
     ];
     let hot_keys = scrape.hot_keys.iter().enumerate().map(|(at, hot)| {
-        let which = match scrape.config.metrics_key_names {
+        let label = match scrape.config.metrics_key_names {
             true => ("key", hot.key.clone()),
             false => ("rank", (at + 1).to_string()),
         };
-        (vec![which, ("db", hot.db.to_string())], hot.share)
+        (vec![label, ("db", hot.db.to_string())], hot.share)
     });
     let sizes = (scrape.sizes.doublings())
         .map(|point| (vec![("memory_bytes", point.size.to_string())], f64::from(point.hit_ratio)));
-    let one = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    let one = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
     vec![
         Family::new(
             "velodrome_info",
@@ -327,7 +327,12 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
             "Version and configuration of the node, in labels; always 1",
         )
         .with([(info, 1.0)]),
-        Family::one("velodrome_uptime_seconds", Gauge, "Time since the node started", up_s(scrape)),
+        Family::one(
+            "velodrome_uptime_seconds",
+            Gauge,
+            "Time since the node started",
+            uptime_s(scrape),
+        ),
         one(
             "velodrome_memory_limit_bytes",
             "Memory limit for the node's data",
@@ -386,9 +391,9 @@ fn of_node(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
 }
 
 /// A per-shard metric: name, type, help text and accessor.
-type CoreFigure = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
+type ShardMetric = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
 
-const OF_CORES: [CoreFigure; 18] = [
+const SHARD_METRICS: [ShardMetric; 18] = [
     ("velodrome_commands_total", Counter, "Commands received from a shard's clients", |it| {
         it.commands as f64
     }),
@@ -449,19 +454,19 @@ const OF_CORES: [CoreFigure; 18] = [
     }),
 ];
 
-fn of_cores(shards: &[Snapshot]) -> impl Iterator<Item = Family> {
-    OF_CORES.into_iter().map(|(name, kind, help, figure)| {
+fn shard_families(shards: &[Snapshot]) -> impl Iterator<Item = Family> {
+    SHARD_METRICS.into_iter().map(|(name, kind, help, value)| {
         let points = shards.iter().enumerate();
         Family::new(name, kind, help)
-            .with(points.map(|(core, it)| (vec![("core", core.to_string())], figure(it))))
+            .with(points.map(|(core, it)| (vec![("core", core.to_string())], value(it))))
     })
 }
 
 /// Pairs each command with a label that carries its name.
 fn by_name<'a>(
     label: &'static str,
-    commands: &'a [OfCommand],
-) -> impl Iterator<Item = (Labels, &'a OfCommand)> {
+    commands: &'a [CommandStats],
+) -> impl Iterator<Item = (Labels, &'a CommandStats)> {
     commands.iter().map(move |it| (vec![(label, it.spec.full_name.to_owned())], it))
 }
 
@@ -470,19 +475,19 @@ fn by_name<'a>(
 const STEP_ALL: usize = 2;
 const STEP_EACH: usize = 4;
 
-fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
-    let ran_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
+fn command_families(sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
+    let executed_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
     let histogram = |name, help| Family::new(name, Histogram, help);
     let mut total = histogram(
         "velodrome_request_duration_seconds",
         "Server-side latency of all commands, including queueing",
     );
-    total.add_histogram(&[], &sum.total, ran_s + seconds(sum.queued_us), STEP_ALL, 1e6);
+    total.add_histogram(&[], &sum.total, executed_s + seconds(sum.queued_us), STEP_ALL, 1e6);
     let mut executed = histogram(
         "velodrome_execution_duration_seconds",
         "Execution time of all commands, excluding queueing",
     );
-    executed.add_histogram(&[], &sum.executed, ran_s, STEP_ALL, 1e6);
+    executed.add_histogram(&[], &sum.executed, executed_s, STEP_ALL, 1e6);
     let mut each = histogram(
         "velodrome_command_duration_seconds",
         "Server-side latency of a command, including queueing",
@@ -497,8 +502,8 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
         each.add_histogram(&labels, &command.total, sum_s, STEP_EACH, 1e6);
         quantiles.add_summary(&labels, &command.total, sum_s, &QUANTILES, 1e6);
     }
-    let counter = |name, help, figure: fn(&OfCommand) -> f64| {
-        let points = by_name("command", commands).map(|(labels, it)| (labels, figure(it)));
+    let counter = |name, help, value: fn(&CommandStats) -> f64| {
+        let points = by_name("command", commands).map(|(labels, it)| (labels, value(it)));
         Family::new(name, Counter, help).with(points)
     };
     vec![
@@ -515,9 +520,9 @@ fn of_commands(sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
     ]
 }
 
-fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
-    let each = |name, help, figure: fn(&OfCommand) -> u64| {
-        let points = by_name("command", commands).map(|(labels, it)| (labels, figure(it) as f64));
+fn failure_families(scrape: &Scrape<'_>, commands: &[CommandStats]) -> [Family; 3] {
+    let each = |name, help, value: fn(&CommandStats) -> u64| {
+        let points = by_name("command", commands).map(|(labels, it)| (labels, value(it) as f64));
         Family::new(name, Counter, help).with(points)
     };
     [
@@ -535,7 +540,7 @@ fn of_failures(scrape: &Scrape<'_>, commands: &[OfCommand]) -> [Family; 3] {
             "velodrome_http_failures_total",
             Counter,
             "HTTP responses with a 5xx status",
-            scrape.answered.failed.load(Relaxed) as f64,
+            scrape.http_counters.failed.load(Relaxed) as f64,
         ),
     ]
 }
@@ -546,8 +551,8 @@ const QUANTILES: [(&str, f64); 4] =
 const REDIS_QUANTILES: [(&str, f64); 3] = [("50", 0.5), ("99", 0.99), ("99.9", 0.999)];
 
 /// Metrics under the names of redis_exporter.
-fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
-    let Scrape { identity, config, reading, cluster, process, saved, .. } = scrape;
+fn redis_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
+    let Scrape { identity, config, reading, cluster, process, persistence, .. } = scrape;
     let used = sum.accounted_bytes + sum.client_bytes;
     let fragmentation = process.resident_bytes as f64 / used.max(1) as f64;
     let db = |db| format!("db{db}");
@@ -561,10 +566,10 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         ("run_id", identity.run_id.to_owned()),
     ];
     let calls = |writes: bool| {
-        let alike = |it: &&OfCommand| {
+        let matches = |it: &&CommandStats| {
             it.spec.flags.contains(if writes { flags::WRITE } else { flags::READONLY })
         };
-        commands.iter().filter(alike).map(|it| it.calls).sum::<u64>() as f64
+        commands.iter().filter(matches).map(|it| it.calls).sum::<u64>() as f64
     };
     let mut quantiles = Family::new(
         "redis_latency_percentiles_usec",
@@ -582,13 +587,13 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         times.add_histogram(&labels, executed, sum_us, STEP_EACH, 1.0);
     }
     let peers = cluster.nodes.saturating_sub(1 + cluster.down.len());
-    let gauge = |name, help, figure| Family::one(name, Gauge, help, figure);
-    let counter = |name, help, figure: u64| Family::one(name, Counter, help, figure as f64);
-    let if_known = |name, help, figure: Option<u64>| {
-        Family::new(name, Gauge, help).with(figure.map(|figure| (Vec::new(), figure as f64)))
+    let gauge = |name, help, value| Family::one(name, Gauge, help, value);
+    let counter = |name, help, value: u64| Family::one(name, Counter, help, value as f64);
+    let if_known = |name, help, value: Option<u64>| {
+        Family::new(name, Gauge, help).with(value.map(|value| (Vec::new(), value as f64)))
     };
-    let each = |name, help, figure: fn(&OfCommand) -> f64| {
-        let points = by_name("cmd", commands).map(|(labels, it)| (labels, figure(it)));
+    let each = |name, help, value: fn(&CommandStats) -> f64| {
+        let points = by_name("cmd", commands).map(|(labels, it)| (labels, value(it)));
         Family::new(name, Counter, help).with(points)
     };
     vec![
@@ -599,7 +604,7 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
             "Version and configuration of the node, in labels; always 1",
         )
         .with([(info, 1.0)]),
-        gauge("redis_uptime_in_seconds", "Time since the node started", up_s(scrape)),
+        gauge("redis_uptime_in_seconds", "Time since the node started", uptime_s(scrape)),
         gauge("redis_connected_clients", "Open client connections", sum.sessions as f64),
         gauge("redis_blocked_clients", "Client connections that are blocked", sum.blocked as f64),
         gauge(
@@ -640,9 +645,13 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
         if_known(
             "redis_rdb_last_save_timestamp_seconds",
             "When the latest snapshot was written, as Unix time in seconds",
-            saved.at_s,
+            persistence.snapshot_at_s,
         ),
-        if_known("redis_aof_current_size_bytes", "Size of the append-only log", saved.log_bytes),
+        if_known(
+            "redis_aof_current_size_bytes",
+            "Size of the append-only log",
+            persistence.aof_bytes,
+        ),
         counter("redis_commands_processed_total", "Commands processed by the node", sum.commands),
         counter("redis_keyspace_hits_total", "Keyspace hits: reads of existing keys", sum.hits),
         counter(
@@ -683,12 +692,12 @@ fn as_redis(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<
 }
 
 /// Metrics under legacy names, for dashboards built for the caches that Velodrome replaces.
-fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+fn legacy_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
     let calls = |names: &[&str]| {
         commands.iter().filter(|it| names.contains(&it.spec.full_name)).map(|it| it.calls).sum()
     };
-    let counter = |name, help, figure: u64| Family::one(name, Counter, help, figure as f64);
-    let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    let counter = |name, help, value: u64| Family::one(name, Counter, help, value as f64);
+    let gauge = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
     let (items, used) = (sum.keys.iter().sum(), sum.accounted_bytes);
     let nodes = scrape.cluster.nodes;
     let hit_rate = sum.hits as f64 / (sum.hits + sum.misses).max(1) as f64;
@@ -723,7 +732,7 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
         counter(
             "http_requests_total",
             "HTTP requests served",
-            scrape.answered.requests.load(Relaxed),
+            scrape.http_counters.requests.load(Relaxed),
         ),
         gauge(
             "system_memory_bytes",
@@ -734,14 +743,18 @@ fn as_older_caches(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) 
 }
 
 /// Metrics under the names of memcached_exporter.
-fn as_memcached(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[OfCommand]) -> Vec<Family> {
+fn memcached_families(
+    scrape: &Scrape<'_>,
+    sum: &Snapshot,
+    commands: &[CommandStats],
+) -> Vec<Family> {
     let sets = commands.iter().filter(|it| it.spec.name == "set").map(|it| it.calls).sum();
     let outcome = |(command, status, calls): (&str, &str, u64)| {
         (vec![("command", command.to_owned()), ("status", status.to_owned())], calls as f64)
     };
     let outcomes =
         [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)].map(outcome);
-    let gauge = |name, help, figure: u64| Family::one(name, Gauge, help, figure as f64);
+    let gauge = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
     vec![
         gauge("memcached_up", "Whether the node is up; always 1", 1),
         Family::new("memcached_commands_total", Counter, "Gets and sets, by hit or miss")
@@ -775,7 +788,7 @@ mod tests {
     use velodrome_metrics::command_times::CommandTimes;
 
     /// Scrapes a two-shard node on which one shard has executed 30 GETs.
-    fn scraped(redis_names: bool, look: impl FnOnce(&Scrape<'_>)) {
+    fn scraped(redis_names: bool, inspect: impl FnOnce(&Scrape<'_>)) {
         let gauges: [CachePadded<Gauges>; 2] = Default::default();
         let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
         let get = find(b"get").unwrap();
@@ -783,24 +796,24 @@ mod tests {
         calls.rejected(find(b"set"), "NOPERM no");
         times.add(get, 8_000, 2_000, 30);
         let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
-        (busy.total, busy.executed) = (times.spread.total, times.spread.executed);
+        (busy.total, busy.executed) = (times.latencies.total, times.latencies.executed);
         busy.keys[3] = 7;
         gauges[0].publish(&busy, 5_000);
         gauges[0].publish_commands(&calls, &times);
         let by_bytes = vec![SizePoint { size: 1024, hit_ratio: 0.5 }];
         let hot = HotKey { key: "a \"b\\\n".into(), db: 0, accesses: 5, share: 0.25 };
-        look(&Scrape {
+        inspect(&Scrape {
             identity: Identity { started_ms: 1_000, ..Identity::default() },
             gauges: &gauges,
             certificate_expires_s: None,
             config: &Config { metrics_redis_names: redis_names, ..Config::default() },
             reading: &Reading::take(&gauges, 0, 61_000),
-            cluster: &ClusterFacts { nodes: 3, down: vec!["b".into()], misplaced: 2 },
+            cluster: &ClusterHealth { nodes: 3, down: vec!["b".into()], misplaced: 2 },
             process: &Process::read(),
             hot_keys: &[hot],
             sizes: &SizingReport { by_bytes, ..SizingReport::default() },
-            answered: &Answered::default(),
-            saved: Saved { at_s: Some(1_700_000_000), log_bytes: None },
+            http_counters: &HttpCounters::default(),
+            persistence: PersistenceState { snapshot_at_s: Some(1_700_000_000), aof_bytes: None },
         });
     }
 
@@ -852,7 +865,7 @@ mod tests {
 
     #[test]
     fn alert_rules_and_dashboard_use_only_existing_metrics() {
-        let asking = [
+        let sources = [
             include_str!("../../../deploy/prometheus/rules.yml"),
             include_str!("../../../deploy/grafana/velodrome.json"),
         ];
@@ -862,13 +875,13 @@ mod tests {
                 text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
             // Exported only by nodes with TLS.
             known.insert("velodrome_certificate_expires_timestamp_seconds");
-            let asked: BTreeSet<&str> = asking
+            let referenced: BTreeSet<&str> = sources
                 .iter()
                 .flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'))
                 .filter(|word| word.starts_with("velodrome_"))
                 .collect();
-            assert!(asked.len() > 20, "{asked:?}");
-            for name in asked {
+            assert!(referenced.len() > 20, "{referenced:?}");
+            for name in referenced {
                 assert!(known.contains(name), "/metrics has no {name}");
             }
         });
@@ -907,15 +920,12 @@ mod tests {
     #[test]
     fn json_has_a_number_or_a_list() {
         scraped(true, |scrape| {
-            let figures = json(scrape);
-            assert_eq!(figures["velodrome_nodes"], 3.0);
-            assert_eq!(
-                (&figures["cache"]["hits"], &figures["uptime"]),
-                (&json!(20.0), &json!(60.0))
-            );
-            assert_eq!(figures["velodrome_hits_total"][0], json!({"core": "0", "value": 20.0}));
-            assert!(figures.get("velodrome_request_duration_seconds").is_none());
-            assert!(figures["velodrome_command_latency_seconds"][0]["value"].is_number());
+            let values = json(scrape);
+            assert_eq!(values["velodrome_nodes"], 3.0);
+            assert_eq!((&values["cache"]["hits"], &values["uptime"]), (&json!(20.0), &json!(60.0)));
+            assert_eq!(values["velodrome_hits_total"][0], json!({"core": "0", "value": 20.0}));
+            assert!(values.get("velodrome_request_duration_seconds").is_none());
+            assert!(values["velodrome_command_latency_seconds"][0]["value"].is_number());
         });
     }
 }

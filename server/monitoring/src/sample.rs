@@ -5,7 +5,7 @@
 use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use velodrome_metrics::buckets::{Buckets, risen};
+use velodrome_metrics::buckets::{Buckets, counter_delta};
 use velodrome_metrics::gauges::{Gauges, Snapshot};
 
 /// How often an idle shard of a cluster node publishes its metrics.
@@ -135,25 +135,25 @@ pub struct Sample {
 impl Sample {
     /// Computes the sample between two readings of the same node.
     pub fn between(before: &Reading, now: &Reading) -> Self {
-        Self::of_nodes(now.at_ms, &[(before, now)])
+        Self::from_nodes(now.at_ms, &[(before, now)])
     }
 
     /// Computes the combined sample of several nodes from two readings of each.
-    pub(crate) fn of_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
-        let mut changes = Vec::new();
+    pub(crate) fn from_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
+        let mut deltas = Vec::new();
         for (before, now) in readings {
             let read_ms = now.at_ms.saturating_sub(before.at_ms);
             for (before, now) in before.shards.iter().zip(&now.shards) {
-                changes.push(Change { before, now, s: passed_s(before, now, read_ms) });
+                deltas.push(ShardDelta { before, now, elapsed_s: elapsed_s(before, now, read_ms) });
             }
         }
-        let rate = |figure: Figure| {
-            let sum: f64 = changes.iter().map(|change| change.per_s(figure)).sum();
+        let rate = |counter: CounterFn| {
+            let sum: f64 = deltas.iter().map(|delta| delta.per_s(counter)).sum();
             sum.round() as u64
         };
         let (mut sum, mut total, mut executed) =
             (Snapshot::default(), Buckets::default(), Buckets::default());
-        for Change { before, now, .. } in &changes {
+        for ShardDelta { before, now, .. } in &deltas {
             sum.add(now);
             total.merge(&now.total.since(&before.total));
             executed.merge(&now.executed.since(&before.executed));
@@ -176,35 +176,35 @@ impl Sample {
             executed: Latency::of(&executed),
             replication_lag: sum.unconfirmed_effects,
             cores: Cores {
-                cpu: changes.iter().map(Change::busy).collect(),
-                ops: changes.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),
-                connections: changes.iter().map(|it| it.now.sessions).collect(),
-                queued_us: changes.iter().map(Change::queued_us).collect(),
-                crossing: changes.iter().map(Change::crossing).collect(),
-                items: changes.iter().map(|it| it.now.items).collect(),
-                memory_bytes: changes.iter().map(|it| it.now.accounted_bytes).collect(),
+                cpu: deltas.iter().map(ShardDelta::busy).collect(),
+                ops: deltas.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),
+                connections: deltas.iter().map(|it| it.now.sessions).collect(),
+                queued_us: deltas.iter().map(ShardDelta::queued_us).collect(),
+                crossing: deltas.iter().map(ShardDelta::crossing).collect(),
+                items: deltas.iter().map(|it| it.now.items).collect(),
+                memory_bytes: deltas.iter().map(|it| it.now.accounted_bytes).collect(),
             },
         }
     }
 }
 
 /// Accessor for a counter, which is monotonic except for CONFIG RESETSTAT.
-type Figure = fn(&Snapshot) -> u64;
+type CounterFn = fn(&Snapshot) -> u64;
 
 /// Two readings of one shard, and the seconds between them.
-struct Change<'a> {
+struct ShardDelta<'a> {
     before: &'a Snapshot,
     now: &'a Snapshot,
-    s: f64,
+    elapsed_s: f64,
 }
 
-impl Change<'_> {
-    fn risen(&self, figure: Figure) -> f64 {
-        risen(figure(self.before), figure(self.now)) as f64
+impl ShardDelta<'_> {
+    fn increase(&self, counter: CounterFn) -> f64 {
+        counter_delta(counter(self.before), counter(self.now)) as f64
     }
 
-    fn per_s(&self, figure: Figure) -> f64 {
-        self.risen(figure) / self.s
+    fn per_s(&self, counter: CounterFn) -> f64 {
+        self.increase(counter) / self.elapsed_s
     }
 
     fn busy(&self) -> f32 {
@@ -213,22 +213,22 @@ impl Change<'_> {
 
     fn queued_us(&self) -> f32 {
         let calls = self.now.total.since(&self.before.total).calls().max(1);
-        rounded(self.risen(|it| it.queued_us) / calls as f64, 10.0)
+        rounded(self.increase(|it| it.queued_us) / calls as f64, 10.0)
     }
 
     fn crossing(&self) -> f32 {
-        let commands = self.risen(|it| it.commands).max(1.0);
-        rounded((self.risen(|it| it.crossed) / commands).min(1.0), 1000.0)
+        let commands = self.increase(|it| it.commands).max(1.0);
+        rounded((self.increase(|it| it.crossed) / commands).min(1.0), 1000.0)
     }
 }
 
 /// The interval over which a shard's counters changed. A busy shard publishes ten times a second, so
 /// the time between its publications differs from the time between the readings. The result is clamped,
 /// because an idle shard may not have published for a long time.
-fn passed_s(before: &Snapshot, now: &Snapshot, read_ms: u64) -> f64 {
+fn elapsed_s(before: &Snapshot, now: &Snapshot, read_ms: u64) -> f64 {
     let published_ms = now.published_ms.saturating_sub(before.published_ms);
-    let (least_ms, most_ms) = (read_ms.saturating_sub(IDLE_PUBLISH_MS), read_ms + IDLE_PUBLISH_MS);
-    published_ms.clamp(least_ms, most_ms).max(1) as f64 / 1000.0
+    let (min_ms, max_ms) = (read_ms.saturating_sub(IDLE_PUBLISH_MS), read_ms + IDLE_PUBLISH_MS);
+    published_ms.clamp(min_ms, max_ms).max(1) as f64 / 1000.0
 }
 
 /// Rounds to keep the JSON small: a response may have 900 samples of a hundred shards.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use velodrome_engine::{Curve, Forecast, Prefix};
+use velodrome_engine::{Curve, HitRatioCurves, Prefix};
 use velodrome_protocol::resp::Value;
 
 /// The target hit ratios for which the required size is reported.
@@ -13,18 +13,18 @@ const GOALS: [f32; 3] = [0.9, 0.95, 0.99];
 /// Minimum number of reads for a meaningful curve.
 const READS_MIN: f32 = 100.0;
 /// The fraction of a memory limit that items can occupy.
-const FILLED: f32 = 0.95;
+const FILL_FACTOR: f32 = 0.95;
 const SIZES_PER_DOUBLING: usize = 8;
 /// A curve starts at the current size divided by this. Below that, too few keys are sampled.
-const SMALLER_MAX: f32 = 32.0;
+const SCALE_MAX: f32 = 32.0;
 
 /// One shard's reply to MEMORY FORECAST, encoded as JSON.
 #[derive(Serialize, Deserialize)]
-pub struct Part {
+pub struct ShardCurves {
     /// The memory limit of the whole node.
     pub limit_bytes: u64,
     /// The shard's hit-ratio curves.
-    pub forecast: Forecast,
+    pub forecast: HitRatioCurves,
 }
 
 /// The predicted hit ratio of this node at other cache sizes.
@@ -95,21 +95,23 @@ pub struct PrefixUsage {
 
 impl SizingReport {
     /// Parses the reply to MEMORY FORECAST and merges its shards.
-    pub fn of_reply(reply: &Value<'_>) -> Option<Self> {
-        let parts = reply.items().iter().map(|it| serde_json::from_slice(it.as_bytes()?).ok());
-        let parts: Vec<Part> = parts.collect::<Option<_>>()?;
-        let limit_bytes = parts.first()?.limit_bytes;
-        let shards: Vec<Forecast> = parts.into_iter().map(|part| part.forecast).collect();
+    pub fn from_reply(reply: &Value<'_>) -> Option<Self> {
+        let replies = reply.items().iter().map(|it| serde_json::from_slice(it.as_bytes()?).ok());
+        let replies: Vec<ShardCurves> = replies.collect::<Option<_>>()?;
+        let limit_bytes = replies.first()?.limit_bytes;
+        let shards: Vec<HitRatioCurves> = replies.into_iter().map(|reply| reply.forecast).collect();
         Some(Self::of(&shards, limit_bytes))
     }
 
-    fn of(shards: &[Forecast], limit_bytes: u64) -> Self {
+    fn of(shards: &[HitRatioCurves], limit_bytes: u64) -> Self {
         let reads: f32 = shards.iter().map(|it| it.reads).sum();
-        let by_bytes = join(shards, FILLED, |it| (&it.by_bytes, it.bytes, it.wanted_bytes));
-        let by_items = join(shards, 1.0, |it| (&it.by_items, it.items, it.wanted_items));
+        let by_bytes =
+            merge_curves(shards, FILL_FACTOR, |it| (&it.by_bytes, it.bytes, it.working_set_bytes));
+        let by_items =
+            merge_curves(shards, 1.0, |it| (&it.by_items, it.items, it.working_set_items));
         let goals = GOALS.map(|hit_ratio| {
             let [bytes, items] =
-                [&by_bytes, &by_items].map(|curve| Some(reaching(curve, hit_ratio)?.size));
+                [&by_bytes, &by_items].map(|curve| Some(first_reaching(curve, hit_ratio)?.size));
             SizeGoal { hit_ratio, bytes, items }
         });
         let hit_ratio = shards.iter().map(|it| it.hits).sum::<f32>() / reads.max(1.0);
@@ -122,7 +124,7 @@ impl SizingReport {
             by_bytes,
             by_items,
             goals: goals.into(),
-            prefixes: worth(shards),
+            prefixes: prefix_usage(shards),
         }
     }
 
@@ -135,26 +137,26 @@ impl SizingReport {
 /// Merges the shards' curves. The callback returns a shard's curve, current size and demand. At every
 /// size, the shards are assumed to divide the capacity in proportion to their demand, and to spend the
 /// same fraction on replicas as now.
-fn join(
-    shards: &[Forecast],
-    filled: f32,
-    part: impl Fn(&Forecast) -> (&Curve, u64, u64),
+fn merge_curves(
+    shards: &[HitRatioCurves],
+    fill_factor: f32,
+    select: impl Fn(&HitRatioCurves) -> (&Curve, u64, u64),
 ) -> Vec<SizePoint> {
     let reads: f32 = shards.iter().map(|it| it.reads).sum();
     if reads < READS_MIN {
         return Vec::new();
     }
-    let held: f32 = shards.iter().map(|it| part(it).1 as f32).sum();
-    let wanted: f32 = shards.iter().map(|it| part(it).2.max(1) as f32).sum();
+    let current_size: f32 = shards.iter().map(|it| select(it).1 as f32).sum();
+    let demand: f32 = shards.iter().map(|it| select(it).2.max(1) as f32).sum();
     let shares = shards.iter().map(|shard| {
-        let (curve, _, size) = part(shard);
-        let own = 1.0 - shard.copies as f32 / (shard.items as f32 + 1.0);
-        (curve, size.max(1) as f32 / wanted * own * filled)
+        let (curve, _, size) = select(shard);
+        let primary_share = 1.0 - shard.replica_items as f32 / (shard.items as f32 + 1.0);
+        (curve, size.max(1) as f32 / demand * primary_share * fill_factor)
     });
-    let end = shares.clone().map(|(curve, share)| curve.end() / share).fold(held, f32::max);
+    let end = shares.clone().map(|(curve, share)| curve.end() / share).fold(current_size, f32::max);
     // A shard with almost no demand would otherwise stretch the curve without bound.
-    let end = end.min(held.max(wanted) * SMALLER_MAX);
-    let [first, last] = [(held / SMALLER_MAX).max(16.0), end.clamp(16.0, 1e15) * 3.0]
+    let end = end.min(current_size.max(demand) * SCALE_MAX);
+    let [first, last] = [(current_size / SCALE_MAX).max(16.0), end.clamp(16.0, 1e15) * 3.0]
         .map(|size| size.log2() as usize * SIZES_PER_DOUBLING);
     let points = (first..=last).map(|step| {
         // Round sizes: 64, 72, 80 … 120, 128.
@@ -167,7 +169,7 @@ fn join(
     points.collect()
 }
 
-fn reaching(curve: &[SizePoint], hit_ratio: f32) -> Option<&SizePoint> {
+fn first_reaching(curve: &[SizePoint], hit_ratio: f32) -> Option<&SizePoint> {
     curve.iter().find(|point| point.hit_ratio >= hit_ratio)
 }
 
@@ -177,7 +179,7 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
     let Some(best) = curve.last() else {
         return "There were too few reads to predict the hit ratio at other sizes.".to_owned();
     };
-    let enough = reaching(curve, best.hit_ratio - GAIN_MIN / 10.0).unwrap_or(best);
+    let enough = first_reaching(curve, best.hit_ratio - GAIN_MIN / 10.0).unwrap_or(best);
     let mib = |point: &SizePoint| match point.size.div_ceil(1 << 20) {
         mib @ ..1024 => format!("{mib} MiB"),
         mib => format!("{} GiB", mib as f32 / 1024.0),
@@ -192,9 +194,9 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
         };
     }
     let goal = GOALS.into_iter().find(|goal| *goal >= hit_ratio + GAIN_MIN);
-    let next = goal.and_then(|goal| reaching(curve, goal)).unwrap_or(enough);
-    let (then, now) = (next.hit_ratio * 100.0, hit_ratio * 100.0);
-    let gain = format!("a hit ratio of {then:.0} % instead of {now:.0} %");
+    let next = goal.and_then(|goal| first_reaching(curve, goal)).unwrap_or(enough);
+    let (predicted, now) = (next.hit_ratio * 100.0, hit_ratio * 100.0);
+    let gain = format!("a hit ratio of {predicted:.0} % instead of {now:.0} %");
     match next.size > limit_bytes {
         true => format!("With {} you would have {gain}.", mib(next)),
         false => format!(
@@ -203,7 +205,7 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
     }
 }
 
-fn worth(shards: &[Forecast]) -> Vec<PrefixUsage> {
+fn prefix_usage(shards: &[HitRatioCurves]) -> Vec<PrefixUsage> {
     let (mut by_name, mut all) = (BTreeMap::<&str, Prefix>::new(), Prefix::default());
     let prefixes = shards.iter().flat_map(|it| &it.prefixes);
     for prefix in prefixes.filter(|it| it.items > 0 || it.reads >= 1.0) {
@@ -212,7 +214,7 @@ fn worth(shards: &[Forecast]) -> Vec<PrefixUsage> {
             (sum.reads, sum.hits) = (sum.reads + prefix.reads, sum.hits + prefix.hits);
         }
     }
-    let worth = by_name.into_iter().map(|(name, sum)| PrefixUsage {
+    let prefix_usage = by_name.into_iter().map(|(name, sum)| PrefixUsage {
         prefix: name.to_owned(),
         items: sum.items,
         bytes: sum.bytes,
@@ -220,9 +222,9 @@ fn worth(shards: &[Forecast]) -> Vec<PrefixUsage> {
         hit_share: sum.hits / all.hits.max(1.0),
         hit_ratio: (sum.reads >= 1.0).then(|| sum.hits / sum.reads),
     });
-    let mut worth: Vec<_> = worth.collect();
-    worth.sort_by_key(|it| Reverse(it.bytes));
-    worth
+    let mut prefix_usage: Vec<_> = prefix_usage.collect();
+    prefix_usage.sort_by_key(|it| Reverse(it.bytes));
+    prefix_usage
 }
 
 #[cfg(test)]
@@ -230,17 +232,28 @@ mod tests {
     use super::*;
 
     /// A 16 MiB shard with a hit ratio of 50 %, which would be 96 % with 30 MiB for its primary items.
-    fn shard(copies: u64) -> Forecast {
+    fn shard(replicas: u64) -> HitRatioCurves {
         let by_bytes = serde_json::from_str("[[1e6, 500], [31e6, 500], [31.4e6, 960]]").unwrap();
         let (reads, hits, bytes, items) = (1000.0, 500.0, 16 << 20, 3000);
-        Forecast { reads, hits, by_bytes, bytes, items, copies, ..Forecast::default() }
+        HitRatioCurves {
+            reads,
+            hits,
+            by_bytes,
+            bytes,
+            items,
+            replica_items: replicas,
+            ..HitRatioCurves::default()
+        }
     }
 
     #[test]
     fn shards_and_replicas_add_to_the_required_memory() {
-        let alone = SizingReport::of(&[shard(0), shard(0)], 32 << 20);
-        assert_eq!(alone.advice, "With 64 MiB you would have a hit ratio of 96 % instead of 50 %.");
-        let goals: Vec<_> = alone.goals.iter().map(|goal| goal.bytes).collect();
+        let standalone = SizingReport::of(&[shard(0), shard(0)], 32 << 20);
+        assert_eq!(
+            standalone.advice,
+            "With 64 MiB you would have a hit ratio of 96 % instead of 50 %."
+        );
+        let goals: Vec<_> = standalone.goals.iter().map(|goal| goal.bytes).collect();
         assert_eq!(goals, [Some(64 << 20), Some(64 << 20), None]);
         assert_eq!(
             SizingReport::of(&[shard(2000), shard(2000)], 32 << 20).goals[0].bytes,
@@ -250,9 +263,9 @@ mod tests {
 
     #[test]
     fn more_memory_is_not_recommended_unless_it_helps() {
-        let content = SizingReport::of(&[Forecast { hits: 960.0, ..shard(0) }], 1 << 30);
+        let sufficient = SizingReport::of(&[HitRatioCurves { hits: 960.0, ..shard(0) }], 1 << 30);
         assert_eq!(
-            content.advice,
+            sufficient.advice,
             "More memory would not help: the recent working set fits in 32 MiB."
         );
         assert!(
@@ -260,6 +273,6 @@ mod tests {
                 .advice
                 .starts_with("The current memory limit is enough")
         );
-        assert!(SizingReport::of(&[Forecast::default()], 0).advice.contains("too few reads"));
+        assert!(SizingReport::of(&[HitRatioCurves::default()], 0).advice.contains("too few reads"));
     }
 }

@@ -44,19 +44,19 @@ impl Totals {
     }
 
     /// The latest sample of the whole cluster.
-    pub fn of_cluster(&self, now_ms: u64) -> Sample {
+    pub fn cluster_sample(&self, now_ms: u64) -> Sample {
         sum(now_ms, self.0.values())
     }
 
     /// One node's contribution to the cluster sample; `None` if it has no recent report.
-    pub fn of_node(&self, node: NodeId) -> Option<Sample> {
+    pub fn node_sample(&self, node: NodeId) -> Option<Sample> {
         self.0.get(&node).map(|reports| sum(reports.arrived_ms, [reports]))
     }
 }
 
 fn sum<'a>(at_ms: u64, nodes: impl IntoIterator<Item = &'a Reports>) -> Sample {
     let readings: Vec<_> = nodes.into_iter().map(|node| (&node.before, &node.latest)).collect();
-    Sample { cores: Cores::default(), ..Sample::of_nodes(at_ms, &readings) }
+    Sample { cores: Cores::default(), ..Sample::from_nodes(at_ms, &readings) }
 }
 
 #[cfg(test)]
@@ -80,10 +80,10 @@ mod tests {
         let mut totals = Totals::default();
         totals.update(1_000, [report(1, 1_000, 0, 2), report(2, 70_000, 0, 900)]);
         totals.update(2_000, [report(1, 2_000, 490, 2), report(2, 71_000, 10, 900)]);
-        let all = totals.of_cluster(2_000);
+        let all = totals.cluster_sample(2_000);
         assert_eq!((all.ops, all.items, all.memory_max_bytes), (1_000, 40, 200));
         assert!(all.total.is_some_and(|total| total.p95_us == 2 && total.p99_us > 800));
-        assert_eq!(totals.of_node(NodeId(2)).map(|node| node.ops), Some(20));
+        assert_eq!(totals.node_sample(NodeId(2)).map(|node| node.ops), Some(20));
     }
 
     #[test]
@@ -92,11 +92,11 @@ mod tests {
         let ops = [true, true, false, true, false, false, false, false].into_iter().zip(1..).map(
             |(reports, s)| {
                 totals.update(s * 1_000, reports.then(|| report(1, s * 1_000, s * 5, 2)));
-                totals.of_cluster(s * 1_000).ops
+                totals.cluster_sample(s * 1_000).ops
             },
         );
         assert_eq!(ops.collect::<Vec<_>>(), [0, 10, 10, 10, 10, 10, 10, 0]);
-        assert_eq!(totals.of_node(NodeId(1)), None);
+        assert_eq!(totals.node_sample(NodeId(1)), None);
     }
 
     #[test]

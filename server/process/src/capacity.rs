@@ -6,10 +6,10 @@ use velodrome_engine::limits::ADDRESS_SPACE_BYTES_MAX;
 use velodrome_tuning::{self as tuning, Host};
 
 /// File descriptors for everything but clients: listeners, rings, wake-ups and log files.
-const DESCRIPTORS_BESIDE_CLIENTS: u64 = 128;
+const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// The memory available to the node: the machine's, or the container's limit. `None` if unknown.
-pub fn room(host: &Host) -> Option<u64> {
+pub fn usable_memory(host: &Host) -> Option<u64> {
     host.memory_bytes.into_iter().chain(host.cgroup.memory_bytes_max).min()
 }
 
@@ -17,9 +17,12 @@ pub fn room(host: &Host) -> Option<u64> {
 /// is lowered to leave enough for the process and its client buffers. Nodes known to share a
 /// machine split it.
 pub fn memory_default(host: &Host, config: &Config, shards: u64) -> u64 {
-    let beside = |room: u64| room.saturating_sub(RESERVE_BYTES + room / 8).max(room / 4);
-    let share = tuning::memory_default(host).min(room(host).map_or(u64::MAX, beside));
-    (share / config.nodes_here()).min(shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX))
+    let less_overhead = |usable_memory: u64| {
+        usable_memory.saturating_sub(RESERVE_BYTES + usable_memory / 8).max(usable_memory / 4)
+    };
+    let share =
+        tuning::memory_default(host).min(usable_memory(host).map_or(u64::MAX, less_overhead));
+    (share / config.local_node_count()).min(shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX))
 }
 
 /// Validates the memory limit for data, to which the client buffers are added. Warns if the total
@@ -30,15 +33,15 @@ pub fn memory_default(host: &Host, config: &Config, shards: u64) -> u64 {
 pub fn check(
     memory_bytes: u64,
     client_bytes: u64,
-    room: Option<u64>,
+    usable_memory: Option<u64>,
     shards: u64,
 ) -> Result<(), String> {
-    let most = shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX);
-    if memory_bytes > most {
-        let (wanted, most) = (memory_bytes >> 30, most >> 30);
+    let max = shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX);
+    if memory_bytes > max {
+        let (wanted, max) = (memory_bytes >> 30, max >> 30);
         return Err(format!(
             "--max-memory: {wanted} GiB is more than the node's shards ({shards}) can address: \
-             expected at most {most}gb"
+             expected at most {max}gb"
         ));
     }
     // The shards would detect this too, but their threads might lack the memory to report it.
@@ -50,13 +53,13 @@ pub fn check(
         ));
     }
     let needed = memory_bytes.saturating_add(client_bytes).saturating_add(RESERVE_BYTES);
-    if let Some(room) = room.filter(|room| needed > *room) {
+    if let Some(usable_memory) = usable_memory.filter(|usable_memory| needed > *usable_memory) {
         tracing::warn!(
             "--max-memory of {} MiB plus {} MiB for clients exceeds the {} MiB available, so the \
              OOM killer may end the node: lower --max-memory",
             memory_bytes >> 20,
             client_bytes >> 20,
-            room >> 20
+            usable_memory >> 20
         );
     }
     Ok(())
@@ -67,7 +70,7 @@ pub fn check(
 /// # Errors
 /// Returns the number of available descriptors if it is too low.
 pub fn raise_descriptors(clients: usize) -> Result<(), u64> {
-    let wanted = clients as u64 + DESCRIPTORS_BESIDE_CLIENTS;
+    let wanted = clients as u64 + RESERVED_DESCRIPTORS;
     let descriptors = tuning::raise_nofile(wanted).unwrap_or(0);
     if descriptors < wanted { Err(descriptors) } else { Ok(()) }
 }
@@ -90,20 +93,26 @@ mod tests {
     fn data_and_buffers_fit_into_a_small_container() {
         let mut host = Host::read_here();
         host.memory_bytes = Some(16 << 30);
-        for room in [64_u64 << 20, 128 << 20, 256 << 20, 512 << 20, 2 << 30] {
-            host.cgroup.memory_bytes_max = Some(room);
+        for usable_memory in [64_u64 << 20, 128 << 20, 256 << 20, 512 << 20, 2 << 30] {
+            host.cgroup.memory_bytes_max = Some(usable_memory);
             let data = memory_default(&host, &Config::default(), 2);
-            let clients = Config::default().client_memory_bytes_max(data, room);
-            assert!(data >= room / 4 && clients >= 8 << 20, "{room}: {data} {clients}");
-            assert!(data + clients + RESERVE_BYTES <= room, "{room}: {data} {clients}");
+            let clients = Config::default().client_memory_bytes_max(data, usable_memory);
+            assert!(
+                data >= usable_memory / 4 && clients >= 8 << 20,
+                "{usable_memory}: {data} {clients}"
+            );
+            assert!(
+                data + clients + RESERVE_BYTES <= usable_memory,
+                "{usable_memory}: {data} {clients}"
+            );
         }
     }
 
     #[test]
     fn unaddressable_memory_limit_is_rejected() {
         assert_eq!(check(100 << 30, 0, Some(16 << 30), 1), Ok(()));
-        let refusal = check(10 << 40, 0, Some(16 << 30), 2).unwrap_err();
-        assert!(refusal.contains("expected at most 256gb"), "{refusal}");
+        let error = check(10 << 40, 0, Some(16 << 30), 2).unwrap_err();
+        assert!(error.contains("expected at most 256gb"), "{error}");
     }
 
     #[test]

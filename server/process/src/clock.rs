@@ -2,7 +2,7 @@
 //!
 //! TTLs follow node time. If they followed the wall clock, setting that a day ahead would expire
 //! the whole cache. Shards track the wall clock's offset, and convert the times that they exchange
-//! with clients, the disk and operators; see `Moment`.
+//! with clients, the disk and operators; see `ExecContext`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -78,10 +78,10 @@ mod tests {
         let before = Clock::anchored(start_ms, boot_ns);
         // An hour later the system's wall clock may have been set a day ahead or back.
         let later_ns = 2 * boot_ns;
-        let is_ms = start_ms + later_ns / 2_000_000;
-        for wall_ms in [is_ms + DAY_MS, is_ms - DAY_MS] {
+        let true_ms = start_ms + later_ns / 2_000_000;
+        for wall_ms in [true_ms + DAY_MS, true_ms - DAY_MS] {
             let after = Clock::anchored(wall_ms, later_ns);
-            assert_eq!((before.ms_at(later_ns), after.ms_at(later_ns)), (is_ms, wall_ms));
+            assert_eq!((before.ms_at(later_ns), after.ms_at(later_ns)), (true_ms, wall_ms));
         }
         let day_ns = DAY_MS * 1_000_000;
         assert_eq!(before.ms_at(later_ns + day_ns) - before.ms_at(later_ns), DAY_MS);

@@ -17,7 +17,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 use velodrome_config::{LogFormat, LogLevel};
 
-use crate::output::{Output, say_last};
+use crate::output::{Output, write_final_error};
 
 /// Set once logging has started.
 static STARTED: OnceLock<Logging> = OnceLock::new();
@@ -43,7 +43,7 @@ pub fn set_level(level: LogLevel) {
 /// a stalled reader.
 pub fn end(reason: &str) {
     STARTED.get().into_iter().for_each(|logging| logging.output.finish());
-    say_last(reason);
+    write_final_error(reason);
 }
 
 /// Starts logging to standard output.
@@ -59,10 +59,10 @@ pub fn start(format: LogFormat, level: LogLevel) -> Result<(), String> {
     let stdout = std::io::stdout().as_fd().try_clone_to_owned();
     let (printing, mut stdout) =
         (output.clone(), File::from(stdout.map_err(|error| failed(&error))?));
-    let tell_lost =
+    let report_dropped =
         |lines| tracing::warn!(lines, "log lines were dropped: stdout is not being read");
     let thread = std::thread::Builder::new().name("output".to_owned());
-    let started = thread.spawn(move || printing.print(&mut stdout, tell_lost));
+    let started = thread.spawn(move || printing.print(&mut stdout, report_dropped));
     started.map_err(|error| failed(&error))?;
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
@@ -152,8 +152,8 @@ mod tests {
 
     fn logged(pretty: bool, level: LogLevel, log: impl FnOnce(&Level)) -> Vec<String> {
         let sink = Sink::default();
-        let copy = sink.clone();
-        let (subscriber, level) = subscriber(pretty, level, copy);
+        let writer = sink.clone();
+        let (subscriber, level) = subscriber(pretty, level, writer);
         tracing::subscriber::with_default(subscriber, || log(&level));
         sink.lines()
     }

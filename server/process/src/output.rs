@@ -33,7 +33,7 @@ struct Shared {
 struct State {
     waiting: Vec<u8>,
     /// Lines dropped since the thread last took the buffer.
-    lost: u64,
+    dropped: u64,
     is_printing: bool,
 }
 
@@ -44,7 +44,7 @@ impl Output {
 
     /// Prints batches of lines forever. `report_dropped` receives the number of lines dropped after
     /// a batch.
-    pub(super) fn print(&self, to: &mut (impl Write + AsFd), tell_lost: impl Fn(u64)) {
+    pub(super) fn print(&self, to: &mut (impl Write + AsFd), report_dropped: impl Fn(u64)) {
         loop {
             let mut state = self.state();
             state.is_printing = false;
@@ -53,11 +53,11 @@ impl Output {
             let state = self.0.changed.wait_while(state, is_idle);
             let mut state = state.unwrap_or_else(PoisonError::into_inner);
             state.is_printing = true;
-            let (lines, lost) =
-                (std::mem::take(&mut state.waiting), std::mem::take(&mut state.lost));
+            let (lines, dropped) =
+                (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped));
             drop(state);
-            if lost > 0 {
-                tell_lost(lost);
+            if dropped > 0 {
+                report_dropped(dropped);
             }
             write_all(to, &lines);
         }
@@ -75,7 +75,7 @@ impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.state();
         if state.waiting.len() + line.len() > OUTPUT_WAITING_BYTES_MAX {
-            state.lost += 1;
+            state.dropped += 1;
         } else {
             state.waiting.extend_from_slice(line);
             self.0.changed.notify_all();
@@ -102,9 +102,9 @@ fn write_all(to: &mut (impl Write + AsFd), mut bytes: &[u8]) {
 }
 
 /// Writes a final message to standard error, and gives up if that is not being read.
-pub(super) fn say_last(words: &str) {
+pub(super) fn write_final_error(text: &str) {
     let mut to = io::stderr();
-    for part in words.as_bytes().chunks(PIPE_BYTES) {
+    for part in text.as_bytes().chunks(PIPE_BYTES) {
         if !is_ready(&to, Some(OUTPUT_END_MAX)) || to.write_all(part).is_err() {
             return;
         }
@@ -127,9 +127,10 @@ mod tests {
     fn writes_never_block_and_dropped_lines_are_counted() {
         let (reader, mut writer) = pipe().expect("a pipe");
         let output = Output::default();
-        let (printing, telling) = (output.clone(), output.clone());
+        let (printing, reporting) = (output.clone(), output.clone());
         std::thread::spawn(move || {
-            printing.print(&mut writer, |lost| _ = writeln!(telling.clone(), "{lost} lost"));
+            printing
+                .print(&mut writer, |dropped| _ = writeln!(reporting.clone(), "{dropped} lost"));
         });
         let line = |number: u32| format!("{number:099}\n");
         let count = 3 * (OUTPUT_WAITING_BYTES_MAX / 100) as u32;
@@ -139,8 +140,8 @@ mod tests {
         let (mut next, mut found) = (0, 0);
         for read in BufReader::new(reader).lines() {
             let read = read.expect("a line");
-            if let Some(lost) = read.strip_suffix(" lost") {
-                found += lost.parse::<u32>().expect("a number");
+            if let Some(dropped) = read.strip_suffix(" lost") {
+                found += dropped.parse::<u32>().expect("a number");
             } else {
                 let number = read.parse::<u32>().expect("whole lines");
                 assert!(number >= next, "{number} after {next}");

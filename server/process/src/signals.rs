@@ -11,12 +11,12 @@ pub struct StopSignals(Signals);
 
 impl StopSignals {
     /// Installs the handlers. Before this call the signals terminate the process.
-    pub fn hold() -> io::Result<Self> {
+    pub fn install() -> io::Result<Self> {
         Signals::new([SIGTERM, SIGINT]).map(Self)
     }
 
     /// Whether one of the signals has arrived.
-    pub fn have_come(&mut self) -> bool {
+    pub fn is_pending(&mut self) -> bool {
         self.0.pending().next().is_some()
     }
 
@@ -30,7 +30,7 @@ impl StopSignals {
 }
 
 /// Sends this process SIGTERM, after SHUTDOWN or when a shard has failed.
-pub fn ask_to_stop() {
+pub fn request_stop() {
     // This could fail only if the process did not exist.
     let _ = kill_process(getpid(), Signal::TERM);
 }

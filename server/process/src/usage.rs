@@ -23,7 +23,7 @@ impl Process {
     pub fn read() -> Self {
         let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let status = file("/proc/self/status");
-        let (user_s, system_s) = processor_s(&file("/proc/self/stat"));
+        let (user_s, system_s) = cpu_times_s(&file("/proc/self/stat"));
         let release = file("/proc/sys/kernel/osrelease");
         Self {
             resident_bytes: kibibytes(&status, "VmRSS:") << 10,
@@ -42,7 +42,7 @@ fn kibibytes(status: &str, name: &str) -> u64 {
 }
 
 /// Reads fields 14 and 15 of a stat line. The second field may contain blanks and parentheses.
-fn processor_s(stat: &str) -> (f64, f64) {
+fn cpu_times_s(stat: &str) -> (f64, f64) {
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let mut fields = after_name.split_whitespace().skip(11);
     let mut next = || fields.next().and_then(|field| field.parse().ok()).unwrap_or(0.0);
@@ -60,8 +60,8 @@ mod tests {
         assert_eq!(kibibytes("VmHWM:\t  20 kB\nVmRSS:\t  1234 kB\n", "VmRSS:"), 1234);
         assert_eq!(kibibytes("", "VmRSS:"), 0);
         let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
-        assert_eq!(processor_s(stat), (2.5, 0.5));
-        assert_eq!(processor_s("nonsense"), (0.0, 0.0));
+        assert_eq!(cpu_times_s(stat), (2.5, 0.5));
+        assert_eq!(cpu_times_s("nonsense"), (0.0, 0.0));
         assert!(Process::read().resident_bytes > 0);
     }
 }

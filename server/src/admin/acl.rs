@@ -18,7 +18,7 @@ pub(super) fn acl(
     out: &mut Encoder<'_>,
 ) {
     // Not the shard's copy, which lacks changes made earlier in the same transaction.
-    let users = &shard.facts.users.get();
+    let users = &shard.node_state.users.get();
     match command {
         AclCommand::WhoAmI => out.bulk_str(session.user.as_ref().map_or("", |user| &user.name)),
         AclCommand::Users => {
@@ -49,7 +49,7 @@ pub(super) fn acl(
             Some(_) if shard.config.is_clustered() => {
                 out.error("ERR In a cluster, users can only be changed outside a transaction");
             }
-            Some(edit) => match shard.facts.users.edit(&edit) {
+            Some(edit) => match shard.node_state.users.edit(&edit) {
                 Ok(done) => done.write(out),
                 Err(reason) => out.error(&format!("ERR {reason}")),
             },
@@ -110,7 +110,7 @@ fn dry_run(users: &Users, name: &[u8], request: Args<'_>, out: &mut Encoder<'_>)
     }
     let spec = match Spec::of(request) {
         Ok(spec) => spec,
-        Err(refused) => return out.error(&refused.to_string()),
+        Err(error) => return out.error(&error.to_string()),
     };
     let denied = match user.check(spec, request, 0) {
         Ok(()) => return out.ok(),

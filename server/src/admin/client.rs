@@ -1,6 +1,6 @@
 //! CLIENT: inspects and configures the calling connection and other connections.
 
-use velodrome_access::Rate;
+use velodrome_access::RateLimit;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{
     ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientList, ReplyMode as Mode,
@@ -8,7 +8,7 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::session::description::{redirect, user_of, write_line};
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
@@ -19,7 +19,7 @@ use crate::tracking;
 ///
 /// # Panics
 /// If the sub-command concerns every shard.
-pub(crate) fn own(
+pub(crate) fn on_connection(
     shard: &Shard,
     session: &mut Session,
     command: &ClientCommand<'_>,
@@ -29,7 +29,7 @@ pub(crate) fn own(
         ClientCommand::Id => out.integer(session.id as i64),
         ClientCommand::Info => {
             let mut line = String::new();
-            write_line(&mut line, session, shard.id, shard.moment.now_ms);
+            write_line(&mut line, session, shard.id, shard.ctx.now_ms);
             out.verbatim(*b"txt", line.as_bytes());
         }
         ClientCommand::GetName if session.profile.name.is_empty() => out.null(),
@@ -56,7 +56,7 @@ pub(crate) fn own(
             out.ok();
         }
         ClientCommand::Cost { on } => {
-            session.curious = *on;
+            session.reports_cost = *on;
             out.ok();
         }
         ClientCommand::Consistency { level } if level.eq_ignore_ascii_case(b"default") => {
@@ -99,17 +99,17 @@ fn reply_mode(session: &mut Session, mode: Mode, out: &mut Encoder<'_>) {
 ///
 /// # Panics
 /// If the sub-command concerns only the calling connection.
-pub(crate) fn everybody(
+pub(crate) fn on_every_shard(
     shard: &mut Shard,
     caller: &Caller,
     command: &ClientCommand<'_>,
     out: &mut Encoder<'_>,
 ) {
-    let now_ms = shard.moment.now_ms;
+    let now_ms = shard.ctx.now_ms;
     match command {
         ClientCommand::List(list) => {
             let mut text = String::new();
-            for session in shard.sessions().filter(|session| lists(list, session)) {
+            for session in shard.sessions().filter(|session| matches_list(list, session)) {
                 write_line(&mut text, session, shard.id, now_ms);
             }
             out.bulk_str(&text);
@@ -118,28 +118,28 @@ pub(crate) fn everybody(
             Some(user) => {
                 out.error(&format!("ERR No such user '{}'", String::from_utf8_lossy(user)));
             }
-            None => {
-                kill(shard, caller, out, |session| kills(filter, session, caller.client, now_ms))
-            }
+            None => kill(shard, caller, out, |session| {
+                matches_kill(filter, session, caller.client, now_ms)
+            }),
         },
-        ClientCommand::Unblock { id, is_refused } => {
+        ClientCommand::Unblock { id, with_error: is_refused } => {
             out.integer(shard.unblock(*id, *is_refused).into());
         }
         ClientCommand::Throttle { id, per_s } => {
-            let mut sessions = shard.sessions.places.iter_mut().flatten();
+            let mut sessions = shard.sessions.by_conn.iter_mut().flatten();
             let found = sessions.find(|session| session.id == *id && !session.profile.is_http);
             out.integer(found.is_some().into());
-            found.into_iter().for_each(|session| session.throttle(Rate::new(*per_s)));
+            found.into_iter().for_each(|session| session.throttle(RateLimit::new(*per_s)));
         }
         ClientCommand::KillAddress { address } => {
             kill(shard, caller, out, |session| session.profile.peer.as_bytes() == *address);
         }
         ClientCommand::Pause { timeout_ms, writes_only } => {
             let until_ms = now_ms.saturating_add(*timeout_ms);
-            let asked = ClientPause { until_ms, writes_only: *writes_only };
+            let requested = ClientPause { until_ms, writes_only: *writes_only };
             // A new pause never shortens or weakens the current one.
             let before = Some(shard.sessions.pause).filter(|pause| pause.until_ms > now_ms);
-            shard.sessions.pause = before.map_or(asked, |before| ClientPause {
+            shard.sessions.pause = before.map_or(requested, |before| ClientPause {
                 until_ms: until_ms.max(before.until_ms),
                 writes_only: writes_only & before.writes_only,
             });
@@ -151,7 +151,7 @@ pub(crate) fn everybody(
             out.array(usize::from(cost.is_some()));
             if let Some(cost) = cost {
                 out.array(4);
-                out.bulk_str(&shard.facts.name);
+                out.bulk_str(&shard.node_state.name);
                 out.integer(shard.id.into());
                 out.double(cost.queued_ns as f64 / 1000.0);
                 out.double(cost.executed_ns as f64 / 1000.0);
@@ -172,10 +172,10 @@ fn kill(
     shard: &mut Shard,
     caller: &Caller,
     out: &mut Encoder<'_>,
-    means: impl Fn(&Session) -> bool,
+    matches: impl Fn(&Session) -> bool,
 ) {
     let mut killed = 0;
-    for session in shard.sessions.places.iter_mut().flatten().filter(|session| means(session)) {
+    for session in shard.sessions.by_conn.iter_mut().flatten().filter(|session| matches(session)) {
         killed += 1;
         if session.id == caller.client {
             session.closing = true;
@@ -196,13 +196,13 @@ fn kind_of(session: &Session) -> ClientKind {
 }
 
 /// Whether CLIENT LIST shows a session.
-pub(crate) fn lists(list: &ClientList<'_>, session: &Session) -> bool {
+pub(crate) fn matches_list(list: &ClientList<'_>, session: &Session) -> bool {
     list.kind.is_none_or(|kind| kind == kind_of(session))
         && list.ids().is_none_or(|mut ids| ids.any(|id| id == session.id))
 }
 
 /// Whether CLIENT KILL, called by `caller`, closes a session.
-pub(crate) fn kills(
+pub(crate) fn matches_kill(
     filter: &ClientFilter<'_>,
     session: &Session,
     caller: u64,
@@ -215,17 +215,17 @@ pub(crate) fn kills(
         && filter.user.is_none_or(|user| user == user_of(session).as_bytes())
         && filter.address.is_none_or(|address| address == profile.peer.as_bytes())
         && filter.local_address.is_none_or(|address| address == profile.local.as_bytes())
-        && filter.age_min_s.is_none_or(|least_s| age_s >= least_s)
+        && filter.age_min_s.is_none_or(|min_s| age_s >= min_s)
         && !(filter.skip_me && session.id == caller)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn connection_reads_and_sets_its_own_attributes() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[
             ("CLIENT ID", ":7"),
             ("CLIENT GETNAME", "$-1"),
@@ -251,17 +251,17 @@ mod tests {
             ("CLIENT REPLY ON", "+OK"),
         ]);
         assert!(conversation.session().no_touch);
-        let info = conversation.say("CLIENT INFO");
+        let info = conversation.send("CLIENT INFO");
         assert!(info.contains("id=7 addr=10.0.0.7:700 laddr=127.0.0.1:6379 "), "{info}");
         assert!(info.contains("lib-name=redis-py lib-ver=8.1"), "{info}");
     }
 
     #[test]
     fn connections_are_listed_and_killed() {
-        let mut conversation = Conversation::with_clients(3);
-        let lines = conversation.say("CLIENT LIST");
+        let mut conversation = TestClient::with_clients(3);
+        let lines = conversation.send("CLIENT LIST");
         assert_eq!(lines.matches("id=").count(), 3, "{lines}");
-        let lines = conversation.say("CLIENT LIST ID 2 9");
+        let lines = conversation.send("CLIENT LIST ID 2 9");
         assert!(lines.contains("id=2 ") && lines.matches("id=").count() == 1, "{lines}");
         conversation.check(&[
             ("CLIENT LIST TYPE pubsub", "$0 "),
@@ -286,17 +286,17 @@ mod tests {
 
     #[test]
     fn unread_output_is_listed() {
-        let mut conversation = Conversation::with_clients(1);
-        let session = conversation.shard.sessions.places.iter_mut().flatten().next().unwrap();
+        let mut conversation = TestClient::with_clients(1);
+        let session = conversation.shard.sessions.by_conn.iter_mut().flatten().next().unwrap();
         session.profile.unread_bytes = 100_000;
-        let line = conversation.say("CLIENT LIST");
+        let line = conversation.send("CLIENT LIST");
         assert!(line.contains(" obl=16384 oll=2 omem=83616 "), "{line}");
     }
 
     #[test]
     fn a_pause_ends_by_itself_or_by_command() {
-        let mut conversation = Conversation::new();
-        let now_ms = conversation.shard.moment.now_ms;
+        let mut conversation = TestClient::new();
+        let now_ms = conversation.shard.ctx.now_ms;
         conversation.check(&[("CLIENT PAUSE 100 WRITE", "+OK")]);
         assert_eq!(conversation.shard.sessions.pause.until_ms, now_ms + 100);
         assert!(conversation.shard.sessions.pause.writes_only);

@@ -22,7 +22,7 @@ use std::sync::{Arc, PoisonError};
 
 use velodrome_config::{ClusterMode, Config, parse_peers, rules};
 use velodrome_control::Operation;
-use velodrome_control::status::{self, Council};
+use velodrome_control::status::{self, RaftStatus};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
 use velodrome_protocol::resp::{Args, Encoded, Encoder};
@@ -40,13 +40,13 @@ const BUS_PORT_OFFSET: u16 = 10_000;
 const ID_LEN: usize = 40;
 
 /// A standalone node's reply to cluster operations.
-const ALONE: &str = "ERR this node is standalone: use --peers or --join to form a cluster";
+const STANDALONE: &str = "ERR this node is standalone: use --peers or --join to form a cluster";
 
 /// What cluster-aware clients see as a node: a node, or one of its cores if each has a port.
-type Place = (NodeId, Option<u16>);
+type Endpoint = (NodeId, Option<u16>);
 
 /// The cluster as one client sees it.
-pub(crate) struct View<'a> {
+pub(crate) struct ClientView<'a> {
     cluster: Arc<Cluster>,
     /// This node.
     me: NodeId,
@@ -58,7 +58,7 @@ pub(crate) struct View<'a> {
     is_encrypted: bool,
 }
 
-impl<'a> View<'a> {
+impl<'a> ClientView<'a> {
     /// The view of a client of this shard.
     pub(crate) fn of(shard: &'a Shard, session: &'a Session) -> Self {
         let local = session.profile.local.rsplit_once(':');
@@ -66,24 +66,24 @@ impl<'a> View<'a> {
         // A client on a Unix socket runs on this machine.
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
         let reached = shard.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
-        let (cluster, me) = known(shard);
+        let (cluster, me) = cluster_and_self(shard);
         Self { cluster, me, reached, port, is_encrypted: session.profile.is_encrypted }
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
     fn moved(&self, slot: u16) -> Option<String> {
-        let place = self.place(self.cluster.group(slot));
-        let (host, port) = self.address(place);
-        (place.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
+        let endpoint = self.endpoint(self.cluster.group(slot));
+        let (host, port) = self.address(endpoint);
+        (endpoint.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
     }
 
     /// Where clients should send requests for a group: to its primary, else to a live replica, else
     /// to this node.
-    fn place(&self, group: &Group) -> Place {
-        let answers = |node: &NodeId| self.cluster.nodes.get(node).is_some_and(|n| !n.is_down);
+    fn endpoint(&self, group: &Group) -> Endpoint {
+        let is_up = |node: &NodeId| self.cluster.nodes.get(node).is_some_and(|n| !n.is_down);
         let configuration = &group.configuration;
-        let holders = configuration.primary.iter().chain(&configuration.copies);
-        let node = holders.map(|member| member.node).find(answers).unwrap_or(self.me);
+        let members = configuration.primary.iter().chain(&configuration.copies);
+        let node = members.map(|member| member.node).find(is_up).unwrap_or(self.me);
         let has_ports = self.info(node).is_some_and(|info| !self.core_ports(info).is_empty());
         (node, has_ports.then(|| group.core(node).unwrap_or(0)))
     }
@@ -102,42 +102,42 @@ impl<'a> View<'a> {
         self.reached.filter(|_| node == self.me).unwrap_or(&info.client_host)
     }
 
-    fn address(&self, (node, core): Place) -> (&str, u16) {
+    fn address(&self, (node, core): Endpoint) -> (&str, u16) {
         let Some(info) = self.info(node) else {
             // This node has not joined yet.
             return (self.reached.unwrap_or("127.0.0.1"), self.port);
         };
         let host = self.host(node, info);
         let port = core.and_then(|core| info.core_ports.get(usize::from(core)));
-        let whole = if self.is_encrypted { &info.cluster_tls_port } else { &info.cluster_port };
-        (host, *port.unwrap_or(whole))
+        let node_port = if self.is_encrypted { &info.cluster_tls_port } else { &info.cluster_port };
+        (host, *port.unwrap_or(node_port))
     }
 
     /// All slots in order, without gaps, as maximal ranges with one endpoint each.
-    fn ranges(&self) -> Vec<(RangeInclusive<u16>, Place)> {
-        self.cluster.ranges_by(|group| Some(self.place(group)))
+    fn ranges(&self) -> Vec<(RangeInclusive<u16>, Endpoint)> {
+        self.cluster.ranges_by(|group| Some(self.endpoint(group)))
     }
 
     /// Every endpoint with its ranges, including those without any.
-    fn places(&self) -> Vec<(Place, Vec<RangeInclusive<u16>>)> {
-        let mut places = Vec::new();
+    fn endpoints(&self) -> Vec<(Endpoint, Vec<RangeInclusive<u16>>)> {
+        let mut endpoints = Vec::new();
         for (node, state) in &self.cluster.nodes {
             match self.core_ports(&state.info).len() as u16 {
-                0 => places.push(((*node, None), Vec::new())),
-                cores => places.extend((0..cores).map(|core| ((*node, Some(core)), Vec::new()))),
+                0 => endpoints.push(((*node, None), Vec::new())),
+                cores => endpoints.extend((0..cores).map(|core| ((*node, Some(core)), Vec::new()))),
             }
         }
-        for (range, place) in self.ranges() {
-            match places.iter_mut().find(|(known, _)| *known == place) {
+        for (range, endpoint) in self.ranges() {
+            match endpoints.iter_mut().find(|(other, _)| *other == endpoint) {
                 Some((_, ranges)) => ranges.push(range),
-                None => places.push((place, vec![range])),
+                None => endpoints.push((endpoint, vec![range])),
             }
         }
-        places
+        endpoints
     }
 
     /// The endpoint that the client is connected to.
-    fn own_place(&self) -> Place {
+    fn own_endpoint(&self) -> Endpoint {
         let ports = self.info(self.me).map_or(&[][..], |info| self.core_ports(info));
         let core = ports.iter().position(|port| *port == self.port).unwrap_or(0);
         (self.me, (!ports.is_empty()).then_some(core as u16))
@@ -146,26 +146,26 @@ impl<'a> View<'a> {
     fn slots(&self, out: &mut Encoder<'_>) {
         let ranges = self.ranges();
         out.array(ranges.len());
-        for (range, place) in ranges {
-            let (host, port) = self.address(place);
+        for (range, endpoint) in ranges {
+            let (host, port) = self.address(endpoint);
             out.array(3);
             out.integer((*range.start()).into());
             out.integer((*range.end()).into());
             out.array(4);
             out.bulk_str(host);
             out.integer(port.into());
-            out.bulk_str(&id(place));
+            out.bulk_str(&id(endpoint));
             // The node has no other host names.
             out.array(0);
         }
     }
 
     fn shards(&self, out: &mut Encoder<'_>) {
-        let places = self.places().into_iter().filter(|(_, ranges)| !ranges.is_empty());
-        let places: Vec<_> = places.collect();
-        out.array(places.len());
-        for (place, ranges) in places {
-            let (host, port) = self.address(place);
+        let endpoints = self.endpoints().into_iter().filter(|(_, ranges)| !ranges.is_empty());
+        let endpoints: Vec<_> = endpoints.collect();
+        out.array(endpoints.len());
+        for (endpoint, ranges) in endpoints {
+            let (host, port) = self.address(endpoint);
             out.map(2);
             out.bulk_str("slots");
             out.array(ranges.len() * 2);
@@ -177,7 +177,7 @@ impl<'a> View<'a> {
             out.array(1);
             out.map(7);
             out.bulk_str("id");
-            out.bulk_str(&id(place));
+            out.bulk_str(&id(endpoint));
             out.bulk_str("port");
             out.integer(port.into());
             for (name, value) in [("ip", host), ("endpoint", host), ("role", "master")] {
@@ -193,11 +193,11 @@ impl<'a> View<'a> {
 
     fn nodes(&self) -> String {
         let mut text = String::new();
-        for (place, ranges) in self.places() {
-            let (host, port) = self.address(place);
+        for (endpoint, ranges) in self.endpoints() {
+            let (host, port) = self.address(endpoint);
             let bus_port = port.checked_add(BUS_PORT_OFFSET).unwrap_or(port);
-            let is_down = self.cluster.nodes.get(&place.0).is_some_and(|node| node.is_down);
-            let (flags, link) = match place == self.own_place() {
+            let is_down = self.cluster.nodes.get(&endpoint.0).is_some_and(|node| node.is_down);
+            let (flags, link) = match endpoint == self.own_endpoint() {
                 true => ("myself,master", "connected"),
                 false if is_down => ("master,fail", "disconnected"),
                 false => ("master", "connected"),
@@ -205,7 +205,7 @@ impl<'a> View<'a> {
             let epoch = self.cluster.revision;
             text.push_str(&format!(
                 "{} {host}:{port}@{bus_port} {flags} - 0 0 {epoch} {link}",
-                id(place)
+                id(endpoint)
             ));
             for range in ranges {
                 text.push_str(&format!(" {}-{}", range.start(), range.end()));
@@ -219,15 +219,15 @@ impl<'a> View<'a> {
         let served =
             self.cluster.groups.iter().filter(|group| group.configuration.primary.is_some());
         let served = served.count() * SLOTS_PER_GROUP;
-        let places = self.places();
-        let size = places.iter().filter(|(_, ranges)| !ranges.is_empty()).count();
+        let endpoints = self.endpoints();
+        let size = endpoints.iter().filter(|(_, ranges)| !ranges.is_empty()).count();
         let fields = [
             ("cluster_state", if self.cluster.is_served() { "ok" } else { "fail" }.to_owned()),
             ("cluster_slots_assigned", SLOT_COUNT.to_string()),
             ("cluster_slots_ok", served.to_string()),
             ("cluster_slots_pfail", "0".into()),
             ("cluster_slots_fail", (SLOT_COUNT - served).to_string()),
-            ("cluster_known_nodes", places.len().to_string()),
+            ("cluster_known_nodes", endpoints.len().to_string()),
             ("cluster_size", size.to_string()),
             ("cluster_current_epoch", self.cluster.revision.to_string()),
             ("cluster_my_epoch", self.cluster.revision.to_string()),
@@ -258,22 +258,22 @@ impl<'a> View<'a> {
 
 /// The MOVED error for a client that contacted the wrong node; `None` if no other node is better.
 pub(crate) fn moved(shard: &Shard, session: &Session, slot: u16) -> Option<String> {
-    View::of(shard, session).moved(slot)
+    ClientView::of(shard, session).moved(slot)
 }
 
 /// Writes the reply to CLUSTER STATS from the replies of all shards of all nodes.
 pub(crate) fn cluster_stats(shard: &Shard, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let told = parts.iter().map(|part| part.bulk());
-    out.bulk_str(&of_cluster(&known(shard).0, told));
+    let reported = parts.iter().map(|part| part.bulk());
+    out.bulk_str(&of_cluster(&cluster_and_self(shard).0, reported));
 }
 
 /// The cluster as reported to clients, and this node's id.
-pub(crate) fn known(shard: &Shard) -> (Arc<Cluster>, NodeId) {
-    (shard.facts.cluster(&shard.config), shard.facts.node)
+pub(crate) fn cluster_and_self(shard: &Shard) -> (Arc<Cluster>, NodeId) {
+    (shard.node_state.cluster(&shard.config), shard.node_state.node)
 }
 
 /// The node id reported to clients: 40 digits, of which the first 16 are the node's own id.
-fn id((node, core): Place) -> String {
+fn id((node, core): Endpoint) -> String {
     match core {
         None => format!("{node}{node}{:.8}", node.to_string()),
         Some(core) => format!("{node}{:024x}", u32::from(core) + 1),
@@ -302,11 +302,11 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
 
 /// Infers the client's mode from its INFO sections: one that queries the server type is
 /// auto-detecting, not configured for a cluster.
-pub(crate) fn heed_info(session: &mut Session, sections: Args<'_>) {
-    let tells_kind = |section: &[u8]| {
+pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
+    let probes_mode = |section: &[u8]| {
         section.eq_ignore_ascii_case(b"server") || section.eq_ignore_ascii_case(b"cluster")
     };
-    if sections.iter().any(tells_kind) {
+    if sections.iter().any(probes_mode) {
         session.profile.expects_cluster.get_or_insert(false);
     }
 }
@@ -315,9 +315,9 @@ pub(crate) fn heed_info(session: &mut Session, sections: Args<'_>) {
 fn expects_cluster(session: &mut Session) -> bool {
     let profile = &mut session.profile;
     let library = profile.lib_name.split('(').next().unwrap_or_default();
-    let always_looks =
+    let always_probes =
         ["rueidis", "valkey"].contains(&library) || profile.name.starts_with("redisinsight-");
-    !always_looks && *profile.expects_cluster.get_or_insert(true)
+    !always_probes && *profile.expects_cluster.get_or_insert(true)
 }
 
 /// Runs a subcommand that needs neither data nor the control thread.
@@ -338,20 +338,20 @@ pub(crate) fn cluster(
             | ClusterCommand::Info
     );
     if shard.config.cluster_mode == ClusterMode::Off
-        || is_about_nodes && !shard.config.is_openly_clustered() && !expects_cluster(session)
+        || is_about_nodes && !shard.config.advertises_cluster_mode() && !expects_cluster(session)
     {
         return out.error(NO_CLUSTER);
     }
-    let view = View::of(shard, session);
+    let view = ClientView::of(shard, session);
     match command {
         ClusterCommand::Slots => view.slots(out),
         ClusterCommand::Shards => view.shards(out),
         ClusterCommand::Nodes => out.verbatim(*b"txt", view.nodes().as_bytes()),
         ClusterCommand::Info => out.verbatim(*b"txt", view.info_text().as_bytes()),
-        ClusterCommand::MyId | ClusterCommand::MyShardId => out.bulk_str(&id(view.own_place())),
+        ClusterCommand::MyId | ClusterCommand::MyShardId => out.bulk_str(&id(view.own_endpoint())),
         ClusterCommand::KeySlot { key } => out.integer(velodrome_ring::slot(key).into()),
         ClusterCommand::Replicas { node } => {
-            if view.places().iter().any(|(place, _)| id(*place).as_bytes() == *node) {
+            if view.endpoints().iter().any(|(endpoint, _)| id(*endpoint).as_bytes() == *node) {
                 out.array(0);
             } else {
                 out.error(&format!("ERR Unknown node {}", String::from_utf8_lossy(node)));
@@ -359,13 +359,13 @@ pub(crate) fn cluster(
         }
         ClusterCommand::Links => view.links(out),
         ClusterCommand::Status => {
-            out.bulk_str(&status::status(&view.cluster, view.me, &Council::default()));
+            out.bulk_str(&status::status(&view.cluster, view.me, &RaftStatus::default()));
         }
         ClusterCommand::Locate { key } => out.bulk_str(&status::locate(&view.cluster, key)),
         ClusterCommand::Failover { .. }
         | ClusterCommand::Leave { .. }
         | ClusterCommand::Stay { .. }
-        | ClusterCommand::Forget { .. } => out.error(ALONE),
+        | ClusterCommand::Forget { .. } => out.error(STANDALONE),
         ClusterCommand::Join { nodes } => match join(shard, nodes) {
             Ok(()) => out.ok(),
             Err(reason) => out.error(&reason),
@@ -382,25 +382,25 @@ pub(crate) fn cluster(
 /// CLUSTER JOIN: restarts this node as a cluster member. It must be empty, because its keys would
 /// then belong to other nodes.
 fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
-    let facts = &shard.facts;
-    if facts.is_member() {
+    let node_state = &shard.node_state;
+    if node_state.is_member() {
         return Err("ERR this node belongs to a cluster already".to_owned());
     }
-    let items: u64 = facts.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
-    if items > 0 || facts.is_loading() {
+    let items: u64 = node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
+    if items > 0 || node_state.is_loading() {
         let text = "ERR this node has keys of its own, which it would lose: copy them with `velodrome data \
                     import`, then FLUSHALL";
         return Err(text.to_owned());
     }
     let nodes = String::from_utf8_lossy(nodes).into_owned();
-    let known = parse_peers(&nodes).map_err(|reason| format!("ERR {reason}"))?;
-    let config = Config { peers: known, join: Vec::new(), ..shard.config.clone() };
-    if let Some(reason) = rules::broken(&config).into_iter().next() {
+    let peers = parse_peers(&nodes).map_err(|reason| format!("ERR {reason}"))?;
+    let config = Config { peers: peers, join: Vec::new(), ..shard.config.clone() };
+    if let Some(reason) = rules::violations(&config).into_iter().next() {
         return Err(format!("ERR {reason}"));
     }
-    let mut invitation = facts.invitation.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut invitation = node_state.invitation.lock().unwrap_or_else(PoisonError::into_inner);
     if invitation.replace(nodes).is_none() {
-        signals::ask_to_stop();
+        signals::request_stop();
     }
     Ok(())
 }
@@ -412,13 +412,13 @@ mod tests {
     use velodrome_ring::replication::{Member, Proposal};
 
     use super::*;
-    use crate::shard::facts::Facts;
-    use crate::simulation::conversation::Conversation;
+    use crate::shard::node_state::NodeState;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn standalone_node_reports_all_slots_at_the_address_reached() {
-        let mut conversation = Conversation::new();
-        let id = conversation.shard.facts.node_id.clone();
+        let mut conversation = TestClient::new();
+        let id = conversation.shard.node_state.node_id.clone();
         let node = format!("{id} 127.0.0.1:6379@16379 myself,master - 0 0 2 connected 0-16383\n");
         conversation.check(&[
             ("CLUSTER MYID", &format!("$40 {id}")),
@@ -428,25 +428,25 @@ mod tests {
             (&format!("CLUSTER REPLICAS {id}"), "*0"),
             ("CLUSTER REPLICAS abc", "-ERR Unknown node abc"),
             ("CLUSTER LINKS", "*0"),
-            ("CLUSTER LEAVE abc", &format!("-{ALONE}")),
+            ("CLUSTER LEAVE abc", &format!("-{STANDALONE}")),
             ("READONLY", "+OK"),
             ("ASKING", "+OK"),
         ]);
-        assert!(conversation.say("CLUSTER INFO").contains("cluster_state:ok "));
-        let shards = conversation.say("CLUSTER SHARDS");
+        assert!(conversation.send("CLUSTER INFO").contains("cluster_state:ok "));
+        let shards = conversation.send("CLUSTER SHARDS");
         assert!(shards.starts_with("*1 *4 $5 slots *2 :0 :16383 $5 nodes *1 *14 "), "{shards}");
-        assert!(conversation.say("CLUSTER STATUS").contains("\"primaries\":512"));
-        assert!(conversation.say("CLUSTER LOCATE a").contains("\"slot\":15495"));
+        assert!(conversation.send("CLUSTER STATUS").contains("\"primaries\":512"));
+        assert!(conversation.send("CLUSTER LOCATE a").contains("\"slot\":15495"));
         conversation.session().profile.local = "[::1]:6379".into();
-        assert!(conversation.say("CLUSTER SLOTS").contains("$3 ::1 :6379"));
+        assert!(conversation.send("CLUSTER SLOTS").contains("$3 ::1 :6379"));
         conversation.session().profile.local = "/run/velodrome.sock:0".into();
-        assert!(conversation.say("CLUSTER SLOTS").contains("$9 127.0.0.1 :6379"));
+        assert!(conversation.send("CLUSTER SLOTS").contains("$9 127.0.0.1 :6379"));
     }
 
     #[test]
     fn standalone_node_hides_cluster_from_auto_detecting_clients() {
-        let refusal = format!("-{NO_CLUSTER}");
-        for (requests, is_told) in [
+        let rejection = format!("-{NO_CLUSTER}");
+        for (requests, gets_slots) in [
             (&["CLIENT SETINFO LIB-NAME rueidis", "CLUSTER SLOTS"][..], false),
             (&["CLIENT SETINFO LIB-NAME valkey(mine)", "CLUSTER SHARDS"], false),
             (&["CLIENT SETNAME redisinsight-browser-1", "CLUSTER INFO"], false),
@@ -458,17 +458,17 @@ mod tests {
             (&["CLUSTER SLOTS", "INFO server", "CLUSTER INFO"], true),
             (&["INFO server", "CLUSTER KEYSLOT a"], true),
         ] {
-            let mut conversation = Conversation::new();
-            let replies: Vec<_> = requests.iter().map(|it| conversation.say(it)).collect();
-            assert_eq!(replies.last() != Some(&refusal), is_told, "{requests:?}");
+            let mut conversation = TestClient::new();
+            let replies: Vec<_> = requests.iter().map(|it| conversation.send(it)).collect();
+            assert_eq!(replies.last() != Some(&rejection), gets_slots, "{requests:?}");
             conversation.shard.config.port_per_core = true;
-            assert_ne!(conversation.say("CLUSTER SLOTS"), refusal, "cores have ports");
+            assert_ne!(conversation.send("CLUSTER SLOTS"), rejection, "cores have ports");
         }
     }
 
     #[test]
     fn cluster_mode_off_rejects_cluster_commands() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.shard.config.cluster_mode = ClusterMode::Off;
         for command in ["CLUSTER SLOTS", "CLUSTER KEYSLOT a", "READONLY", "ASKING", "READWRITE"] {
             conversation.check(&[(command, &format!("-{NO_CLUSTER}"))]);
@@ -501,9 +501,9 @@ mod tests {
         cluster.apply(Change::Begin { id: 7, layout });
         let appoint = |group: u16| {
             let owners = cluster.placement.group_owners(group).iter();
-            let copies = owners.map(|&node| Member { node, incarnation: 1 }).collect();
+            let replicas = owners.map(|&node| Member { node, incarnation: 1 }).collect();
             let revision = cluster.groups[usize::from(group)].configuration.revision;
-            (group, Proposal::Appoint { revision, copies })
+            (group, Proposal::Appoint { revision, copies: replicas })
         };
         let groups = (0..cluster.groups.len() as u16).map(appoint).collect();
         cluster.apply(Change::Groups(groups));
@@ -511,12 +511,12 @@ mod tests {
         cluster
     }
 
-    fn view(cluster: &Cluster) -> View<'static> {
+    fn view(cluster: &Cluster) -> ClientView<'static> {
         let (cluster, me, reached) = (Arc::new(cluster.clone()), NodeId(1), Some("192.168.0.1"));
-        View { cluster, me, reached, port: 6379, is_encrypted: false }
+        ClientView { cluster, me, reached, port: 6379, is_encrypted: false }
     }
 
-    fn check_no_holes(ranges: &[(RangeInclusive<u16>, Place)]) {
+    fn check_no_holes(ranges: &[(RangeInclusive<u16>, Endpoint)]) {
         let mut next = 0;
         for (range, _) in ranges {
             assert_eq!(*range.start(), next);
@@ -539,7 +539,10 @@ mod tests {
         cluster.apply(Change::Down { member: down, is_down: true });
         let ranges = view(&cluster).ranges();
         check_no_holes(&ranges);
-        assert!(ranges.iter().all(|(_, place)| place.0 != NodeId(2)), "a dead node has no slots");
+        assert!(
+            ranges.iter().all(|(_, endpoint)| endpoint.0 != NodeId(2)),
+            "a dead node has no slots"
+        );
         assert!(view(&cluster).nodes().contains("master,fail"));
 
         let revision = cluster.groups[5].configuration.revision;
@@ -552,17 +555,17 @@ mod tests {
 
     #[test]
     fn unreachable_nodes_are_reported_down_without_quorum() {
-        let (facts, config) = (Facts::new(2, 0), Config::default());
-        facts.set_cluster(&Arc::new(three(&[])), Member { node: NodeId(1), incarnation: 1 });
-        let told = || facts.cluster(&config);
-        assert!(told().is_served());
-        facts.set_silent([NodeId(2), NodeId(3)].into());
-        assert_eq!(told().nodes.values().filter(|node| node.is_down).count(), 2);
-        let view = view(&told());
+        let (node_state, config) = (NodeState::new(2, 0), Config::default());
+        node_state.set_cluster(&Arc::new(three(&[])), Member { node: NodeId(1), incarnation: 1 });
+        let reported = || node_state.cluster(&config);
+        assert!(reported().is_served());
+        node_state.set_unreachable([NodeId(2), NodeId(3)].into());
+        assert_eq!(reported().nodes.values().filter(|node| node.is_down).count(), 2);
+        let view = view(&reported());
         assert!(view.info_text().contains("cluster_state:fail\r\n"));
         assert_eq!(view.ranges(), [(0..=SLOT_COUNT as u16 - 1, (NodeId(1), None))]);
-        facts.set_silent([].into());
-        assert!(told().is_served());
+        node_state.set_unreachable([].into());
+        assert!(reported().is_served());
     }
 
     #[test]
@@ -575,7 +578,7 @@ mod tests {
         let ranges = view.ranges();
         check_no_holes(&ranges);
         assert!(ranges.iter().all(|(_, (_, core))| core.is_some()));
-        let slot = ranges.iter().find(|(_, place)| *place == (NodeId(2), Some(1)));
+        let slot = ranges.iter().find(|(_, endpoint)| *endpoint == (NodeId(2), Some(1)));
         let slot = *slot.expect("each core has slots").0.start();
         assert_eq!(view.moved(slot), Some(format!("MOVED {slot} 10.0.0.2:27901")));
         view.is_encrypted = true;

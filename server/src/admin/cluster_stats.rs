@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 use velodrome_metrics::calls::{DELETES, SETS};
-use velodrome_monitoring::cluster_stats::{ClusterStats, Figures, NodeStats};
+use velodrome_monitoring::cluster_stats::{ClusterStats, NodeStats, StatsCounters};
 use velodrome_protocol::command::find;
 use velodrome_ring::cluster::Cluster;
 
@@ -15,17 +15,17 @@ use crate::shard::Shard;
 /// This shard's metrics.
 pub(crate) fn of_shard(shard: &mut Shard) -> String {
     shard.publish();
-    let facts = &shard.facts;
-    let published = facts.gauges[usize::from(shard.id)].snapshot();
+    let node_state = &shard.node_state;
+    let published = node_state.gauges[usize::from(shard.id)].snapshot();
     let calls = |names: &[&str]| {
         let ids = names.iter().filter_map(|name| find(name.as_bytes())).map(|spec| spec.id);
         ids.map(|id| shard.metrics.calls.called[usize::from(id)]).sum()
     };
-    let figures = Figures {
-        uptime_ms: shard.moment.now_ms.saturating_sub(facts.started_ms),
+    let metrics = StatsCounters {
+        uptime_ms: shard.ctx.now_ms.saturating_sub(node_state.started_ms),
         items: published.keys.iter().sum(),
         memory_bytes: published.accounted_bytes,
-        memory_max_bytes: facts.memory_bytes_max.load(Ordering::Relaxed),
+        memory_max_bytes: node_state.memory_bytes_max.load(Ordering::Relaxed),
         hits: published.hits,
         misses: published.misses,
         sets: calls(&SETS),
@@ -35,24 +35,24 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         ops_per_second: published.commands_per_s,
         connections: published.sessions,
     };
-    let (name, id) = (facts.name.clone(), facts.node.to_string());
-    json(&NodeStats { name, id, answers: true, figures: Some(figures) })
+    let (name, id) = (node_state.name.clone(), node_state.node.to_string());
+    json(&NodeStats { name, id, answers: true, figures: Some(metrics) })
 }
 
 /// Sums the shards' metrics by node, and also lists the nodes that did not reply.
 pub(crate) fn of_cluster<'a>(cluster: &Cluster, parts: impl Iterator<Item = &'a [u8]>) -> String {
-    let silent = cluster.nodes.values().map(|state| {
+    let unreachable = cluster.nodes.values().map(|state| {
         let (name, id) = (state.info.name.clone(), state.info.member.node.to_string());
         NodeStats { name, id, answers: false, figures: None }
     });
     let mut nodes: BTreeMap<String, NodeStats> =
-        silent.map(|node| (node.id.clone(), node)).collect();
+        unreachable.map(|node| (node.id.clone(), node)).collect();
     for part in parts.filter_map(|part| serde_json::from_slice::<NodeStats>(part).ok()) {
-        let NodeStats { name, id, figures, .. } = part;
+        let NodeStats { name, id, figures: metrics, .. } = part;
         let unknown = || NodeStats { name, id: id.clone(), answers: true, figures: None };
         let node = nodes.entry(id.clone()).or_insert_with(unknown);
         node.answers = true;
-        node.figures.get_or_insert_default().add(&figures.unwrap_or_default());
+        node.figures.get_or_insert_default().add(&metrics.unwrap_or_default());
     }
     let mut nodes: Vec<NodeStats> = nodes.into_values().collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -73,10 +73,10 @@ mod tests {
 
     #[test]
     fn write_is_counted_immediately() {
-        let mut conversation = crate::simulation::conversation::Conversation::new();
+        let mut conversation = crate::simulation::test_client::TestClient::new();
         conversation.check(&[("SET k v", "+OK")]);
-        let told = conversation.say("CLUSTER STATS");
-        assert!(told.contains(r#""items":1,"#) && told.contains(r#""sets":1,"#), "{told}");
+        let reply = conversation.send("CLUSTER STATS");
+        assert!(reply.contains(r#""items":1,"#) && reply.contains(r#""sets":1,"#), "{reply}");
     }
 
     #[test]
@@ -94,22 +94,27 @@ mod tests {
             }));
         }
         let part = |number: u64, hits: u64| {
-            let figures = Figures { hits, uptime_ms: 5, memory_max_bytes: 9, ..Figures::default() };
+            let metrics = StatsCounters {
+                hits,
+                uptime_ms: 5,
+                memory_max_bytes: 9,
+                ..StatsCounters::default()
+            };
             let (name, id) = (format!("n{number}"), NodeId(number).to_string());
-            json(&NodeStats { name, id, answers: true, figures: Some(figures) })
+            json(&NodeStats { name, id, answers: true, figures: Some(metrics) })
         };
         // Node 3 has just joined and is not in this node's cluster state yet.
         let parts = [part(1, 10), part(3, 7), part(1, 20)];
-        let told = of_cluster(&cluster, parts.iter().map(|part| part.as_bytes()));
+        let reply = of_cluster(&cluster, parts.iter().map(|part| part.as_bytes()));
         assert!(
-            told.contains(r#"{"name":"n2","id":"0000000000000002","answers":false}"#),
-            "{told}"
+            reply.contains(r#"{"name":"n2","id":"0000000000000002","answers":false}"#),
+            "{reply}"
         );
-        let told: ClusterStats = serde_json::from_str(&told).expect("JSON");
-        let figures = told.nodes.iter().map(|node| {
-            let figures = node.figures.as_ref();
-            figures.map(|figures| (figures.hits, figures.uptime_ms, figures.memory_max_bytes))
+        let reply: ClusterStats = serde_json::from_str(&reply).expect("JSON");
+        let metrics = reply.nodes.iter().map(|node| {
+            let metrics = node.figures.as_ref();
+            metrics.map(|metrics| (metrics.hits, metrics.uptime_ms, metrics.memory_max_bytes))
         });
-        assert_eq!(figures.collect::<Vec<_>>(), [Some((30, 5, 9)), None, Some((7, 5, 9))]);
+        assert_eq!(metrics.collect::<Vec<_>>(), [Some((30, 5, 9)), None, Some((7, 5, 9))]);
     }
 }

@@ -1,37 +1,37 @@
 //! FUNCTION: libraries of functions.
 
 use velodrome_control::Operation;
-use velodrome_data::{DAMAGED_PAYLOAD, dump_functions, functions_of};
-use velodrome_protocol::command::{Command, FunctionCommand, Policy, ScriptCommand};
+use velodrome_data::{CORRUPT_PAYLOAD, dump_functions, parse_functions};
+use velodrome_protocol::command::{Command, FunctionCommand, RestorePolicy, ScriptCommand};
 use velodrome_protocol::glob;
-use velodrome_protocol::resp::{Done, Encoder};
+use velodrome_protocol::resp::{Encoder, SimpleReply};
 use velodrome_ring::programs::{Before, Lesson, Programs};
 
 use crate::admin::container_help;
-use crate::mail::abroad::is_own_client;
-use crate::mail::parcel::{Caller, Scope};
+use crate::mail::batch::{Caller, Scope};
+use crate::mail::remote::is_local_client;
 use crate::session::Session;
 use crate::shard::Shard;
 
 /// Runs a subcommand on the client's own shard.
 pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
-    let answered = match command {
+    let result = match command {
         FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
         FunctionCommand::Dump => {
-            let programs = shard.facts.programs.get();
-            out.bulk(&dump_functions(programs.libraries.values().map(|text| &text[..])));
+            let store = shard.node_state.script_store.get();
+            out.bulk(&dump_functions(store.libraries.values().map(|text| &text[..])));
             Ok(())
         }
         FunctionCommand::Help => {
             container_help(b"function", out);
             Ok(())
         }
-        _ => match lesson_of(shard, command) {
+        _ => match script_change_of(shard, command) {
             Ok(_) if shard.config.is_clustered() => {
                 Err("ERR In a cluster, functions can only be changed outside a transaction"
                     .to_owned())
             }
-            Ok((lesson, done)) => match shard.facts.programs.learn(lesson) {
+            Ok((change, done)) => match shard.node_state.script_store.apply(change) {
                 Ok(()) => {
                     done.write(out);
                     Ok(())
@@ -41,7 +41,7 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
             Err(text) => Err(text),
         },
     };
-    if let Err(text) = answered {
+    if let Err(text) = result {
         out.error(&text);
     }
 }
@@ -56,8 +56,8 @@ pub(crate) fn change_of(
     let command = match command {
         Command::Function(command) => command,
         Command::Script(ScriptCommand::Flush { .. }) => {
-            shard.facts.scripts.flush();
-            return Some(Ok(Operation::Teach(Lesson::Forget, Done::Ok)));
+            shard.node_state.scripts.flush();
+            return Some(Ok(Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
         }
         _ => return None,
     };
@@ -69,60 +69,64 @@ pub(crate) fn change_of(
             | FunctionCommand::Restore { .. }
     );
     changes.then(|| {
-        let (lesson, done) = lesson_of(shard, command)?;
+        let (change, done) = script_change_of(shard, command)?;
         // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
         // change. For other clients, conflicts are checked here.
         let is_plain =
             session.scope == Scope::Cluster && shard.config.cluster_client_port != Some(0);
         if is_plain && shard.config.is_clustered() {
-            let mut programs = Programs::clone(&shard.facts.programs.get());
-            programs.learn(lesson.clone()).map_err(|reason| format!("ERR {reason}"))?;
+            let mut store = Programs::clone(&shard.node_state.script_store.get());
+            store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
         }
-        Ok(Operation::Teach(lesson, done))
+        Ok(Operation::ChangeScripts(change, done))
     })
 }
 
 /// Persists and replicates a loaded script in the background, so that other nodes and the next
 /// start have it.
-pub(super) fn keep(shard: &mut Shard, caller: &Caller, sha1: &str, text: &[u8]) {
+pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, text: &[u8]) {
     // Only the client's node does this, so that it cannot be reordered after the client's SCRIPT
     // FLUSH.
-    let is_first = shard.routes.own().first() == Some(&shard.id) && is_own_client(caller.client);
-    if is_first && !shard.facts.programs.get().scripts.contains_key(sha1) {
-        let lesson = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
-        shard.operations.push((None, Operation::Teach(lesson, Done::Ok)));
+    let is_first =
+        shard.routes.local_shards().first() == Some(&shard.id) && is_local_client(caller.client);
+    if is_first && !shard.node_state.script_store.get().scripts.contains_key(sha1) {
+        let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
+        shard.operations.push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
     }
 }
 
-fn lesson_of(shard: &mut Shard, command: &FunctionCommand<'_>) -> Result<(Lesson, Done), String> {
+fn script_change_of(
+    shard: &mut Shard,
+    command: &FunctionCommand<'_>,
+) -> Result<(Lesson, SimpleReply), String> {
     match *command {
-        FunctionCommand::Load { text, replaces } => {
+        FunctionCommand::Load { text, replace: replaces } => {
             let before = if replaces { Before::Replaced } else { Before::Stay };
-            let (lesson, names) = load(shard, &[text], before)?;
-            Ok((lesson, Done::Text(names.join(""))))
+            let (change, names) = load(shard, &[text], before)?;
+            Ok((change, SimpleReply::Text(names.join(""))))
         }
         FunctionCommand::Restore { payload, policy } => {
-            let texts = functions_of(payload).ok_or(DAMAGED_PAYLOAD)?;
+            let texts = parse_functions(payload).ok_or(CORRUPT_PAYLOAD)?;
             let texts: Vec<&[u8]> = texts.iter().map(|text| &text[..]).collect();
             let before = match policy {
-                Policy::Append => Before::Stay,
-                Policy::Replace => Before::Replaced,
-                Policy::Flush => Before::Go,
+                RestorePolicy::Append => Before::Stay,
+                RestorePolicy::Replace => Before::Replaced,
+                RestorePolicy::Flush => Before::Go,
             };
-            let (lesson, names) = load(shard, &texts, before)?;
-            let there = &shard.facts.programs.get().libraries;
-            let is_alone = before == Before::Stay && !shard.config.is_clustered();
-            match names.iter().find(|name| is_alone && there.contains_key(*name)) {
+            let (change, names) = load(shard, &texts, before)?;
+            let existing = &shard.node_state.script_store.get().libraries;
+            let checks_locally = before == Before::Stay && !shard.config.is_clustered();
+            match names.iter().find(|name| checks_locally && existing.contains_key(*name)) {
                 // Redis puts the name in quotes only for LOAD.
                 Some(name) => Err(format!("ERR Library {name} already exists")),
-                None => Ok((lesson, Done::Ok)),
+                None => Ok((change, SimpleReply::Ok)),
             }
         }
         FunctionCommand::Delete { library } => {
             let library = String::from_utf8_lossy(library).into_owned();
-            Ok((Lesson::Delete { library }, Done::Ok))
+            Ok((Lesson::Delete { library }, SimpleReply::Ok))
         }
-        _ => Ok((Lesson::DeleteAll, Done::Ok)),
+        _ => Ok((Lesson::DeleteAll, SimpleReply::Ok)),
     }
 }
 
@@ -132,12 +136,12 @@ fn load(
     texts: &[&[u8]],
     before: Before,
 ) -> Result<(Lesson, Vec<String>), String> {
-    let added = shard.scripts.try_libraries(texts, &shard.facts)?;
+    let added = shard.scripts.validate_libraries(texts, &shard.node_state)?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(texts.iter().map(|text| text.to_vec())).collect();
-    let functions = shard.scripts.functions(&shard.facts)?;
+    let functions = shard.scripts.functions(&shard.node_state)?;
     // A duplicate library name is reported by the script store or the cluster instead.
-    let is_new = |name| !functions.programs().libraries.contains_key(name);
+    let is_new = |name| !functions.loaded().libraries.contains_key(name);
     if (before != Before::Stay || names.iter().all(is_new))
         && let Some(name) = functions.conflict(&added, before == Before::Go)
     {
@@ -152,9 +156,10 @@ fn list(
     with_code: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), String> {
-    let functions = shard.scripts.functions(&shard.facts)?;
-    let is_wanted =
-        |name: &str| pattern.is_none_or(|pattern| glob::matches_any_case(pattern, name.as_bytes()));
+    let functions = shard.scripts.functions(&shard.node_state)?;
+    let is_wanted = |name: &str| {
+        pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
+    };
     let libraries: Vec<_> =
         functions.libraries().iter().filter(|library| is_wanted(&library.name)).collect();
     out.array(libraries.len());
@@ -181,7 +186,7 @@ fn list(
         }
         if with_code {
             out.bulk_str("library_code");
-            out.bulk(&functions.programs().libraries[&library.name]);
+            out.bulk(&functions.loaded().libraries[&library.name]);
         }
     }
     Ok(())
@@ -191,7 +196,7 @@ fn list(
 /// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     let running = shard.running_script();
-    let (libraries, functions) = match shard.scripts.functions(&shard.facts) {
+    let (libraries, functions) = match shard.scripts.functions(&shard.node_state) {
         Ok(functions) => (functions.libraries().len(), functions.count()),
         Err(text) => return out.error(&text),
     };

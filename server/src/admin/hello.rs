@@ -11,10 +11,10 @@ use velodrome_protocol::resp::Encoder;
 use crate::session::Session;
 use crate::shard::Shard;
 
-const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
                            default user. Are you sure your configuration is correct?";
-const FIRST_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, \
+const HELLO_NOAUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, \
                           otherwise the HELLO <proto> AUTH <user> <pass> option can be used to \
                           authenticate the client and select the RESP protocol version at the \
                           same time";
@@ -26,12 +26,12 @@ pub(crate) fn auth(
     password: &[u8],
     out: &mut Encoder<'_>,
 ) {
-    if user.is_none() && shard.access.users.default_user().is_open {
+    if user.is_none() && shard.access.users.default_user().is_nopass {
         return out.error(NO_PASSWORD);
     }
     match log_in(shard, session, user.unwrap_or(DEFAULT.as_bytes()), password, "auth") {
         true => out.ok(),
-        false => out.error(WRONG),
+        false => out.error(WRONGPASS),
     }
 }
 
@@ -66,8 +66,8 @@ pub(crate) fn hello(
 ) {
     match hello.auth {
         Some((user, password)) if log_in(shard, session, user, password, "hello") => {}
-        Some(_) => return out.error(WRONG),
-        None if session.user.is_none() => return out.error(FIRST_AUTH),
+        Some(_) => return out.error(WRONGPASS),
+        None if session.user.is_none() => return out.error(HELLO_NOAUTH),
         None => {}
     }
     if let Some(name) = hello.name {
@@ -96,36 +96,36 @@ pub(crate) fn hello(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
     use velodrome_access::users::Users;
 
     #[test]
     fn auth_and_hello_authenticate_the_connection() {
-        let mut open = Conversation::new();
+        let mut open = TestClient::new();
         open.check(&[
             ("AUTH secret", &format!("-{NO_PASSWORD}")),
             ("AUTH default anything", "+OK"),
-            ("AUTH other secret", &format!("-{WRONG}")),
+            ("AUTH other secret", &format!("-{WRONGPASS}")),
         ]);
-        let mut closed = Conversation::new();
+        let mut closed = TestClient::new();
         closed.shard.access.users = Users::with_password(Some("secret")).into();
         closed.session().log_in(None);
         closed.check(&[
-            ("HELLO 3", &format!("-{FIRST_AUTH}")),
-            ("AUTH wrong", &format!("-{WRONG}")),
-            ("HELLO 3 AUTH default wrong", &format!("-{WRONG}")),
+            ("HELLO 3", &format!("-{HELLO_NOAUTH}")),
+            ("AUTH wrong", &format!("-{WRONGPASS}")),
+            ("HELLO 3 AUTH default wrong", &format!("-{WRONGPASS}")),
         ]);
         assert!(closed.session().user.is_none() && closed.session().proto.number() == 2);
         let hello = format!("%7 $6 server $5 redis $7 version $5 {REDIS_VERSION} ");
-        let reply = closed.say("HELLO 3 AUTH default secret SETNAME me");
+        let reply = closed.send("HELLO 3 AUTH default secret SETNAME me");
         assert!(reply.starts_with(&hello), "{reply}");
         assert!(reply.contains("$5 proto :3 $2 id :7 $4 mode $10 standalone"), "{reply}");
         assert!(reply.ends_with("$4 role $6 master $7 modules *0"), "{reply}");
-        assert!(closed.session().is_free);
-        closed.check(&[("CLIENT GETNAME", "$2 me"), ("AUTH wrong", &format!("-{WRONG}"))]);
-        assert!(closed.session().is_free, "a failed AUTH takes nothing away");
+        assert!(closed.session().is_unrestricted);
+        closed.check(&[("CLIENT GETNAME", "$2 me"), ("AUTH wrong", &format!("-{WRONGPASS}"))]);
+        assert!(closed.session().is_unrestricted, "a failed AUTH takes nothing away");
         closed.check(&[("HELLO 4", "-NOPROTO unsupported protocol version")]);
-        assert!(closed.say("HELLO").contains(":3"), "the version stays");
-        assert!(closed.say("HELLO 2").starts_with("*14 "));
+        assert!(closed.send("HELLO").contains(":3"), "the version stays");
+        assert!(closed.send("HELLO 2").starts_with("*14 "));
     }
 }

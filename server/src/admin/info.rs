@@ -11,14 +11,14 @@ use velodrome_metrics::turn_times;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoded, Encoder};
 
-use crate::admin::cluster::known;
+use crate::admin::cluster::cluster_and_self;
 use crate::admin::sections;
-use crate::admin::sections::Facets;
+use crate::admin::sections::InfoContext;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
 
 /// A section: its name, whether INFO shows it by default, and the function that writes it.
-type Section = (&'static str, bool, fn(&mut String, &Facets<'_>));
+type Section = (&'static str, bool, fn(&mut String, &InfoContext<'_>));
 
 const SECTIONS: [Section; 16] = [
     ("server", true, sections::server),
@@ -43,13 +43,14 @@ const SECTIONS: [Section; 16] = [
 /// errors; everything else comes from the published metrics.
 pub(crate) fn info(
     shard: &Shard,
-    wanted: &[Vec<u8>],
+    requested: &[Vec<u8>],
     parts: &[Encoded<'_>],
     out: &mut Encoder<'_>,
 ) {
-    let shards: Vec<Snapshot> = shard.facts.gauges.iter().map(|gauges| gauges.snapshot()).collect();
+    let shards: Vec<Snapshot> =
+        shard.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let mut sum = Snapshot::default();
-    shards.iter().for_each(|figures| sum.add(figures));
+    shards.iter().for_each(|snapshot| sum.add(snapshot));
     let (mut turns, mut errors, mut names) = (turn_times::empty(), BTreeMap::new(), Vec::new());
     for text in parts.iter().map(|part| part.text()).filter(|text| !text.is_empty()) {
         let (own_turns, rest) = text.split_once('\n').unwrap_or((text, ""));
@@ -58,13 +59,13 @@ pub(crate) fn info(
         names.push(own_names);
         merge_errors(&mut errors, own_errors);
     }
-    let (cluster, me) = known(shard);
-    let facets = Facets {
-        facts: &shard.facts,
+    let (cluster, me) = cluster_and_self(shard);
+    let context = InfoContext {
+        node_state: &shard.node_state,
         cluster: &cluster,
         me,
         config: &shard.config,
-        moment: shard.moment,
+        ctx: shard.ctx,
         process: Process::read(),
         shards: &shards,
         sum: &sum,
@@ -73,34 +74,34 @@ pub(crate) fn info(
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(4096);
-    for (name, usual, write) in SECTIONS {
-        if is_wanted(wanted, name, usual) {
+    for (name, is_default, write) in SECTIONS {
+        if is_requested(requested, name, is_default) {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            write(&mut text, &facets);
+            write(&mut text, &context);
         }
     }
     out.verbatim(*b"txt", text.as_bytes());
 }
 
-fn is_wanted(wanted: &[Vec<u8>], name: &str, usual: bool) -> bool {
-    if wanted.is_empty() {
-        return usual;
+fn is_requested(requested: &[Vec<u8>], name: &str, is_default: bool) -> bool {
+    if requested.is_empty() {
+        return is_default;
     }
-    wanted.iter().any(|word| {
+    requested.iter().any(|word| {
         let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-        is(name) || is("all") || is("everything") || (usual && is("default"))
+        is(name) || is("all") || is("everything") || (is_default && is("default"))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::SECTIONS;
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     fn info_of(sections: &[&str]) -> String {
-        Conversation::with_clients(2).bytes_of(&format!("INFO {}", sections.join(" ")))
+        TestClient::with_clients(2).send_raw(&format!("INFO {}", sections.join(" ")))
     }
 
     #[test]
@@ -135,15 +136,15 @@ mod tests {
 
     #[test]
     fn sections_are_chosen() {
-        let heads = |sections: &[&str]| -> Vec<String> {
+        let headings = |sections: &[&str]| -> Vec<String> {
             let text = info_of(sections);
             text.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect()
         };
-        assert_eq!(heads(&[]).len(), SECTIONS.len() - 2);
-        assert_eq!(heads(&["ALL"]).len(), SECTIONS.len());
-        assert_eq!(heads(&[]), heads(&["default", "server"]));
-        assert_eq!(heads(&["Replication", "server", "server"]), ["Server", "Replication"]);
-        assert!(heads(&["nope"]).is_empty());
+        assert_eq!(headings(&[]).len(), SECTIONS.len() - 2);
+        assert_eq!(headings(&["ALL"]).len(), SECTIONS.len());
+        assert_eq!(headings(&[]), headings(&["default", "server"]));
+        assert_eq!(headings(&["Replication", "server", "server"]), ["Server", "Replication"]);
+        assert!(headings(&["nope"]).is_empty());
         assert!(info_of(&["clients"]).contains("connected_clients:2\r\n"));
     }
 }

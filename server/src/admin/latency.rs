@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use velodrome_metrics::buckets::{Buckets, least_us};
-use velodrome_monitoring::by_command::{OfCommand, by_command};
+use velodrome_metrics::buckets::{Buckets, lower_bound_us};
+use velodrome_monitoring::by_command::{CommandStats, by_command};
 use velodrome_protocol::command::{LatencyCommand, SlowlogCommand, Spec};
 use velodrome_protocol::resp::Encoder;
 
@@ -13,7 +13,7 @@ use crate::shard::Shard;
 pub(crate) fn slowlog(shard: &mut Shard, command: SlowlogCommand, out: &mut Encoder<'_>) {
     // `slowlog-max-len` limits the entries of the whole node, not of each shard.
     let entries_max = shard.config.slowlog_entries_max as u64;
-    shard.metrics.slow_log.forget_before(shard.facts.slow_ids().saturating_sub(entries_max));
+    shard.metrics.slow_log.remove_before(shard.node_state.slow_ids().saturating_sub(entries_max));
     match command {
         SlowlogCommand::Get { count } => {
             shard.metrics.slow_log.write(count.map_or(usize::MAX, |count| count as usize), out);
@@ -32,11 +32,11 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
         LatencyCommand::Latest => shard.metrics.latency_events.write_latest(out),
         LatencyCommand::History { event } => shard.metrics.latency_events.write_history(event, out),
         LatencyCommand::Reset { events } => {
-            let meant = |name: &str| {
+            let is_selected = |name: &str| {
                 let named = |event: &[u8]| event.eq_ignore_ascii_case(name.as_bytes());
                 events.is_empty() || events.iter().any(named)
             };
-            out.integer(shard.metrics.latency_events.reset(meant) as i64);
+            out.integer(shard.metrics.latency_events.reset(is_selected) as i64);
         }
         LatencyCommand::Histogram { .. } => {
             shard.publish();
@@ -50,11 +50,11 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
 /// LATENCY HISTOGRAM of the named commands, or of all if none is named. All shards must have
 /// published their metrics.
 pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>) {
-    let wanted = |spec| names.is_empty() || names.iter().any(|name| means(name, spec));
-    let commands = by_command(&shard.facts.gauges).filter(|command| wanted(command.spec));
-    let commands: Vec<OfCommand> = commands.collect();
+    let wanted = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
+    let commands = by_command(&shard.node_state.gauges).filter(|command| wanted(command.spec));
+    let commands: Vec<CommandStats> = commands.collect();
     out.map(commands.len());
-    for OfCommand { spec, calls, executed, .. } in commands {
+    for CommandStats { spec, calls, executed, .. } in commands {
         out.bulk_str(spec.full_name);
         out.map(2);
         out.bulk_str("calls");
@@ -65,7 +65,7 @@ pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>
 }
 
 /// Whether `name` is the command or, for a sub-command, its container.
-fn means(name: &[u8], spec: &Spec) -> bool {
+fn names_command(name: &[u8], spec: &Spec) -> bool {
     let container = spec.full_name.split('|').next().unwrap_or_default();
     [spec.full_name, container].iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -76,7 +76,7 @@ fn write_doubling(timed: &Buckets, calls: u64, out: &mut Encoder<'_>) {
     let (mut steps, mut timed_so_far) = (BTreeMap::new(), 0);
     for (bucket, count) in timed.0.iter().enumerate().filter(|(_, count)| **count > 0) {
         timed_so_far += count;
-        let longest_us = least_us(bucket + 1) - 1;
+        let longest_us = lower_bound_us(bucket + 1) - 1;
         steps.insert(longest_us.next_power_of_two(), timed_so_far);
     }
     out.map(steps.len());
@@ -91,21 +91,21 @@ mod tests {
     use velodrome_protocol::command::find;
     use velodrome_protocol::resp::Args;
 
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
     use velodrome_metrics::latency_events::Spike;
-    use velodrome_metrics::slow_log::Slow;
+    use velodrome_metrics::slow_log::SlowCommand;
 
     #[test]
     fn slow_log_length_limit_spans_all_shards() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
         let (args, spec) = (Args::new(b"", &[]), find(b"get").unwrap());
         for round in 0..5 {
-            let id = conversation.shard.facts.next_slow_id();
+            let id = conversation.shard.node_state.next_slow_id();
             // Half of the slow commands ran on another shard.
             if round % 2 == 0 {
-                let slow = Slow { id, at_s: 0, took_us: 1, spec, args, client: ("", "") };
-                conversation.shard.metrics.slow_log.enter(&slow, 3);
+                let slow = SlowCommand { id, at_s: 0, took_us: 1, spec, args, client: ("", "") };
+                conversation.shard.metrics.slow_log.record(&slow, 3);
             }
         }
         conversation.check(&[
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn spikes_are_reported_until_reset() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.shard.metrics.latency_events.add(Spike::Turn, 7, 3);
         conversation.check(&[
             ("LATENCY LATEST", "*1 *4 $4 turn :7 :3 :3"),
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn histogram_buckets_double_and_scale_to_all_calls() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         let (get, metrics) = (find(b"get").unwrap(), &mut conversation.shard.metrics);
         (0..24).for_each(|_| metrics.calls.count(get));
         metrics.command_times.add(get, 0, 1_000, 4);

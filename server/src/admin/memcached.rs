@@ -3,15 +3,15 @@
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
-use velodrome_data::{Counts, Event, Listener as _, ONLY_MEMCACHED};
+use velodrome_data::{CommandEffects as _, Event, MemcachedStats, ONLY_MEMCACHED};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemcachedCommand;
-use velodrome_protocol::memcached::Form;
+use velodrome_protocol::memcached::ReplyFormat;
 use velodrome_protocol::resp::{Encoded, Encoder};
 
 use crate::admin::After;
-use crate::admin::cluster::{View, known};
+use crate::admin::cluster::{ClientView, cluster_and_self};
 use crate::admin::hello::log_in;
 use crate::session::Session;
 use crate::shard::Shard;
@@ -20,7 +20,7 @@ use crate::shard::Shard;
 const MEMCACHED_VERSION: &str = "1.6.45";
 
 /// Runs a command that does not involve other shards.
-pub(crate) fn own(
+pub(crate) fn on_connection(
     shard: &mut Shard,
     session: &mut Session,
     command: &MemcachedCommand<'_>,
@@ -33,27 +33,27 @@ pub(crate) fn own(
     let bytes = out.bytes();
     match command {
         MemcachedCommand::Version => {
-            form.tell(&format!("VERSION {MEMCACHED_VERSION}"), MEMCACHED_VERSION, bytes);
+            form.encode_ok(&format!("VERSION {MEMCACHED_VERSION}"), MEMCACHED_VERSION, bytes);
         }
-        MemcachedCommand::Tell(line) => form.tell(line, "", bytes),
-        MemcachedCommand::Nodes => nodes(shard, &View::of(shard, session), bytes),
-        MemcachedCommand::Mechanisms => form.tell("PLAIN", "PLAIN", bytes),
+        MemcachedCommand::FixedReply(line) => form.encode_ok(line, "", bytes),
+        MemcachedCommand::Nodes => nodes(shard, &ClientView::of(shard, session), bytes),
+        MemcachedCommand::Mechanisms => form.encode_ok("PLAIN", "PLAIN", bytes),
         MemcachedCommand::Auth { user, password } => {
             shard.engine.effects_mut().counts().add(Event::Auth);
             if log_in(shard, session, user, password, "mcauth") {
-                form.tell("STORED", "Authenticated", bytes);
+                form.encode_ok("STORED", "Authenticated", bytes);
             } else {
                 shard.engine.effects_mut().counts().add(Event::AuthError);
                 out.error("WRONGPASS");
             }
         }
         MemcachedCommand::Quit => {
-            if form != Form::Text {
-                form.tell("", "", bytes);
+            if form != ReplyFormat::Text {
+                form.encode_ok("", "", bytes);
             }
             return After::Close;
         }
-        MemcachedCommand::Ask(_)
+        MemcachedCommand::Key(_)
         | MemcachedCommand::Flush { .. }
         | MemcachedCommand::Stats { .. } => unreachable!("{command:?} is not the connection's"),
     }
@@ -62,8 +62,8 @@ pub(crate) fn own(
 
 /// ElastiCache auto-discovery: a version that increases with each change, and `host|address|port`
 /// of every node.
-fn nodes(shard: &Shard, view: &View<'_>, out: &mut Vec<u8>) {
-    let (cluster, _) = known(shard);
+fn nodes(shard: &Shard, view: &ClientView<'_>, out: &mut Vec<u8>) {
+    let (cluster, _) = cluster_and_self(shard);
     let nodes = cluster.nodes.iter();
     let nodes = nodes.filter(|(_, node)| !node.is_down && node.info.memcached_port > 0);
     let nodes = nodes.map(|(id, node)| {
@@ -71,24 +71,24 @@ fn nodes(shard: &Shard, view: &View<'_>, out: &mut Vec<u8>) {
         format!("{host}|{host}|{}", node.info.memcached_port)
     });
     let text = format!("{}\n{}\n", cluster.revision, nodes.collect::<Vec<_>>().join(" "));
-    let answer = format!("CONFIG cluster 0 {}\r\n{text}\r\nEND\r\n", text.len());
-    out.extend_from_slice(answer.as_bytes());
+    let reply = format!("CONFIG cluster 0 {}\r\n{text}\r\nEND\r\n", text.len());
+    out.extend_from_slice(reply.as_bytes());
 }
 
 /// Replies to `stats`, once every shard has published its metrics. `parts` are the shards'
 /// [`Counts`].
 pub(crate) fn stats(
     shard: &Shard,
-    form: Form,
+    form: ReplyFormat,
     group: &[u8],
     parts: &[Encoded<'_>],
     out: &mut Vec<u8>,
 ) {
     if group == b"reset" {
-        return form.tell("RESET", "", out);
+        return form.encode_ok("RESET", "", out);
     }
-    let (mut sum, mut counts) = (Snapshot::default(), Counts::default());
-    shard.facts.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    let (mut sum, mut counts) = (Snapshot::default(), MemcachedStats::default());
+    shard.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
     parts.iter().for_each(|part| counts.add_text(part.text()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);
@@ -127,7 +127,7 @@ pub(crate) fn stats(
         b"conns" => {
             for session in shard.sessions() {
                 let (id, profile) = (session.id, &session.profile);
-                let idle_ms = shard.moment.now_ms.saturating_sub(session.active_ms);
+                let idle_ms = shard.ctx.now_ms.saturating_sub(session.active_ms);
                 stat(&format!("{id}:addr"), &format_args!("tcp:{}", profile.peer));
                 stat(&format!("{id}:listen_addr"), &format_args!("tcp:{}", profile.local));
                 stat(&format!("{id}:secs_since_last_cmd"), &(idle_ms / 1000));
@@ -141,11 +141,11 @@ pub(crate) fn stats(
 
 type Stat<'a> = dyn FnMut(&str, &dyn Display) + 'a;
 
-fn general(shard: &Shard, sum: &Snapshot, counts: &Counts, stat: &mut Stat<'_>) {
-    let (facts, now_ms, process) = (&shard.facts, shard.moment.now_ms, Process::read());
+fn general(shard: &Shard, sum: &Snapshot, counts: &MemcachedStats, stat: &mut Stat<'_>) {
+    let (node_state, now_ms, process) = (&shard.node_state, shard.ctx.now_ms, Process::read());
     stat("pid", &std::process::id());
-    stat("uptime", &(now_ms.saturating_sub(facts.started_ms) / 1000));
-    stat("time", &(shard.moment.wall_ms() / 1000));
+    stat("uptime", &(now_ms.saturating_sub(node_state.started_ms) / 1000));
+    stat("time", &(shard.ctx.wall_ms() / 1000));
     stat("version", &MEMCACHED_VERSION);
     stat("pointer_size", &usize::BITS);
     stat("rusage_user", &format_args!("{:.6}", process.user_s));
@@ -161,10 +161,10 @@ fn general(shard: &Shard, sum: &Snapshot, counts: &Counts, stat: &mut Stat<'_>) 
     counts.iter().for_each(|(name, count)| stat(name, &count));
     stat("bytes_read", &sum.input_bytes);
     stat("bytes_written", &sum.output_bytes);
-    stat("limit_maxbytes", &facts.memory_bytes_max.load(Ordering::Relaxed));
+    stat("limit_maxbytes", &node_state.memory_bytes_max.load(Ordering::Relaxed));
     stat("accepting_conns", &1);
     stat("listen_disabled_num", &0);
-    stat("threads", &facts.shard_count());
+    stat("threads", &node_state.shard_count());
     stat("hash_bytes", &sum.index_bytes);
     stat("bytes", &sum.accounted_bytes);
     stat("curr_items", &sum.items);
@@ -176,15 +176,18 @@ fn general(shard: &Shard, sum: &Snapshot, counts: &Counts, stat: &mut Stat<'_>) 
 fn settings(shard: &Shard, stat: &mut Stat<'_>) {
     let config = &shard.config;
     let bind: Vec<String> = config.bind.iter().map(ToString::to_string).collect();
-    stat("maxbytes", &shard.facts.memory_bytes_max.load(Ordering::Relaxed));
+    stat("maxbytes", &shard.node_state.memory_bytes_max.load(Ordering::Relaxed));
     stat("maxconns", &config.maxclients);
     stat("tcpport", &config.memcached_port);
     stat("udpport", &0);
     stat("inter", &bind.join(","));
-    stat("evictions", &if config.eviction.refuses() { "off" } else { "on" });
-    stat("num_threads", &shard.facts.shard_count());
+    stat("evictions", &if config.eviction.can_reject_writes() { "off" } else { "on" });
+    stat("num_threads", &shard.node_state.shard_count());
     stat("cas_enabled", &"yes");
-    stat("auth_enabled_sasl", &if shard.access.users.anybody().is_none() { "yes" } else { "no" });
+    stat(
+        "auth_enabled_sasl",
+        &if shard.access.users.anonymous_user().is_none() { "yes" } else { "no" },
+    );
     stat("item_size_max", &config.value_len_max);
     stat("flush_enabled", &"yes");
 }

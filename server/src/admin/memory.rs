@@ -5,13 +5,13 @@
 use std::sync::atomic::Ordering;
 
 use velodrome_metrics::gauges::Snapshot;
-use velodrome_monitoring::sizes::Part;
+use velodrome_monitoring::sizes::ShardCurves;
 use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemoryCommand;
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
-use crate::limits::{MAINTENANCE_STEPS_PER_TURN_MAX, SEGMENTS_TOLD_MAX};
+use crate::limits::{RECLAIM_STEPS_PER_TURN_MAX, SEGMENTS_LISTED_MAX};
 use crate::shard::Shard;
 
 /// The doctor accepts resident memory up to this percentage of the limit plus
@@ -29,7 +29,10 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Stats => stats(shard, out),
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
-            let part = Part { limit_bytes: limits(shard).0, forecast: shard.engine.forecast() };
+            let part = ShardCurves {
+                limit_bytes: limits(shard).0,
+                forecast: shard.engine.hit_ratio_curves(),
+            };
             out.bulk_str(&serde_json::to_string(&part).expect("numbers are JSON"));
         }
         MemoryCommand::Doctor => {
@@ -39,8 +42,8 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         }
         MemoryCommand::MallocStats => out.verbatim(*b"txt", sources(&sum(shard)).as_bytes()),
         MemoryCommand::Purge => {
-            shard.engine.end_respite();
-            shard.engine.maintain(shard.moment.now_ms, MAINTENANCE_STEPS_PER_TURN_MAX);
+            shard.engine.compact_now();
+            shard.engine.maintain(shard.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
             out.ok();
         }
         MemoryCommand::Help => container_help(b"memory", out),
@@ -50,14 +53,14 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
 
 fn sum(shard: &Shard) -> Snapshot {
     let mut sum = Snapshot::default();
-    shard.facts.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    shard.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
     sum
 }
 
 /// The limits on data and on client buffers, in bytes.
 fn limits(shard: &Shard) -> (u64, u64) {
-    let limit = shard.facts.memory_bytes_max.load(Ordering::Relaxed);
-    (limit, shard.facts.client_memory_bytes_max(&shard.config, limit))
+    let limit = shard.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    (limit, shard.node_state.client_memory_bytes_max(&shard.config, limit))
 }
 
 fn stats(shard: &Shard, out: &mut Encoder<'_>) {
@@ -101,7 +104,7 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
 /// Describes this shard's segments.
 fn map(shard: &Shard) -> String {
     let stats = shard.engine.stats();
-    let segments = shard.engine.segment_map(SEGMENTS_TOLD_MAX, shard.moment.now_ms);
+    let segments = shard.engine.segment_map(SEGMENTS_LISTED_MAX, shard.ctx.now_ms);
     let segments = segments.iter().map(|segment| {
         serde_json::json!({
             "kind": segment.kind,
@@ -182,12 +185,12 @@ fn sources(sum: &Snapshot) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn stats_reply_has_all_fields() {
-        let mut conversation = Conversation::new();
-        let reply = conversation.say("MEMORY STATS");
+        let mut conversation = TestClient::new();
+        let reply = conversation.send("MEMORY STATS");
         assert!(reply.starts_with("*40 "), "{reply}");
         assert!(reply.contains("$11 limit.bytes :33554432 "), "{reply}");
         assert_eq!(reply.matches(" $").count(), 20 + 2, "20 names and 2 fractions: {reply}");
@@ -208,9 +211,9 @@ mod tests {
 
     #[test]
     fn memory_subcommands_reply() {
-        let mut conversation = Conversation::new();
-        assert!(conversation.say("MEMORY DOCTOR").contains("too little"));
-        assert!(conversation.say("MEMORY MALLOC-STATS").contains("mimalloc"));
+        let mut conversation = TestClient::new();
+        assert!(conversation.send("MEMORY DOCTOR").contains("too little"));
+        assert!(conversation.send("MEMORY MALLOC-STATS").contains("mimalloc"));
         conversation.check(&[("MEMORY PURGE", "+OK")]);
     }
 }

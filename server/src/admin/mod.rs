@@ -21,23 +21,23 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::ClusterMode;
 use velodrome_control::Operation;
-use velodrome_data::{Counts, NO_DATABASE};
+use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
     SentinelCommand, Shutdown, SlowlogCommand, find, help, metadata,
 };
-use velodrome_protocol::resp::{Done, Encoder};
+use velodrome_protocol::resp::{Encoder, SimpleReply};
 use velodrome_ring::programs::Lesson;
 
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
 use crate::transaction::combine::Combine;
 
-pub(crate) use cluster::{cluster_stats, heed_info, moved, operation_of};
+pub(crate) use cluster::{cluster_stats, moved, observe_info, operation_of};
 pub(crate) use functions::change_of;
 pub(crate) use info::info;
 pub(crate) use latency::histograms;
@@ -69,7 +69,7 @@ pub(crate) fn connection(
     out: &mut Encoder<'_>,
 ) -> After {
     match command {
-        Command::Ping { message } if session.only_listens() => {
+        Command::Ping { message } if session.in_subscriber_mode() => {
             out.array(2);
             out.bulk_str("pong");
             out.bulk(message.unwrap_or_default());
@@ -95,13 +95,15 @@ pub(crate) fn connection(
         Command::Hello(hello) => hello::hello(shard, session, hello, out),
         Command::Auth { user, password } => hello::auth(shard, session, *user, password, out),
         Command::Select { db } => select(shard, session, *db, out),
-        Command::Client(ClientCommand::Tracking(wanted)) => shard.track(session, wanted, out),
-        Command::Client(command) => client::own(shard, session, command, out),
+        Command::Client(ClientCommand::Tracking(options)) => shard.track(session, options, out),
+        Command::Client(command) => client::on_connection(shard, session, command, out),
         Command::Subscribe { topic, names } => shard.subscribe(session, *topic, *names, out),
         Command::Unsubscribe { topic, names } => shard.unsubscribe(session, *topic, *names, out),
         Command::Script(ScriptCommand::Flush { .. }) => {
-            shard.facts.scripts.flush();
-            shard.operations.push((None, Operation::Teach(Lesson::Forget, Done::Ok)));
+            shard.node_state.scripts.flush();
+            shard
+                .operations
+                .push((None, Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
             out.ok();
         }
         Command::Function(command) => functions::function(shard, command, out),
@@ -109,7 +111,7 @@ pub(crate) fn connection(
             out.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         // Redis does not reply to a client that is already monitoring.
-        Command::Monitor if session.monitors => {}
+        Command::Monitor if session.is_monitor => {}
         Command::Monitor => {
             shard.begin_to_monitor(session);
             out.ok();
@@ -122,21 +124,23 @@ pub(crate) fn connection(
             } else {
                 session.profile.expects_cluster.get_or_insert(true);
                 if *command != Command::Asking {
-                    session.reads_copies = *command == Command::ReadOnly;
+                    session.reads_replicas = *command == Command::ReadOnly;
                 }
                 out.ok();
             }
         }
         Command::Cluster(command) => cluster::cluster(shard, session, command, out),
         Command::Sentinel(command) => sentinel::sentinel(shard, session, *command, out),
-        Command::Memcached(command) => return memcached::own(shard, session, command, out),
+        Command::Memcached(command) => {
+            return memcached::on_connection(shard, session, command, out);
+        }
         _ => node(shard, command, out),
     }
     After::Nothing
 }
 
 /// Runs a command about the node for a script. Returns false if scripts may not call it.
-pub(crate) fn answers_scripts(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) -> bool {
+pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) -> bool {
     match command {
         Command::Ping { message: None } => out.simple("PONG"),
         Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
@@ -171,25 +175,25 @@ pub(crate) fn answers_scripts(shard: &Shard, command: &Command<'_>, out: &mut En
 fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     match command {
         Command::Time => {
-            let (s, ms) = (shard.moment.wall_ms() / 1000, shard.moment.wall_ms() % 1000);
+            let (s, ms) = (shard.ctx.wall_ms() / 1000, shard.ctx.wall_ms() % 1000);
             out.array(2);
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
         }
         Command::Gauges => {
-            let reading = shard.facts.reading(shard.moment.now_ms);
+            let reading = shard.node_state.read_metrics(shard.ctx.now_ms);
             out.bulk_str(&serde_json::to_string(&reading).expect("numbers are JSON"));
         }
         Command::Latency(LatencyCommand::Commands) => {
             let commands: Vec<CommandLatency> =
-                by_command(&shard.facts.gauges).map(CommandLatency::from).collect();
+                by_command(&shard.node_state.gauges).map(CommandLatency::from).collect();
             out.bulk_str(&serde_json::to_string(&commands).expect("names and numbers are JSON"));
         }
         Command::Save | Command::BgSave | Command::BgRewriteAof => save(shard, command, out),
         Command::LastSave => {
-            let snapshots = shard.facts.snapshots.as_deref();
+            let snapshots = shard.node_state.snapshots.as_deref();
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
-            let started_ms = shard.moment.wall_of(shard.facts.started_ms);
+            let started_ms = shard.ctx.wall_of(shard.node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
         }
         Command::Role => {
@@ -199,8 +203,8 @@ fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.array(0);
         }
         Command::Command(command) => {
-            if let Err(refused) = metadata::encode(out, *command) {
-                out.error(&refused.to_string());
+            if let Err(error) = metadata::encode(out, *command) {
+                out.error(&error.to_string());
             }
         }
         Command::Config(ConfigCommand::Get { patterns }) => settings::get(shard, *patterns, out),
@@ -210,7 +214,8 @@ fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Memory(MemoryCommand::Help) => container_help(b"memory", out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());
-            let has = |sha1| shard.facts.scripts.get(sha1, &shard.facts.programs).is_some();
+            let has =
+                |sha1| shard.node_state.scripts.get(sha1, &shard.node_state.script_store).is_some();
             sha1s.iter().for_each(|sha1| out.integer(has(sha1).into()));
         }
         Command::Script(ScriptCommand::Help) => container_help(b"script", out),
@@ -224,11 +229,11 @@ fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
 }
 
 /// The reply to SAVE and BGSAVE while a snapshot is being written.
-pub(crate) const SAVES: &str = "ERR Background save already in progress";
+pub(crate) const SAVE_IN_PROGRESS: &str = "ERR Background save already in progress";
 
 /// Begins a snapshot.
 fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
-    let Some(snapshots) = &shard.facts.snapshots else {
+    let Some(snapshots) = &shard.node_state.snapshots else {
         return out.error(if shard.config.is_clustered() {
             "ERR This node writes no snapshots: start it with --data-dir and --save or --appendonly"
         } else {
@@ -236,18 +241,18 @@ fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         });
     };
     let rewrites = *command == Command::BgRewriteAof;
-    match snapshots.ask() {
+    match snapshots.request() {
         Ok(()) if rewrites => out.simple("Background append only file rewriting started"),
         Ok(()) => out.simple("Background saving started"),
         Err(_) if rewrites => {
             out.error("ERR Background append only file rewriting already in progress");
         }
-        Err(_) => out.error(SAVES),
+        Err(_) => out.error(SAVE_IN_PROGRESS),
     }
 }
 
 fn select(shard: &Shard, session: &mut Session, db: i64, out: &mut Encoder<'_>) {
-    match shard.moment.database(db) {
+    match shard.ctx.database(db) {
         Some(db) => {
             session.db = db;
             out.ok();
@@ -258,10 +263,10 @@ fn select(shard: &Shard, session: &mut Session, db: i64, out: &mut Encoder<'_>) 
 
 /// Runs this shard's part of SWAPDB. Watched keys in both databases count as changed.
 fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
-    let [Some(one), Some(other)] = dbs.map(|db| shard.moment.database(db)) else {
+    let [Some(one), Some(other)] = dbs.map(|db| shard.ctx.database(db)) else {
         return out.error(NO_DATABASE);
     };
-    let (dbs, now_ms) = ([one, other], shard.moment.now_ms);
+    let (dbs, now_ms) = ([one, other], shard.ctx.now_ms);
     let engine = &mut shard.engine;
     if dbs[0] != dbs[1] {
         for db in dbs {
@@ -309,7 +314,7 @@ pub(crate) fn on_every_shard(
             out.ok();
         }
         Command::Memcached(MemcachedCommand::Stats { group: b"reset" }) => {
-            shard.engine.effects_mut().memcached = Counts::default();
+            shard.engine.effects_mut().memcached = MemcachedStats::default();
             out.ok();
         }
         Command::Memcached(_) => {
@@ -318,13 +323,13 @@ pub(crate) fn on_every_shard(
         }
         Command::Memory(command) => memory(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
-        Command::Client(command) => client::everybody(shard, caller, command, out),
+        Command::Client(command) => client::on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),
         Command::Script(ScriptCommand::Load { script }) => {
-            match shard.scripts.load(script, &shard.facts.scripts) {
+            match shard.scripts.load(script, &shard.node_state.scripts) {
                 Ok(sha1) => {
-                    functions::keep(shard, caller, &sha1, script);
+                    functions::persist_script(shard, caller, &sha1, script);
                     out.bulk_str(&sha1);
                 }
                 Err(text) => out.error(&text),
@@ -337,28 +342,30 @@ pub(crate) fn on_every_shard(
             }
         }
         Command::Function(_) => functions::stats(shard, out),
-        Command::SwapDb { .. } if shard.copies.are_kept() => {
+        Command::SwapDb { .. } if shard.replication.is_enabled() => {
             out.error(
                 "ERR SWAPDB needs a standalone node: a cluster cannot swap databases atomically",
             );
         }
-        Command::SwapDb { .. } if shard.log.is_some() => {
+        Command::SwapDb { .. } if shard.aof.is_some() => {
             out.error("ERR SWAPDB is not possible with appendonly yes");
         }
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
-            shard.facts.snapshots.iter().for_each(|snapshots| snapshots.swapped());
+            shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.swapped());
         }
         Command::Acl(AclCommand::ResetLog) => {
             shard.access.denials.reset();
             out.ok();
         }
         Command::Acl(AclCommand::Log { count }) => {
-            shard.access.denials.write(*count, &shard.moment, out);
+            shard.access.denials.write(*count, &shard.ctx, out);
         }
         Command::Slowlog(command) => latency::slowlog(shard, *command, out),
         Command::Latency(command) => latency::latency(shard, command, out),
-        Command::PubSub(command) => pubsub::answer(&shard.pubsub.subscriptions, command, out),
+        Command::PubSub(command) => {
+            pubsub::write_shard_reply(&shard.pubsub.subscriptions, command, out)
+        }
         // Only a node of another version sends such a command here.
         _ => out.error("ERR this command does not run on shards"),
     }

@@ -9,26 +9,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hdrhistogram::Histogram;
 use velodrome_config::Config;
-use velodrome_data::Moment;
+use velodrome_data::ExecContext;
 use velodrome_metrics::gauges::Snapshot;
-use velodrome_monitoring::by_command::{OfCommand, by_command, called_or_rejected};
+use velodrome_monitoring::by_command::{CommandStats, by_command, called_or_rejected};
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
-use crate::durability::log::Log;
-use crate::durability::snapshot::{Last, Snapshots};
-use crate::shard::facts::Facts;
+use crate::durability::aof::Aof;
+use crate::durability::snapshot::{LastSnapshot, Snapshots};
+use crate::shard::node_state::NodeState;
 
 /// The data from which sections are written.
-pub(crate) struct Facets<'a> {
-    pub(crate) facts: &'a Facts,
+pub(crate) struct InfoContext<'a> {
+    pub(crate) node_state: &'a NodeState,
     pub(crate) cluster: &'a Cluster,
     /// This node.
     pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
-    pub(crate) moment: Moment,
+    pub(crate) ctx: ExecContext,
     pub(crate) process: Process,
     pub(crate) shards: &'a [Snapshot],
     /// The sum of all shards' metrics.
@@ -41,7 +41,7 @@ pub(crate) struct Facets<'a> {
     pub(crate) subscribed: [usize; 3],
 }
 
-fn head(text: &mut String, name: &str) {
+fn heading(text: &mut String, name: &str) {
     let _ = write!(text, "# {name}\r\n");
 }
 
@@ -68,15 +68,15 @@ fn human(bytes: u64) -> String {
     format!("{amount:.2}T")
 }
 
-pub(crate) fn server(text: &mut String, facets: &Facets<'_>) {
-    let facts = facets.facts;
-    let up_s = facets.moment.now_ms.saturating_sub(facts.started_ms) / 1000;
-    let (driver, fallback) = facts.driver();
-    head(text, "Server");
+pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
+    let node_state = context.node_state;
+    let up_s = context.ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
+    let (driver, fallback) = node_state.driver();
+    heading(text, "Server");
     field(text, "redis_version", REDIS_VERSION);
     field(text, "velodrome_version", env!("CARGO_PKG_VERSION"));
     field(text, "redis_mode", "standalone");
-    field(text, "os", &facets.process.system);
+    field(text, "os", &context.process.system);
     field(text, "arch_bits", usize::BITS);
     field(text, "multiplexing_api", driver);
     if !fallback.is_empty() {
@@ -84,57 +84,61 @@ pub(crate) fn server(text: &mut String, facets: &Facets<'_>) {
     }
     field(text, "process_id", std::process::id());
     field(text, "process_supervised", "no");
-    field(text, "run_id", &facts.run_id);
-    field(text, "node_id", &facts.node_id);
-    field(text, "tcp_port", facts.resp_port);
-    field(text, "server_time_usec", facets.moment.wall_ms() * 1000);
+    field(text, "run_id", &node_state.run_id);
+    field(text, "node_id", &node_state.node_id);
+    field(text, "tcp_port", node_state.resp_port);
+    field(text, "server_time_usec", context.ctx.wall_ms() * 1000);
     field(text, "uptime_in_seconds", up_s);
     field(text, "uptime_in_days", up_s / 86_400);
     field(text, "hz", 10);
     field(text, "configured_hz", 10);
-    field(text, "executable", &facts.executable);
-    field(text, "config_file", &facts.config_file);
-    field(text, "io_threads_active", u8::from(facets.shards.len() > 1));
-    field(text, "shards", facets.shards.len());
-    if let Some(expires_s) = facts.certificates.expires_s() {
+    field(text, "executable", &node_state.executable);
+    field(text, "config_file", &node_state.config_file);
+    field(text, "io_threads_active", u8::from(context.shards.len() > 1));
+    field(text, "shards", context.shards.len());
+    if let Some(expires_s) = node_state.certificates.expires_s() {
         field(text, "tls_certificate_expires", expires_s);
     }
 }
 
-pub(crate) fn clients(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Clients");
-    field(text, "connected_clients", facets.sum.sessions);
+pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Clients");
+    field(text, "connected_clients", context.sum.sessions);
     field(text, "cluster_connections", 0);
-    field(text, "maxclients", facets.config.maxclients);
-    field(text, "blocked_clients", facets.sum.blocked);
-    field(text, "watching_clients", facets.sum.watching);
-    field(text, "tracking_clients", facets.sum.tracking);
+    field(text, "maxclients", context.config.maxclients);
+    field(text, "blocked_clients", context.sum.blocked);
+    field(text, "watching_clients", context.sum.watching);
+    field(text, "tracking_clients", context.sum.tracking);
     field(text, "clients_in_timeout_table", 0);
-    field(text, "client_buffers_bytes", facets.sum.client_bytes);
+    field(text, "client_buffers_bytes", context.sum.client_bytes);
 }
 
-pub(crate) fn memory(text: &mut String, facets: &Facets<'_>) {
-    let (sum, process) = (facets.sum, &facets.process);
+pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
+    let (sum, process) = (context.sum, &context.process);
     // As in Redis, the limit applies to this value minus `mem_not_counted_for_evict`.
     let used = sum.accounted_bytes + sum.client_bytes;
-    let limit = facets.facts.memory_bytes_max.load(Ordering::Relaxed);
+    let limit = context.node_state.memory_bytes_max.load(Ordering::Relaxed);
     let overhead = sum.index_bytes + sum.codec_bytes + sum.client_bytes;
-    head(text, "Memory");
+    heading(text, "Memory");
     bytes(text, "used_memory", used);
     bytes(text, "used_memory_rss", process.resident_bytes);
     bytes(text, "used_memory_peak", process.resident_bytes_peak.max(used));
     field(text, "used_memory_overhead", overhead);
     field(text, "used_memory_startup", 0);
     field(text, "used_memory_dataset", used.saturating_sub(overhead));
-    bytes(text, "total_system_memory", facets.facts.machine_memory_bytes);
+    bytes(text, "total_system_memory", context.node_state.machine_memory_bytes);
     bytes(text, "maxmemory", limit);
-    field(text, "maxmemory_clients", facets.facts.client_memory_bytes_max(facets.config, limit));
-    field(text, "maxmemory_policy", facets.config.eviction.redis_name());
+    field(
+        text,
+        "maxmemory_clients",
+        context.node_state.client_memory_bytes_max(context.config, limit),
+    );
+    field(text, "maxmemory_policy", context.config.eviction.redis_name());
     let ratio = if used == 0 { 0.0 } else { process.resident_bytes as f64 / used as f64 };
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
     field(text, "mem_not_counted_for_evict", sum.client_bytes);
-    field(text, "number_of_cached_scripts", facets.facts.scripts.count());
+    field(text, "number_of_cached_scripts", context.node_state.scripts.count());
     field(text, "mem_replication_backlog", 0);
     field(text, "mem_clients_slaves", 0);
     field(text, "mem_clients_normal", sum.client_bytes);
@@ -150,27 +154,27 @@ pub(crate) fn memory(text: &mut String, facets: &Facets<'_>) {
     field(text, "codec_bytes", sum.codec_bytes);
 }
 
-pub(crate) fn persistence(text: &mut String, facets: &Facets<'_>) {
-    let log = facets.facts.log.as_deref().filter(|log| log.is_on());
-    let snapshots = facets.facts.snapshots.as_deref();
-    let of_last = |figure: fn(&Last) -> &AtomicU64| {
-        snapshots.map_or(0, |snapshots| figure(&snapshots.last).load(Ordering::Relaxed))
+pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
+    let aof = context.node_state.aof.as_deref().filter(|aof| aof.is_on());
+    let snapshots = context.node_state.snapshots.as_deref();
+    let of_last = |counter: fn(&LastSnapshot) -> &AtomicU64| {
+        snapshots.map_or(0, |snapshots| counter(&snapshots.last).load(Ordering::Relaxed))
     };
     let status = |has_failed| if has_failed { "err" } else { "ok" };
     let saved_ms = of_last(|last| &last.wall_ms);
     let took_s = if saved_ms > 0 { (of_last(|last| &last.took_ms) / 1000) as i64 } else { -1 };
     let saves = snapshots.is_some_and(Snapshots::is_running);
     let save_status = status(snapshots.is_some_and(Snapshots::has_failed));
-    head(text, "Persistence");
+    heading(text, "Persistence");
     let (loading, started_ms) =
-        (&facets.facts.loading, facets.moment.wall_of(facets.facts.started_ms));
-    field(text, "loading", u8::from(facets.facts.is_loading()));
-    if facets.facts.is_loading() {
+        (&context.node_state.loading, context.ctx.wall_of(context.node_state.started_ms));
+    field(text, "loading", u8::from(context.node_state.is_loading()));
+    if context.node_state.is_loading() {
         field(text, "loading_start_time", started_ms / 1000);
         field(text, "loading_loaded_bytes", loading.bytes.load(Ordering::Relaxed));
     }
     field(text, "async_loading", 0);
-    let changes = snapshots.map_or(0, |snapshots| snapshots.changes(facets.facts));
+    let changes = snapshots.map_or(0, |snapshots| snapshots.changes(context.node_state));
     field(text, "rdb_changes_since_last_save", changes);
     field(text, "rdb_bgsave_in_progress", u8::from(saves));
     let saved_ms = if saved_ms > 0 { saved_ms } else { started_ms };
@@ -178,25 +182,25 @@ pub(crate) fn persistence(text: &mut String, facets: &Facets<'_>) {
     field(text, "rdb_last_bgsave_status", save_status);
     field(text, "rdb_last_bgsave_time_sec", took_s);
     field(text, "rdb_current_bgsave_time_sec", -1);
-    field(text, "aof_enabled", u8::from(log.is_some()));
+    field(text, "aof_enabled", u8::from(aof.is_some()));
     // A snapshot is the equivalent of an AOF rewrite.
-    let rewrites = log.is_some_and(|log| saves || log.is_incomplete());
+    let rewrites = aof.is_some_and(|aof| saves || aof.is_incomplete());
     field(text, "aof_rewrite_in_progress", u8::from(rewrites));
     field(text, "aof_rewrite_scheduled", 0);
-    field(text, "aof_last_rewrite_time_sec", if log.is_some() { took_s } else { -1 });
+    field(text, "aof_last_rewrite_time_sec", if aof.is_some() { took_s } else { -1 });
     field(text, "aof_current_rewrite_time_sec", -1);
     field(text, "aof_last_bgrewrite_status", save_status);
-    field(text, "aof_last_write_status", status(log.is_some_and(Log::is_stuck)));
-    if let Some(log) = log {
-        field(text, "aof_written_bytes", log.written_bytes());
-        field(text, "aof_buffer_length", log.waiting_bytes());
+    field(text, "aof_last_write_status", status(aof.is_some_and(Aof::is_stuck)));
+    if let Some(aof) = aof {
+        field(text, "aof_written_bytes", aof.written_bytes());
+        field(text, "aof_buffer_length", aof.waiting_bytes());
     }
     field(text, "snapshot_bytes", of_last(|last| &last.bytes));
 }
 
-pub(crate) fn stats(text: &mut String, facets: &Facets<'_>) {
-    let sum = facets.sum;
-    head(text, "Stats");
+pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
+    let sum = context.sum;
+    heading(text, "Stats");
     field(text, "total_connections_received", sum.accepted);
     field(text, "total_commands_processed", sum.commands);
     field(text, "instantaneous_ops_per_sec", sum.commands_per_s);
@@ -211,14 +215,14 @@ pub(crate) fn stats(text: &mut String, facets: &Facets<'_>) {
     field(text, "evicted_clients", 0);
     field(text, "keyspace_hits", sum.hits);
     field(text, "keyspace_misses", sum.misses);
-    let [channels, patterns, shard_channels] = facets.subscribed;
+    let [channels, patterns, shard_channels] = context.subscribed;
     field(text, "pubsub_channels", channels);
     field(text, "pubsub_patterns", patterns);
     field(text, "pubsubshard_channels", shard_channels);
-    field(text, "tracking_total_keys", facets.sum.tracked_keys);
+    field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "latest_fork_usec", 0);
     field(text, "total_forks", 0);
-    field(text, "total_error_replies", facets.errors.values().sum::<u64>());
+    field(text, "total_error_replies", context.errors.values().sum::<u64>());
     field(text, "compaction_copied_bytes", sum.copied_bytes);
     field(text, "written_bytes", sum.written_bytes);
     field(text, "write_stalls", sum.stalls);
@@ -226,10 +230,10 @@ pub(crate) fn stats(text: &mut String, facets: &Facets<'_>) {
     field(text, "scattered_commands", sum.gathers);
 }
 
-pub(crate) fn compression(text: &mut String, facets: &Facets<'_>) {
-    let (sum, config) = (facets.sum, facets.config);
+pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
+    let (sum, config) = (context.sum, context.config);
     let ratio = sum.packed_raw_bytes as f64 / sum.packed_stored_bytes.max(1) as f64;
-    head(text, "Compression");
+    heading(text, "Compression");
     field(text, "compression", config.compression.name());
     field(text, "compression_threshold", config.compression_threshold);
     field(text, "compressed_items", sum.packed_items);
@@ -246,9 +250,9 @@ pub(crate) fn compression(text: &mut String, facets: &Facets<'_>) {
     field(text, "unpacking_us", sum.unpack_us);
 }
 
-pub(crate) fn turns(text: &mut String, facets: &Facets<'_>) {
-    let (sum, turns) = (facets.sum, facets.turns);
-    head(text, "Turns");
+pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
+    let (sum, turns) = (context.sum, context.turns);
+    heading(text, "Turns");
     field(text, "turns", sum.turns);
     for (name, quantile) in
         [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999), ("max", 1.0)]
@@ -261,16 +265,20 @@ pub(crate) fn turns(text: &mut String, facets: &Facets<'_>) {
     field(text, "longest_step_entries", sum.step_entries);
 }
 
-pub(crate) fn replication(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Replication");
+pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Replication");
     field(text, "role", "master");
     // Every node is the primary of some slots and a replica of others.
-    field(text, "connected_slaves", facets.cluster.peers(facets.me).filter(|p| !p.is_down).count());
+    field(
+        text,
+        "connected_slaves",
+        context.cluster.peers(context.me).filter(|p| !p.is_down).count(),
+    );
     field(text, "master_failover_state", "no-failover");
-    field(text, "master_replid", &facets.facts.run_id);
+    field(text, "master_replid", &context.node_state.run_id);
     field(text, "master_replid2", "0".repeat(40));
-    field(text, "master_repl_offset", facets.sum.replicated_effects);
-    field(text, "unconfirmed_effects", facets.sum.unconfirmed_effects);
+    field(text, "master_repl_offset", context.sum.replicated_effects);
+    field(text, "unconfirmed_effects", context.sum.unconfirmed_effects);
     field(text, "second_repl_offset", -1);
     field(text, "repl_backlog_active", 0);
     field(text, "repl_backlog_size", 0);
@@ -278,29 +286,29 @@ pub(crate) fn replication(text: &mut String, facets: &Facets<'_>) {
     field(text, "repl_backlog_histlen", 0);
 }
 
-pub(crate) fn cpu(text: &mut String, facets: &Facets<'_>) {
-    head(text, "CPU");
-    field(text, "used_cpu_sys", format_args!("{:.6}", facets.process.system_s));
-    field(text, "used_cpu_user", format_args!("{:.6}", facets.process.user_s));
+pub(crate) fn cpu(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "CPU");
+    field(text, "used_cpu_sys", format_args!("{:.6}", context.process.system_s));
+    field(text, "used_cpu_user", format_args!("{:.6}", context.process.user_s));
     field(text, "used_cpu_sys_children", "0.000000");
     field(text, "used_cpu_user_children", "0.000000");
 }
 
-pub(crate) fn modules(text: &mut String, _: &Facets<'_>) {
-    head(text, "Modules");
+pub(crate) fn modules(text: &mut String, _: &InfoContext<'_>) {
+    heading(text, "Modules");
 }
 
-pub(crate) fn errors(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Errorstats");
-    for (code, count) in facets.errors {
+pub(crate) fn errors(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Errorstats");
+    for (code, count) in context.errors {
         field(text, &format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-pub(crate) fn calls(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Commandstats");
-    for command in called_or_rejected(&facets.facts.gauges) {
-        let OfCommand { spec, calls, failed, rejected, took_us, .. } = command;
+pub(crate) fn calls(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Commandstats");
+    for command in called_or_rejected(&context.node_state.gauges) {
+        let CommandStats { spec, calls, failed, rejected, took_us, .. } = command;
         let mean_us = took_us as f64 / calls.max(1) as f64;
         let value = format!(
             "calls={calls},usec={took_us},usec_per_call={mean_us:.2},rejected_calls={rejected},\
@@ -310,9 +318,9 @@ pub(crate) fn calls(text: &mut String, facets: &Facets<'_>) {
     }
 }
 
-pub(crate) fn latencies(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Latencystats");
-    for OfCommand { spec, executed, total, .. } in by_command(&facets.facts.gauges) {
+pub(crate) fn latencies(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Latencystats");
+    for CommandStats { spec, executed, total, .. } in by_command(&context.node_state.gauges) {
         if executed.calls() == 0 {
             continue;
         }
@@ -325,27 +333,27 @@ pub(crate) fn latencies(text: &mut String, facets: &Facets<'_>) {
     }
 }
 
-pub(crate) fn cluster(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Cluster");
-    field(text, "cluster_enabled", u8::from(facets.config.is_openly_clustered()));
-    let nodes = facets.cluster.nodes.values();
-    field(text, "cluster_state", if facets.cluster.is_served() { "ok" } else { "fail" });
+pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Cluster");
+    field(text, "cluster_enabled", u8::from(context.config.advertises_cluster_mode()));
+    let nodes = context.cluster.nodes.values();
+    field(text, "cluster_state", if context.cluster.is_served() { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());
     field(text, "cluster_nodes_down", nodes.filter(|node| node.is_down).count());
 }
 
-pub(crate) fn keyspace(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Keyspace");
-    let counts = facets.sum.keys.iter().zip(facets.sum.expires);
+pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Keyspace");
+    let counts = context.sum.keys.iter().zip(context.sum.expires);
     for (db, (keys, expires)) in counts.enumerate().filter(|(_, (keys, _))| **keys > 0) {
         let value = format_args!("keys={keys},expires={expires},avg_ttl=0").to_string();
         field(text, &format!("db{db}"), value);
     }
 }
 
-pub(crate) fn shards(text: &mut String, facets: &Facets<'_>) {
-    head(text, "Shards");
-    for (id, shard) in facets.shards.iter().enumerate() {
+pub(crate) fn shards(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Shards");
+    for (id, shard) in context.shards.iter().enumerate() {
         let value = format!(
             "connections={},keys={},bytes={},quota={},commands={},turns={}",
             shard.sessions,

@@ -21,7 +21,7 @@ pub(crate) fn sentinel(
             out.bulk_str(&host);
             out.bulk_str(&port);
         }
-        SentinelCommand::Masters if !looks_for_masters(&session.profile) => {
+        SentinelCommand::Masters if !expects_sentinel(&session.profile) => {
             out.error("ERR unknown command 'SENTINEL'");
         }
         SentinelCommand::Masters => {
@@ -29,8 +29,8 @@ pub(crate) fn sentinel(
             describe(shard, &host, &port, out);
         }
         SentinelCommand::Master => describe(shard, &host, &port, out),
-        SentinelCommand::Others => out.array(0),
-        SentinelCommand::MyId => out.bulk_str(&shard.facts.node_id),
+        SentinelCommand::Peers => out.array(0),
+        SentinelCommand::MyId => out.bulk_str(&shard.node_state.node_id),
         SentinelCommand::Quorum => {
             out.simple("OK 1 usable Sentinels. Quorum and failover authorization can be reached")
         }
@@ -41,7 +41,7 @@ pub(crate) fn sentinel(
 /// Whether a client sends SENTINEL MASTERS because it is configured for Sentinel.
 /// StackExchange.Redis and RedisInsight probe every server with it, and would treat one that
 /// replies as a Sentinel without data. Both identify themselves first.
-fn looks_for_masters(Profile { name, lib_name, .. }: &Profile) -> bool {
+fn expects_sentinel(Profile { name, lib_name, .. }: &Profile) -> bool {
     let is_anonymous = name.is_empty() && lib_name.is_empty();
     is_anonymous || ["redis-py", "redis-rs"].iter().any(|known| lib_name.starts_with(known))
 }
@@ -66,7 +66,7 @@ fn describe(shard: &Shard, host: &str, port: &str, out: &mut Encoder<'_>) {
         ("name", shard.config.sentinel_master.as_str()),
         ("ip", host),
         ("port", port),
-        ("runid", &shard.facts.run_id),
+        ("runid", &shard.node_state.run_id),
         ("flags", "master"),
         ("link-pending-commands", "0"),
         ("link-refcount", "1"),
@@ -93,11 +93,11 @@ fn describe(shard: &Shard, host: &str, port: &str, out: &mut Encoder<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn sentinel_client_finds_this_node() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         let here = "*2 $9 127.0.0.1 $4 6379";
         conversation.check(&[
             ("SENTINEL get-master-addr-by-name mymaster", here),
@@ -106,7 +106,7 @@ mod tests {
             ("SENTINEL replicas mymaster", "*0"),
             ("SENTINEL slaves mymaster", "*0"),
         ]);
-        let masters = conversation.say("SENTINEL MASTERS");
+        let masters = conversation.send("SENTINEL MASTERS");
         assert!(
             masters.starts_with("*1 *40 $4 name $8 mymaster $2 ip $9 127.0.0.1 $4 port"),
             "{masters}"

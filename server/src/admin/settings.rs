@@ -15,16 +15,16 @@ use velodrome_protocol::resp::{Args, Encoder};
 use crate::shard::Shard;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
-    let bytes = shard.facts.memory_bytes_max.load(Ordering::Relaxed);
+    let bytes = shard.node_state.memory_bytes_max.load(Ordering::Relaxed);
     // As in Redis, a limit set to 0 reads back as 0; INFO shows the effective limit.
     let max_memory = match shard.config.max_memory {
         MemoryLimit::Bytes(0) => MemoryLimit::Bytes(0),
         _ => MemoryLimit::Bytes(bytes),
     };
     let config =
-        Config { max_memory, shards: Some(shard.facts.shard_count()), ..shard.config.clone() };
+        Config { max_memory, shards: Some(shard.node_state.shard_count()), ..shard.config.clone() };
     let mut found = redis_names::get(&config, &mut |name| {
-        patterns.iter().any(|pattern| glob::matches_any_case(pattern, name.as_bytes()))
+        patterns.iter().any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     });
     let flags = patterns.iter().filter_map(|name| std::str::from_utf8(name).ok());
     found.extend(flags.filter_map(|name| redis_names::get_flag(&config, name)));
@@ -36,7 +36,7 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
 }
 
 pub(crate) fn rewrite(shard: &Shard, out: &mut Encoder<'_>) {
-    if shard.facts.config_file.is_empty() {
+    if shard.node_state.config_file.is_empty() {
         out.error("ERR The server is running without a config file");
     } else {
         out.error("ERR Rewriting config file: not supported; edit the file instead");
@@ -75,7 +75,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
              clients need more than the {descriptors} file descriptors available"
         ));
     }
-    if config.appendonly && !before.appendonly && shard.facts.log.is_none() {
+    if config.appendonly && !before.appendonly && shard.node_state.aof.is_none() {
         let text = "ERR CONFIG SET failed (possibly related to argument 'appendonly') - this node cannot \
                     enable the append-only log now: start it with --data-dir and --appendonly";
         return Err(text.into());
@@ -87,12 +87,12 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
                 .into(),
         );
     }
-    shard.facts.certificates.configure(&config).map_err(|reason| {
+    shard.node_state.certificates.configure(&config).map_err(|reason| {
         format!("ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - {reason}")
     })?;
     let memory_bytes = match new_memory {
         true => memory_bytes_max(shard, &config),
-        false => shard.facts.memory_bytes_max.load(Ordering::Relaxed),
+        false => shard.node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
     let mut limits = *shard.engine.limits();
     limits.value_len_max = config.value_len_max;
@@ -108,18 +108,18 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     })?;
     shard.engine.set_policy(config.eviction);
     shard.engine.set_compression(config.compression());
-    shard.facts.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
-    shard.moment.default_ttl_ms = config.default_ttl_ms;
-    shard.set_client_memory_max(shard.facts.client_memory_bytes_max(&config, memory_bytes));
+    shard.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
+    shard.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard.set_client_memory_max(shard.node_state.client_memory_bytes_max(&config, memory_bytes));
     if config.log_level != shard.config.log_level {
         logging::set_level(config.log_level);
     }
     shard.turn_log(config.appendonly);
-    shard.log.iter().for_each(|log| log.set_sync(config.appendfsync));
+    shard.aof.iter().for_each(|aof| aof.set_sync(config.appendfsync));
     shard.engine.effects_mut().events.classes = config.keyspace_events;
-    shard.engine.effects_mut().listen();
-    shard.metrics.command_times.slow_from(config.slowlog_slower_than_us);
-    shard.facts.set_config(&config);
+    shard.engine.effects_mut().refresh_listeners();
+    shard.metrics.command_times.set_slow_threshold(config.slowlog_slower_than_us);
+    shard.node_state.set_config(&config);
     shard.config = config;
     let memory = new_memory.then_some(memory_bytes);
     let items = new_items.then_some(shard.config.max_items);
@@ -130,11 +130,12 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
 
 /// The node's memory limit in bytes. `auto` gives the same limit as at startup.
 fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
-    let machine_bytes = shard.facts.machine_memory_bytes.min(shard.facts.room_bytes);
+    let machine_bytes =
+        shard.node_state.machine_memory_bytes.min(shard.node_state.usable_memory_bytes);
     match config.max_memory {
         MemoryLimit::Auto | MemoryLimit::Bytes(0) => {
             let host = velodrome_tuning::Host::read_here();
-            let shards = shard.facts.shard_count() as u64;
+            let shards = shard.node_state.shard_count() as u64;
             config.memory_bytes_max(machine_bytes, capacity::memory_default(&host, config, shards))
         }
         _ => config.memory_bytes_max(machine_bytes, machine_bytes),
@@ -148,7 +149,7 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.metrics.turn_times.reset();
     shard.metrics.command_times.reset();
     shard.metrics.turns = 0;
-    shard.metrics.crossed = 0;
+    shard.metrics.cross_shard_commands = 0;
     shard.sessions.rejected = 0;
     shard.sessions.accepted = 0;
     shard.sessions.input_bytes = 0;
@@ -158,12 +159,12 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
     use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
     #[test]
     fn config_get_uses_redis_names() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[
             ("CONFIG GET databases", "*2 $9 databases $2 16"),
             ("CONFIG GET DATA* nope databases", "*2 $9 databases $2 16"),
@@ -177,7 +178,7 @@ mod tests {
 
     #[test]
     fn changes_take_effect_together_or_not_at_all() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[
             ("CONFIG SET maxmemory 24mb timeout 30 default-ttl 5", "+OK"),
             ("CONFIG GET maxmemory", "*2 $9 maxmemory $8 25165824"),
@@ -193,12 +194,12 @@ mod tests {
         assert_eq!(shard.engine.limits().memory_bytes_max, 24 << 20);
         assert_eq!(shard.engine.limits().items_max, Some(100));
         assert_eq!(shard.engine.limits().value_len_max, 1000);
-        assert_eq!(shard.moment.default_ttl_ms, 5000);
+        assert_eq!(shard.ctx.default_ttl_ms, 5000);
     }
 
     #[test]
     fn limit_below_minimum_leaves_a_shard_its_minimum() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[
             ("CONFIG SET maxmemory 100", "+OK"),
             ("CONFIG GET maxmemory", "*2 $9 maxmemory $3 100"),
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn spare_memory_is_scaled_with_the_limit() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         assert!(conversation.shard.engine.effects().memory.give(4 << 20));
         // This leaves 15 of the 30 MiB that are beyond the shard's minimum.
         conversation.check(&[("CONFIG SET maxmemory 17mb", "+OK")]);

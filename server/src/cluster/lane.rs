@@ -27,51 +27,54 @@ use velodrome_collections::Slices;
 use velodrome_net::ConnId;
 
 use crate::cluster::links::write_frame;
-use crate::mail::copies::{GroupMail, Slice};
-use crate::mail::parcel::{Batch, Crossing, Deed, Enter, Item, Note, Parcel, Ticket};
+use crate::mail::batch::{
+    BatchEntry, ForwardedRequest, LockRequest, Message, MessageBatch, OpKind, Ticket,
+    TransactionBatch,
+};
+use crate::mail::replication::{GroupMessage, Slice};
 use crate::session::wire::Wire;
 
 /// The destination core in the header of a frame that carries a chunk.
-pub(crate) const PIECE: u16 = u16::MAX;
+pub(crate) const CHUNK: u16 = u16::MAX;
 
 /// An ordered stream: the replication messages of one group, or `None` for pub/sub.
 type Stream = Option<u16>;
 
-const MESSAGES: Stream = None;
+const PUBSUB: Stream = None;
 
 /// The large payloads that are queued on one link.
 ///
 /// At 100 Mbit/s, a GET behind an 8 MB value takes 0.1 s instead of up to 1.4 s. Only a little is
 /// passed to the kernel at a time, or everything would queue in the socket buffer.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct BulkLane {
     /// The chunk size, which is also the threshold from which a payload is large.
-    piece_bytes: usize,
+    chunk_bytes: usize,
     /// The frames that have not been sent completely.
     frames: VecDeque<Frame>,
     /// Unsent bytes in `frames`.
     bytes: usize,
     /// Bytes of the first frame that have been sent.
-    left_bytes: usize,
+    front_sent_bytes: usize,
     /// The number of frames sent completely.
-    left: u64,
+    frames_sent: u64,
     /// The sequence number of the last frame of each stream.
-    last_of: HashMap<Stream, u64>,
+    last_frame: HashMap<Stream, u64>,
     /// The connection's total of sent bytes once the latest chunk has been sent.
-    sent_at: u64,
+    sent_offset: u64,
 }
 
 /// A frame, preceded by the large collections that it writes. Their pages are encoded lazily, so
 /// they cost neither time nor memory while queued.
 #[derive(Debug)]
 struct Frame {
-    collections: VecDeque<Sliced>,
+    collections: VecDeque<SlicedCollection>,
     bytes: Vec<u8>,
 }
 
 /// A collection that is being sent in slices.
 #[derive(Debug)]
-struct Sliced {
+struct SlicedCollection {
     number: u64,
     /// The receiving core.
     to: u16,
@@ -82,18 +85,19 @@ struct Sliced {
 impl Frame {
     /// Appends the next collection slice to `out` in its own frame. Returns false if no slices are
     /// left.
-    fn write_slice(&mut self, from: u16, piece_bytes: usize, out: &mut Vec<u8>) -> bool {
-        while let Some(Sliced { number, to, tag, slices }) = self.collections.front_mut() {
+    fn write_slice(&mut self, from: u16, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
+        while let Some(SlicedCollection { number, to, tag, slices }) = self.collections.front_mut()
+        {
             let mut rows = Vec::new();
-            let Some(in_index) = slices.read(piece_bytes, &mut rows) else {
+            let Some(in_index) = slices.read(chunk_bytes, &mut rows) else {
                 self.collections.pop_front();
                 continue;
             };
             let slice = Slice { number: *number, tag: *tag, in_index, rows: rows.into() };
-            let mut parcel = Parcel::default();
-            parcel.items.push_back(Item::Note(Box::new(Note::Slice(slice))));
-            write_frame(out, PIECE, from, |out| {
-                write_frame(out, *to, from, |out| parcel.write(out))
+            let mut batch = MessageBatch::default();
+            batch.entries.push_back(BatchEntry::Message(Box::new(Message::Slice(slice))));
+            write_frame(out, CHUNK, from, |out| {
+                write_frame(out, *to, from, |out| batch.write(out))
             });
             return true;
         }
@@ -101,10 +105,18 @@ impl Frame {
     }
 }
 
-impl Lane {
-    pub(crate) fn new(piece_bytes: usize) -> Self {
-        let (frames, last_of) = (VecDeque::new(), HashMap::new());
-        Self { piece_bytes, frames, bytes: 0, left_bytes: 0, left: 0, last_of, sent_at: 0 }
+impl BulkLane {
+    pub(crate) fn new(chunk_bytes: usize) -> Self {
+        let (frames, last_frame) = (VecDeque::new(), HashMap::new());
+        Self {
+            chunk_bytes,
+            frames,
+            bytes: 0,
+            front_sent_bytes: 0,
+            frames_sent: 0,
+            last_frame,
+            sent_offset: 0,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -118,146 +130,167 @@ impl Lane {
 
     /// Queues a batch that [`BulkLane::split_off_large`] returned. If the receiver supports slices,
     /// `numbers` is the counter for transfer numbers.
-    pub(crate) fn push(&mut self, mut long: Parcel, cores: (u16, u16), numbers: Option<&mut u64>) {
+    pub(crate) fn push(
+        &mut self,
+        mut large: MessageBatch,
+        cores: (u16, u16),
+        numbers: Option<&mut u64>,
+    ) {
         let mut collections = VecDeque::new();
         if let Some(number) = numbers {
-            for change in long.changes_mut() {
-                let Some(write) = change.cut(*number) else { continue };
+            for change in large.changes_mut() {
+                let Some(write) = change.detach_slices(*number) else { continue };
                 let (to, tag, slices) = (cores.0, write.kind().tag(), write.slices());
-                collections.push_back(Sliced { number: *number, to, tag, slices });
+                collections.push_back(SlicedCollection { number: *number, to, tag, slices });
                 *number += 1;
             }
         }
         let mut bytes = Vec::new();
-        write_frame(&mut bytes, cores.0, cores.1, |out| long.write(out));
+        write_frame(&mut bytes, cores.0, cores.1, |out| large.write(out));
         self.bytes += bytes.len();
         self.frames.push_back(Frame { collections, bytes });
     }
 
     /// Moves the entries that must use the lane out of `batch`, and returns them as a batch that
     /// the caller must `push`. Returns `None` if there are none.
-    pub(crate) fn part_of(&mut self, parcel: &mut Parcel) -> Option<Parcel> {
-        if !self.concerns(parcel) {
+    pub(crate) fn split_off_large(&mut self, batch: &mut MessageBatch) -> Option<MessageBatch> {
+        if !self.needs_split(batch) {
             return None;
         }
-        let (mut all, mut long) = (std::mem::take(parcel), Parcel::default());
-        let (mut at, next) = (0, self.left + self.frames.len() as u64);
-        let is_long = |bytes: usize| bytes >= self.piece_bytes;
-        while let Some(item) = all.items.pop_front() {
-            match item {
-                Item::Requests(run) => {
+        let (mut all, mut large) = (std::mem::take(batch), MessageBatch::default());
+        let (mut at, next) = (0, self.frames_sent + self.frames.len() as u64);
+        let is_large = |bytes: usize| bytes >= self.chunk_bytes;
+        while let Some(entry) = all.entries.pop_front() {
+            match entry {
+                BatchEntry::Requests(run) => {
                     let requests = &all.requests[at..at + run.count as usize];
                     at += requests.len();
                     for request in requests {
-                        if request.heavy {
-                            long.push_request(run.conn, run.caller, *request);
+                        if request.is_large {
+                            large.push_request(run.conn, run.caller, *request);
                             continue;
                         }
-                        let args = parcel.args.push_received(all.args.get(request.args));
-                        parcel.push_request(run.conn, run.caller, Crossing { args, ..*request });
+                        let args = batch.args.push_received(all.args.get(request.args));
+                        batch.push_request(
+                            run.conn,
+                            run.caller,
+                            ForwardedRequest { args, ..*request },
+                        );
                     }
                 }
-                Item::Answers { conn, count } => {
-                    for at in all.take_answers(count) {
-                        let (place, bytes) = all.answer(at);
-                        let to = if is_long(bytes.len()) { &mut long } else { &mut *parcel };
-                        to.replies.extend_from_slice(bytes);
-                        to.push_answer(Ticket::Reply { conn, place }, None);
+                BatchEntry::Replies { conn, count } => {
+                    for at in all.take_replies(count) {
+                        let (reply_index, bytes) = all.reply(at);
+                        let to = if is_large(bytes.len()) { &mut large } else { &mut *batch };
+                        to.reply_bytes.extend_from_slice(bytes);
+                        to.push_reply(Ticket::Reply { conn, reply_index }, None);
                     }
                 }
-                Item::Answer { ticket, end, tail } => {
-                    let bytes = all.next_answer(end);
+                BatchEntry::SingleReply { ticket, end, tail } => {
+                    let bytes = all.next_reply(end);
                     let tail_len = tail.as_ref().map_or(0, |tail| tail.value.len());
-                    let to = if is_long(bytes.len() + tail_len) { &mut long } else { &mut *parcel };
-                    to.replies.extend_from_slice(bytes);
-                    to.push_answer(ticket, tail);
+                    let to =
+                        if is_large(bytes.len() + tail_len) { &mut large } else { &mut *batch };
+                    to.reply_bytes.extend_from_slice(bytes);
+                    to.push_reply(ticket, tail);
                 }
-                Item::Note(note) => match *note {
-                    Note::Copies(mail) => {
-                        let (mut goes, mut stays) = (Vec::new(), Vec::new());
-                        for mail in mail {
-                            if self.takes_mail(&mail) {
-                                self.last_of.insert(Some(mail.0), next);
-                                goes.push(mail);
+                BatchEntry::Message(message) => match *message {
+                    Message::Replication(group_messages) => {
+                        let (mut to_lane, mut inline) = (Vec::new(), Vec::new());
+                        for group_messages in group_messages {
+                            if self.accepts_group_message(&group_messages) {
+                                self.last_frame.insert(Some(group_messages.0), next);
+                                to_lane.push(group_messages);
                             } else {
-                                stays.push(mail);
+                                inline.push(group_messages);
                             }
                         }
-                        for (to, mail) in [(&mut long, goes), (&mut *parcel, stays)] {
-                            if !mail.is_empty() {
-                                to.items.push_back(Item::Note(Box::new(Note::Copies(mail))));
+                        for (to, group_messages) in [(&mut large, to_lane), (&mut *batch, inline)] {
+                            if !group_messages.is_empty() {
+                                to.entries.push_back(BatchEntry::Message(Box::new(
+                                    Message::Replication(group_messages),
+                                )));
                             }
                         }
                     }
-                    note => {
-                        let goes = self.takes_note(&note);
-                        if goes && matches!(note, Note::Message { .. }) {
-                            self.last_of.insert(MESSAGES, next);
+                    message => {
+                        let to_lane = self.accepts_message(&message);
+                        if to_lane && matches!(message, Message::Publish { .. }) {
+                            self.last_frame.insert(PUBSUB, next);
                         }
-                        let to = if goes { &mut long } else { &mut *parcel };
-                        to.items.push_back(Item::Note(Box::new(note)));
+                        let to = if to_lane { &mut large } else { &mut *batch };
+                        to.entries.push_back(BatchEntry::Message(Box::new(message)));
                     }
                 },
             }
         }
-        if !long.requests.is_empty() {
+        if !large.requests.is_empty() {
             // Move the argument buffer instead of copying large arguments.
-            long.args = all.args;
+            large.args = all.args;
         }
-        (!long.is_empty()).then_some(long)
+        (!large.is_empty()).then_some(large)
     }
 
     /// Whether any entry must use the lane. False positives are rare and harmless.
-    fn concerns(&self, parcel: &Parcel) -> bool {
-        let Parcel { args, replies, items, requests, answers, .. } = parcel;
-        let (mut start, may_be_long) = (0, replies.len() >= self.piece_bytes);
-        let mut is_long = |end: u32| {
+    fn needs_split(&self, batch: &MessageBatch) -> bool {
+        let MessageBatch {
+            args,
+            reply_bytes: replies,
+            entries: items,
+            requests,
+            reply_spans: answers,
+            ..
+        } = batch;
+        let (mut start, may_be_large) = (0, replies.len() >= self.chunk_bytes);
+        let mut is_large = |end: u32| {
             let len = end - std::mem::replace(&mut start, end);
-            len as usize >= self.piece_bytes
+            len as usize >= self.chunk_bytes
         };
-        args.len_bytes() >= self.piece_bytes && requests.iter().any(|request| request.heavy)
-            || may_be_long && answers.iter().any(|answer| is_long(answer.end))
-            || items.iter().any(|item| match item {
-                Item::Requests(_) | Item::Answers { .. } => false,
-                Item::Answer { tail, .. } => {
+        args.len_bytes() >= self.chunk_bytes && requests.iter().any(|request| request.is_large)
+            || may_be_large && answers.iter().any(|span| is_large(span.end))
+            || items.iter().any(|entry| match entry {
+                BatchEntry::Requests(_) | BatchEntry::Replies { .. } => false,
+                BatchEntry::SingleReply { tail, .. } => {
                     let tail_len = tail.as_ref().map_or(0, |tail| tail.value.len());
-                    may_be_long || replies.len() + tail_len >= self.piece_bytes
+                    may_be_large || replies.len() + tail_len >= self.chunk_bytes
                 }
-                Item::Note(note) => match &**note {
-                    Note::Copies(mail) => mail.iter().any(|mail| self.takes_mail(mail)),
-                    note => self.takes_note(note),
+                BatchEntry::Message(message) => match &**message {
+                    Message::Replication(group_messages) => group_messages
+                        .iter()
+                        .any(|group_messages| self.accepts_group_message(group_messages)),
+                    message => self.accepts_message(message),
                 },
             })
     }
 
-    fn takes_mail(&self, (group, message): &GroupMail) -> bool {
-        message.bytes() >= self.piece_bytes || self.has(Some(*group))
+    fn accepts_group_message(&self, (group, group_message): &GroupMessage) -> bool {
+        group_message.bytes() >= self.chunk_bytes || self.is_queued(Some(*group))
     }
 
     /// Whether a message other than replication traffic must use the lane. Most kinds are small and
     /// must stay in order.
-    fn takes_note(&self, note: &Note) -> bool {
-        let len = match note {
-            Note::Enter(Enter { batch: Some(batch), .. }) | Note::Run { batch, .. } => {
-                len_of(batch)
+    fn accepts_message(&self, message: &Message) -> bool {
+        let len = match message {
+            Message::Lock(LockRequest { batch: Some(batch), .. }) | Message::Run { batch, .. } => {
+                payload_len(batch)
             }
-            Note::Fetched { item: Some(item), .. } => item.value_len(),
-            Note::Message { message, .. } if self.has(MESSAGES) => return true,
-            Note::Message { message, .. } => message.len(),
+            Message::Fetched { item: Some(item), .. } => item.value_len(),
+            Message::Publish { publication, .. } if self.is_queued(PUBSUB) => return true,
+            Message::Publish { publication, .. } => publication.len(),
             _ => 0,
         };
-        len >= self.piece_bytes
+        len >= self.chunk_bytes
     }
 
     /// The groups that have replication messages in the lane.
     pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
-        let waits = |(_, last): &(&Stream, &u64)| **last >= self.left;
-        self.last_of.iter().filter(waits).filter_map(|(stream, _)| *stream)
+        let is_queued_last = |(_, last): &(&Stream, &u64)| **last >= self.frames_sent;
+        self.last_frame.iter().filter(is_queued_last).filter_map(|(stream, _)| *stream)
     }
 
     /// Whether the lane contains a frame of this stream.
-    fn has(&self, stream: Stream) -> bool {
-        self.last_of.get(&stream).is_some_and(|last| *last >= self.left)
+    fn is_queued(&self, stream: Stream) -> bool {
+        self.last_frame.get(&stream).is_some_and(|last| *last >= self.frames_sent)
     }
 
     /// Sends further chunks unless earlier ones are still in the connection's output buffer, where
@@ -266,36 +299,36 @@ impl Lane {
     pub(crate) fn send(&mut self, conn: ConnId, from: u16, wire: &mut impl Wire) -> usize {
         let sent = wire.sent_total(conn);
         let mut complete_bytes = 0;
-        while self.sent_at < sent + 2 * self.piece_bytes as u64
+        while self.sent_offset < sent + 2 * self.chunk_bytes as u64
             && let Some(frame) = self.frames.front_mut()
             && let Some(out) = wire.output(conn)
         {
-            if !frame.write_slice(from, self.piece_bytes, out) {
-                let piece = &frame.bytes[self.left_bytes..];
-                let piece = &piece[..piece.len().min(self.piece_bytes)];
-                write_frame(out, PIECE, from, |out| out.extend_from_slice(piece));
-                (self.left_bytes, self.bytes) =
-                    (self.left_bytes + piece.len(), self.bytes - piece.len());
-                if self.left_bytes == frame.bytes.len() {
+            if !frame.write_slice(from, self.chunk_bytes, out) {
+                let chunk = &frame.bytes[self.front_sent_bytes..];
+                let chunk = &chunk[..chunk.len().min(self.chunk_bytes)];
+                write_frame(out, CHUNK, from, |out| out.extend_from_slice(chunk));
+                (self.front_sent_bytes, self.bytes) =
+                    (self.front_sent_bytes + chunk.len(), self.bytes - chunk.len());
+                if self.front_sent_bytes == frame.bytes.len() {
                     complete_bytes += frame.bytes.len();
                     self.frames.pop_front();
-                    (self.left, self.left_bytes) = (self.left + 1, 0);
+                    (self.frames_sent, self.front_sent_bytes) = (self.frames_sent + 1, 0);
                 }
             }
-            self.sent_at = sent + wire.unsent_bytes(conn) as u64;
+            self.sent_offset = sent + wire.unsent_bytes(conn) as u64;
         }
         match self.is_empty() {
-            true => self.last_of.clear(),
+            true => self.last_frame.clear(),
             false => wire.notify_when_sent(conn),
         }
         complete_bytes
     }
 }
 
-fn len_of(batch: &Batch) -> usize {
-    let carried = batch.pieces.iter().map(|piece| match &piece.deed {
-        Deed::Put(item) => item.value_len(),
-        Deed::Run | Deed::Fetch | Deed::Remove | Deed::CheckPrimary(_) => 0,
+fn payload_len(batch: &TransactionBatch) -> usize {
+    let values = batch.ops.iter().map(|op| match &op.kind {
+        OpKind::Put(item) => item.value_len(),
+        OpKind::Run | OpKind::Fetch | OpKind::Remove | OpKind::CheckPrimary(_) => 0,
     });
-    batch.args.len_bytes() + carried.sum::<usize>()
+    batch.args.len_bytes() + values.sum::<usize>()
 }

@@ -17,11 +17,11 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 
-use crate::cluster::lane::Lane;
-use crate::limits::PIECE_BYTES;
-use crate::mail::parcel::Parcel;
+use crate::cluster::lane::BulkLane;
+use crate::limits::CHUNK_BYTES;
+use crate::mail::batch::MessageBatch;
 
-pub(crate) const HEAD_LEN: usize = 8;
+pub(crate) const HEADER_LEN: usize = 8;
 const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
     may or may not have run";
 const LOST_READ: &str = "TRYAGAIN The node that has this key stopped responding; try again";
@@ -31,26 +31,26 @@ const LOST_READ: &str = "TRYAGAIN The node that has this key stopped responding;
 pub(crate) struct Links {
     pub(crate) all: Vec<Link>,
     /// Peers known to run an older release.
-    pub(crate) older: Vec<NodeId>,
+    pub(crate) older_nodes: Vec<NodeId>,
     /// When this shard last checked the links for timeouts.
     pub(crate) checked_ms: u64,
     /// Payloads of at least this size are sent in chunks of this size.
-    pub(crate) piece_bytes: usize,
+    pub(crate) chunk_bytes: usize,
     /// Bytes queued in all bulk lanes.
     pub(crate) lanes_bytes: usize,
     /// The number of large collections sent to other nodes.
-    pub(crate) sliced: u64,
+    pub(crate) sliced_count: u64,
 }
 
 impl Default for Links {
     fn default() -> Self {
         Self {
             all: Vec::new(),
-            older: Vec::new(),
+            older_nodes: Vec::new(),
             checked_ms: 0,
-            piece_bytes: PIECE_BYTES,
+            chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
-            sliced: 0,
+            sliced_count: 0,
         }
     }
 }
@@ -64,18 +64,18 @@ pub(crate) struct Link {
     /// An incomplete received frame.
     pub(crate) received: Vec<u8>,
     /// An incomplete frame that is being reassembled from chunks.
-    pub(crate) pieces: Vec<u8>,
+    pub(crate) chunks: Vec<u8>,
     /// Large outgoing payloads.
-    pub(crate) lane: Lane,
-    pub(crate) heard_ms: u64,
+    pub(crate) lane: BulkLane,
+    pub(crate) received_ms: u64,
     /// When the first bytes arrived.
-    pub(crate) began_ms: Option<u64>,
+    pub(crate) first_received_ms: Option<u64>,
     pub(crate) sent_ms: u64,
     /// When this node last sent its clock to the peer.
-    pub(crate) told_ms: u64,
+    pub(crate) clock_sent_ms: u64,
     /// How far this node's clock is ahead of the peer's, once known. The previous release does not
     /// send its clock.
-    pub(crate) ahead_ms: Option<i64>,
+    pub(crate) clock_offset_ms: Option<i64>,
     /// Until this time the peer may be busy processing large frames from this node.
     pub(crate) busy_until_ms: u64,
     /// The peer is not reading, and the output buffer is full.
@@ -86,12 +86,12 @@ impl Link {
     /// Updates the clock offset from a reading of the peer's clock. Every sample includes network
     /// delay, so the smallest is the most accurate. The estimate may rise by 1 ms per sample to
     /// follow clock drift.
-    pub(crate) fn hear_clock(&mut self, now_ms: u64, peer_ms: u64) {
-        let ahead_ms = |own_ms: u64| own_ms.wrapping_sub(peer_ms).cast_signed();
-        self.ahead_ms = Some(match self.ahead_ms {
-            Some(known_ms) => ahead_ms(now_ms).min(known_ms + 1),
+    pub(crate) fn update_clock_offset(&mut self, now_ms: u64, peer_ms: u64) {
+        let clock_offset_ms = |own_ms: u64| own_ms.wrapping_sub(peer_ms).cast_signed();
+        self.clock_offset_ms = Some(match self.clock_offset_ms {
+            Some(known_ms) => clock_offset_ms(now_ms).min(known_ms + 1),
             // The first message may have been buffered until this shard learned of the peer.
-            None => ahead_ms(self.began_ms.unwrap_or(now_ms)),
+            None => clock_offset_ms(self.first_received_ms.unwrap_or(now_ms)),
         });
     }
 
@@ -99,19 +99,19 @@ impl Link {
     /// supplies transfer numbers for large collections.
     pub(crate) fn post(
         &mut self,
-        parcel: &mut Parcel,
+        batch: &mut MessageBatch,
         (to, from): (u16, u16),
-        sliced: &mut u64,
+        sliced_count: &mut u64,
         out: &mut Vec<u8>,
     ) {
-        if self.features.include(Features::PIECES)
-            && let Some(long) = self.lane.part_of(parcel)
+        if self.features.contains(Features::CHUNKS)
+            && let Some(large) = self.lane.split_off_large(batch)
         {
-            let sliced = self.features.include(Features::SLICES).then_some(sliced);
-            self.lane.push(long, (to, from), sliced);
+            let sliced_count = self.features.contains(Features::SLICES).then_some(sliced_count);
+            self.lane.push(large, (to, from), sliced_count);
         }
-        if !parcel.is_empty() {
-            write_frame(out, to, from, |out| parcel.write(out));
+        if !batch.is_empty() {
+            write_frame(out, to, from, |out| batch.write(out));
         }
     }
 }
@@ -119,7 +119,7 @@ impl Link {
 impl Links {
     /// Whether a connection is a link.
     #[inline]
-    pub(crate) fn has(&self, conn: ConnId) -> bool {
+    pub(crate) fn contains(&self, conn: ConnId) -> bool {
         self.all.iter().any(|link| link.conn == conn)
     }
 
@@ -133,7 +133,7 @@ impl Links {
 }
 
 /// The error reply to a request that was pending on a node that became unreachable.
-pub(crate) fn lost_answer(writes: bool, proto: Proto) -> Vec<u8> {
+pub(crate) fn node_lost_reply(writes: bool, proto: Proto) -> Vec<u8> {
     let mut bytes = Vec::new();
     Encoder::new(&mut bytes, proto).error(if writes { LOST_WRITE } else { LOST_READ });
     bytes
@@ -145,6 +145,6 @@ pub(crate) fn write_frame(out: &mut Vec<u8>, to: u16, from: u16, write: impl FnO
     out.extend_from_slice(&to.to_le_bytes());
     out.extend_from_slice(&from.to_le_bytes());
     write(out);
-    let len = (out.len() - start - HEAD_LEN) as u32;
+    let len = (out.len() - start - HEADER_LEN) as u32;
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }

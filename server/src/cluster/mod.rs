@@ -4,9 +4,9 @@
 //! authenticated connection. Requests, replies and effects then travel directly from shard to shard
 //! and bypass the control thread.
 
-pub(crate) mod copies;
-pub(crate) mod held_back;
 pub(crate) mod lane;
 pub(crate) mod links;
 pub(crate) mod old_commands;
+pub(crate) mod replication;
 pub(crate) mod shortages;
+pub(crate) mod uncommitted;

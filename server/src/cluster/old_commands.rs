@@ -22,16 +22,16 @@ static SINCE: LazyLock<HashMap<&str, Features>> = LazyLock::new(|| {
 });
 
 /// The error for a request that must not be sent to a node with these features; `None` if it may be sent.
-pub(crate) fn refusal(features: Features, args: Args<'_>) -> Option<String> {
-    if features.include(Features::ANY_COMMAND) {
+pub(crate) fn rejection(features: Features, args: Args<'_>) -> Option<String> {
+    if features.contains(Features::ANY_COMMAND) {
         return None;
     }
     let name = Spec::of(args).ok()?.full_name;
     // In a transaction, an unknown option also closes the link.
     let has_new_option =
-        name == "hscan" && args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"NOVALUES"));
+        name == "hscan" && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"NOVALUES"));
     let since = if has_new_option { Some(&Features::COLLECTIONS) } else { SINCE.get(name) };
-    since.is_none_or(|since| !features.include(*since)).then(|| {
+    since.is_none_or(|since| !features.contains(*since)).then(|| {
         format!(
             "ERR '{name}' needs a node that runs an older release without it; nothing was run: \
              finish the rolling upgrade first"
@@ -47,12 +47,12 @@ mod tests {
     fn is_sent(features: Features, request: &str) -> bool {
         let mut buffer = ArgumentBuffer::default();
         buffer.push(request.split(' ').map(str::as_bytes));
-        refusal(features, buffer.all()).is_none()
+        rejection(features, buffer.all()).is_none()
     }
 
     #[test]
     fn node_is_sent_only_commands_of_its_release() {
-        let releases = [Features::default(), Features::COLLECTIONS, Features::OWN];
+        let releases = [Features::default(), Features::COLLECTIONS, Features::SUPPORTED];
         let sent_to = |request| releases.map(|features| is_sent(features, request));
         for request in ["SET k v", "mcget k get", "HSCAN k 0", "CLIENT LIST"] {
             assert_eq!(sent_to(request), [true; 3], "{request}");

@@ -4,19 +4,19 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use velodrome_config::SyncChoice;
+use velodrome_config::FsyncPolicy;
 use velodrome_ring::replication::Member;
 
-use crate::durability::log::{Log, Share};
-use crate::mail::copies::GroupMail;
+use crate::durability::aof::{Aof, MultiShardTransaction};
+use crate::mail::replication::GroupMessage;
 
 /// The reply to writes that cannot be logged, with the error code that Redis uses.
-pub(crate) const UNLOGGED: &str =
+pub(crate) const AOF_WRITE_ERROR: &str =
     "MISCONF Writes are rejected: the disk of the append-only log is full or has failed";
 
 /// A shard's handle to the append-only log.
-pub(crate) struct LogEnd {
-    pub(crate) log: Arc<Log>,
+pub(crate) struct AofHandle {
+    pub(crate) aof: Arc<Aof>,
     /// How many buffers were handed over.
     pub(crate) handed: u64,
     /// How many bytes of the current buffer have been counted.
@@ -29,35 +29,35 @@ pub(crate) struct LogEnd {
 
 /// State that waits for the append-only log, and remains after that is disabled.
 #[derive(Default)]
-pub(crate) struct Undurable {
+pub(crate) struct AwaitingFsync {
     /// Multi-shard transactions that end in the current buffer. The append-only log waits for the
     /// part of every shard, even of those that have stopped logging.
-    pub(crate) shares: Vec<Share>,
+    pub(crate) transactions: Vec<MultiShardTransaction>,
     /// Deferred replies, oldest first: the buffer with their changes, and their id in
     /// `DeferredReplies`.
-    pub(crate) answers: VecDeque<(u64, u64)>,
+    pub(crate) replies: VecDeque<(u64, u64)>,
     /// Replica acknowledgements for other nodes, each with the buffer that it waits for, oldest
     /// first.
-    pub(crate) confirmations: VecDeque<(u64, Member, GroupMail)>,
+    pub(crate) acks: VecDeque<(u64, Member, GroupMessage)>,
 }
 
 /// A shard's progress through a snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct Walk {
+pub(crate) struct SnapshotCursor {
     pub(crate) snapshot: u64,
     /// Where to continue; `None` at the end.
     pub(crate) next: Option<u64>,
     /// While the shard is busy, the next step waits until this time.
-    pub(crate) rests_until_ns: u64,
+    pub(crate) paused_until_ns: u64,
     /// How much more the append-only log has grown than the snapshot; negative if less.
     pub(crate) owed_bytes: i64,
 }
 
-impl LogEnd {
-    pub(crate) fn new(log: Arc<Log>, shard: u16) -> Self {
+impl AofHandle {
+    pub(crate) fn new(aof: Arc<Aof>, shard: u16) -> Self {
         Self {
-            handed: log.handed(shard),
-            log,
+            handed: aof.handed(shard),
+            aof,
             counted_bytes: 0,
             waits_since_ms: None,
             turns_waited: 0,
@@ -65,7 +65,7 @@ impl LogEnd {
     }
 
     /// Sets the fsync policy.
-    pub(crate) fn set_sync(&self, sync: SyncChoice) {
-        self.log.set_sync(sync);
+    pub(crate) fn set_sync(&self, sync: FsyncPolicy) {
+        self.aof.set_sync(sync);
     }
 }

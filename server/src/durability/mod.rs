@@ -10,8 +10,8 @@
 //!
 //! `velodrome_storage` reads and writes the files.
 
+pub(crate) mod aof;
 pub(crate) mod handover;
-pub(crate) mod log;
+pub(crate) mod positions;
 pub(crate) mod records;
 pub(crate) mod snapshot;
-pub(crate) mod standings;

@@ -1,9 +1,9 @@
 //! Changes on their way from a shard to the disk.
 
-use velodrome_engine::log;
+use velodrome_engine::aof;
 use velodrome_engine::{Effect, LongWrite};
 
-use crate::limits::LONG_COLLECTION_BYTES;
+use crate::limits::LARGE_COLLECTION_BYTES;
 
 /// The records of a frame. Large collections are encoded later, by the thread that writes the
 /// frame.
@@ -11,15 +11,15 @@ use crate::limits::LONG_COLLECTION_BYTES;
 pub(crate) struct Records {
     bytes: Vec<u8>,
     /// Each with its offset in `bytes`.
-    long: Vec<(usize, LongWrite)>,
+    large: Vec<(usize, LongWrite)>,
 }
 
 impl Records {
     #[inline]
     pub(crate) fn push(&mut self, effect: &Effect<'_>) {
-        match LongWrite::of(effect, LONG_COLLECTION_BYTES) {
-            Some(write) => self.long.push((self.bytes.len(), write)),
-            None => log::push_effect(effect, &mut self.bytes),
+        match LongWrite::of(effect, LARGE_COLLECTION_BYTES) {
+            Some(write) => self.large.push((self.bytes.len(), write)),
+            None => aof::push_effect(effect, &mut self.bytes),
         }
     }
 
@@ -30,28 +30,28 @@ impl Records {
 
     /// Their approximate size in the frame.
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len() + self.long.iter().map(|(_, write)| write.value_len()).sum::<usize>()
+        self.bytes.len() + self.large.iter().map(|(_, write)| write.value_len()).sum::<usize>()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.long.is_empty()
+        self.bytes.is_empty() && self.large.is_empty()
     }
 
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        self.long.clear();
+        self.large.clear();
     }
 
     pub(crate) fn into_bytes(self) -> Vec<u8> {
-        if self.long.is_empty() {
+        if self.large.is_empty() {
             return self.bytes;
         }
         let (mut all, mut rest) = (Vec::with_capacity(self.len()), &self.bytes[..]);
-        for (at, write) in &self.long {
+        for (at, write) in &self.large {
             let before = at + rest.len() - self.bytes.len();
             all.extend_from_slice(&rest[..before]);
             rest = &rest[before..];
-            log::push_effect(&write.effect(), &mut all);
+            aof::push_effect(&write.effect(), &mut all);
         }
         all.extend_from_slice(rest);
         all
@@ -60,6 +60,6 @@ impl Records {
 
 impl From<Vec<u8>> for Records {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, long: Vec::new() }
+        Self { bytes, large: Vec::new() }
     }
 }

@@ -88,7 +88,7 @@ impl ArgumentBuffer {
 
     /// Whether every span is within the buffer. Checked once for arguments from another node, so
     /// that `get` cannot panic.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let within = |span: &Span| {
             (span.start as usize)
                 .checked_add(span.len as usize)
@@ -135,8 +135,8 @@ mod tests {
         let range = buffer.push_within(args, bytes).expect("the arguments are within `bytes`");
         assert_eq!(buffer.len_bytes(), 4, "nothing was copied");
         assert!(buffer.get_within(range, bytes).iter().eq(args.iter()));
-        for elsewhere in [&bytes[1..], &bytes[..8], &b"SET k value"[..0]] {
-            assert!(buffer.push_within(args, elsewhere).is_none());
+        for other_buffer in [&bytes[1..], &bytes[..8], &b"SET k value"[..0]] {
+            assert!(buffer.push_within(args, other_buffer).is_none());
         }
         let again = buffer.push_received(args);
         assert!(buffer.get(again).iter().eq(args.iter()), "failed pushes left no spans behind");

@@ -19,40 +19,40 @@ const BITS_PER_KEY: u32 = 6;
 #[derive(Debug)]
 pub(crate) struct KeyFilter {
     words: Vec<u64>,
-    only_reads: bool,
+    read_only: bool,
 }
 
 impl KeyFilter {
     /// The filter of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other commands.
     pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
-        let (keys, only_reads) = plain_keys(command)?;
-        let mut filter = Self { words: vec![0; keys.len()], only_reads };
+        let (keys, read_only) = plain_keys(command)?;
+        let mut filter = Self { words: vec![0; keys.len()], read_only };
         for (key, _) in keys.iter() {
-            let (word, bits) = filter.place_of(key);
+            let (word, bits) = filter.position_of(key);
             filter.words[word] |= bits;
         }
         Some(filter)
     }
 
     /// Whether `command` may run while the filter's command holds its locks.
-    pub(crate) fn spares(&self, spec: &Spec, command: &Command<'_>) -> bool {
-        let shares_reads = self.only_reads && spec.flags.contains(flags::READONLY);
-        let is_spared = |key| shares_reads || !self.may_have(key);
+    pub(crate) fn allows(&self, spec: &Spec, command: &Command<'_>) -> bool {
+        let both_read_only = self.read_only && spec.flags.contains(flags::READONLY);
+        let is_allowed = |key| both_read_only || !self.may_contain(key);
         match (command.route(), plain_keys(command)) {
             // A script may access undeclared keys.
-            _ if matches!(command, Command::Evaluate { .. }) => false,
-            (Route::Key(key), _) => is_spared(key),
-            (_, Some((keys, _))) => keys.iter().all(|(key, _)| is_spared(key)),
+            _ if matches!(command, Command::Eval { .. }) => false,
+            (Route::Key(key), _) => is_allowed(key),
+            (_, Some((keys, _))) => keys.iter().all(|(key, _)| is_allowed(key)),
             _ => false,
         }
     }
 
-    fn may_have(&self, key: &[u8]) -> bool {
-        let (word, bits) = self.place_of(key);
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let (word, bits) = self.position_of(key);
         self.words[word] & bits == bits
     }
 
-    fn place_of(&self, key: &[u8]) -> (usize, u64) {
+    fn position_of(&self, key: &[u8]) -> (usize, u64) {
         // The hash needs no secret seed: a false positive only delays a command.
         let hash = FixedState::default().hash_one(key);
         let bits = (0..BITS_PER_KEY).fold(0, |bits, at| bits | 1 << (hash >> (6 * at) & 63));
@@ -80,12 +80,13 @@ mod tests {
     #[test]
     fn has_no_false_negatives_and_few_false_positives() {
         let names: Vec<String> = (0..200_000).map(|number| format!("key:{number}")).collect();
-        let (own, others) = names.split_at(10_000);
+        let (members, others) = names.split_at(10_000);
         let mut request = ArgumentBuffer::default();
-        request.push(own.iter().map(String::as_bytes));
+        request.push(members.iter().map(String::as_bytes));
         let filter = KeyFilter::of(&Command::Del { keys: Keys::plain(request.all()) }).unwrap();
-        assert!(own.iter().all(|key| filter.may_have(key.as_bytes())));
-        let mistaken = others.iter().filter(|key| filter.may_have(key.as_bytes())).count();
-        assert!(mistaken <= others.len() / 10_000, "{mistaken}");
+        assert!(members.iter().all(|key| filter.may_contain(key.as_bytes())));
+        let false_positives =
+            others.iter().filter(|key| filter.may_contain(key.as_bytes())).count();
+        assert!(false_positives <= others.len() / 10_000, "{false_positives}");
     }
 }

@@ -1,67 +1,67 @@
 //! Message passing between shards. In each turn a shard sends at most one `MessageBatch` to every
 //! other shard. Other threads notify shards with `ShardEvent`s.
 
-pub(crate) mod abroad;
 pub(crate) mod argument_buffer;
-pub(crate) mod copies;
-pub(crate) mod entrance;
-pub(crate) mod held;
+pub(crate) mod batch;
+pub(crate) mod deferred;
+pub(crate) mod event;
 pub(crate) mod key_filter;
+pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
-pub(crate) mod news;
-pub(crate) mod parcel;
 pub(crate) mod pool;
 #[cfg(test)]
 mod released;
+pub(crate) mod remote;
+pub(crate) mod replication;
 pub(crate) mod routes;
 
 use std::collections::VecDeque;
 
 use crate::allocator::RemoteFrees;
-use crate::mail::parcel::Parcel;
-use crate::mail::pool::ParcelPool;
+use crate::mail::batch::MessageBatch;
+use crate::mail::pool::BatchPool;
 
 /// One shard's messaging state.
 #[derive(Debug)]
 pub(crate) struct Mail {
     /// The batches that this turn will send, by receiver address. The batch addressed to this shard
     /// is processed in the same turn.
-    pub(crate) outbox: Vec<Parcel>,
+    pub(crate) outbox: Vec<MessageBatch>,
     /// Empty batches whose buffers are reused.
-    pub(crate) pool: ParcelPool,
+    pub(crate) pool: BatchPool,
     /// Reply buffers that are too large to pool and are freed by their receivers.
     pub(crate) remote_frees: RemoteFrees,
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
     /// may be delayed.
     pub(crate) lagging: Option<(u16, u64)>,
     /// Received batches that did not fit into this turn, oldest first.
-    pub(crate) undelivered: VecDeque<(u16, Parcel)>,
+    pub(crate) undelivered: VecDeque<(u16, MessageBatch)>,
     /// Requests forwarded to local shards that have no reply yet.
-    pub(crate) unanswered: usize,
+    pub(crate) outstanding: usize,
 }
 
 impl Mail {
     pub(crate) fn new(id: u16, shards: usize) -> Self {
         Self {
-            outbox: (0..shards).map(|_| Parcel::default()).collect(),
-            pool: ParcelPool::new(id, shards),
+            outbox: (0..shards).map(|_| MessageBatch::default()).collect(),
+            pool: BatchPool::new(id, shards),
             remote_frees: RemoteFrees::default(),
             lagging: None,
             undelivered: VecDeque::new(),
-            unanswered: 0,
+            outstanding: 0,
         }
     }
 
     /// Grows the outbox to cover `address`. Another local shard may learn of a new address before
     /// this one does.
-    pub(crate) fn reach(&mut self, address: u16) {
+    pub(crate) fn ensure_outbox(&mut self, address: u16) {
         let len = self.outbox.len().max(usize::from(address) + 1);
-        self.outbox.resize_with(len, Parcel::default);
+        self.outbox.resize_with(len, MessageBatch::default);
     }
 
     /// Accounts for received replies. Remote requests are not counted, so that a slow node cannot
     /// apply backpressure to this one.
-    pub(crate) fn answered(&mut self, by_sibling: bool, count: u32) {
-        self.unanswered -= if by_sibling { count as usize } else { 0 };
+    pub(crate) fn count_replies(&mut self, from_local_shard: bool, count: u32) {
+        self.outstanding -= if from_local_shard { count as usize } else { 0 };
     }
 }

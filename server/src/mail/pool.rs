@@ -3,45 +3,45 @@
 //! A shard may send more than it receives. If receivers kept the batches that they drained, the
 //! sender would allocate every batch and the receiver would free it.
 
-use crate::limits::{HOMEWARD_EMPTIES_MAX, OWN_EMPTIES_EACH_MAX};
-use crate::mail::parcel::Parcel;
+use crate::limits::{FREE_BATCHES_PER_SHARD_MAX, RETURN_BATCHES_MAX};
+use crate::mail::batch::MessageBatch;
 
 #[derive(Debug)]
-pub(crate) struct ParcelPool {
+pub(crate) struct BatchPool {
     id: u16,
-    own: Vec<Parcel>,
+    free: Vec<MessageBatch>,
     /// Batches to return, by originating shard.
-    homeward: Vec<Vec<Parcel>>,
+    to_return: Vec<Vec<MessageBatch>>,
 }
 
-impl ParcelPool {
+impl BatchPool {
     pub(crate) fn new(id: u16, shards: usize) -> Self {
-        Self { id, own: Vec::new(), homeward: (0..shards).map(|_| Vec::new()).collect() }
+        Self { id, free: Vec::new(), to_return: (0..shards).map(|_| Vec::new()).collect() }
     }
 
     /// Returns an empty batch.
-    pub(crate) fn take(&mut self) -> Parcel {
-        self.own.pop().unwrap_or_default()
+    pub(crate) fn take(&mut self) -> MessageBatch {
+        self.free.pop().unwrap_or_default()
     }
 
     /// Piggybacks the empty batches that belong to shard `to` on a batch addressed to it.
-    pub(crate) fn load(&mut self, parcel: &mut Parcel, to: u16) {
-        parcel.empties.append(&mut self.homeward[usize::from(to)]);
+    pub(crate) fn attach_returns(&mut self, batch: &mut MessageBatch, to: u16) {
+        batch.recycled.append(&mut self.to_return[usize::from(to)]);
     }
 
     /// Recycles a processed batch from shard `from`, and reclaims the empty batches that it
     /// carried.
-    pub(crate) fn emptied(&mut self, from: u16, mut parcel: Parcel) {
-        self.own.append(&mut parcel.empties);
-        let own_max = OWN_EMPTIES_EACH_MAX * self.homeward.len();
-        let (home, max) = match from == self.id {
-            true => (&mut self.own, own_max),
-            false => (&mut self.homeward[usize::from(from)], HOMEWARD_EMPTIES_MAX),
+    pub(crate) fn recycle(&mut self, from: u16, mut batch: MessageBatch) {
+        self.free.append(&mut batch.recycled);
+        let free_max = FREE_BATCHES_PER_SHARD_MAX * self.to_return.len();
+        let (list, max) = match from == self.id {
+            true => (&mut self.free, free_max),
+            false => (&mut self.to_return[usize::from(from)], RETURN_BATCHES_MAX),
         };
-        if home.len() < max {
-            home.push(parcel);
+        if list.len() < max {
+            list.push(batch);
         }
-        self.own.truncate(own_max);
+        self.free.truncate(free_max);
     }
 }
 
@@ -51,20 +51,20 @@ mod tests {
 
     #[test]
     fn empty_batches_return_to_their_sender_and_the_pool_is_bounded() {
-        let (mut asking, mut asked) = (ParcelPool::new(0, 2), ParcelPool::new(1, 2));
+        let (mut requester, mut responder) = (BatchPool::new(0, 2), BatchPool::new(1, 2));
         for _ in 0..100 {
-            asked.emptied(0, asking.take());
+            responder.recycle(0, requester.take());
         }
-        let mut answer = asked.take();
-        asked.load(&mut answer, 0);
-        assert_eq!(answer.empties.len(), HOMEWARD_EMPTIES_MAX);
-        assert!(asked.homeward[0].is_empty());
-        asking.emptied(1, answer);
-        assert_eq!(asking.own.len(), HOMEWARD_EMPTIES_MAX.min(2 * OWN_EMPTIES_EACH_MAX));
-        assert!(asking.homeward[1].len() == 1 && asking.homeward[1][0].empties.is_empty());
+        let mut reply = responder.take();
+        responder.attach_returns(&mut reply, 0);
+        assert_eq!(reply.recycled.len(), RETURN_BATCHES_MAX);
+        assert!(responder.to_return[0].is_empty());
+        requester.recycle(1, reply);
+        assert_eq!(requester.free.len(), RETURN_BATCHES_MAX.min(2 * FREE_BATCHES_PER_SHARD_MAX));
+        assert!(requester.to_return[1].len() == 1 && requester.to_return[1][0].recycled.is_empty());
         for _ in 0..100 {
-            asking.emptied(0, Parcel::default());
+            requester.recycle(0, MessageBatch::default());
         }
-        assert_eq!(asking.own.len(), 2 * OWN_EMPTIES_EACH_MAX);
+        assert_eq!(requester.free.len(), 2 * FREE_BATCHES_PER_SHARD_MAX);
     }
 }

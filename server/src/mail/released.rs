@@ -9,7 +9,7 @@ use std::fmt::Debug;
 
 use serde::{Deserialize, Serialize};
 
-use super::parcel::{Deed, Item, Note, Parcel};
+use super::batch::{BatchEntry, Message, MessageBatch, OpKind};
 
 const RELEASED: &str = include_str!("released.txt");
 
@@ -20,12 +20,12 @@ fn check<T: Serialize + for<'a> Deserialize<'a> + Debug>(name: &str) -> usize {
 #[test]
 fn wire_format_of_the_previous_release_is_unchanged() {
     let checked = [
-        check::<Item>("item"),
-        check::<Note>("note"),
-        check::<Deed>("deed"),
-        check::check(RELEASED, "parcel", |parcel: &Parcel| {
-            let Parcel { args, replies, items, requests, .. } = parcel;
-            format!("{args:?} {replies:?} {items:?} {}", requests[0].place)
+        check::<BatchEntry>("item"),
+        check::<Message>("note"),
+        check::<OpKind>("deed"),
+        check::check(RELEASED, "parcel", |batch: &MessageBatch| {
+            let MessageBatch { args, reply_bytes: replies, entries: items, requests, .. } = batch;
+            format!("{args:?} {replies:?} {items:?} {}", requests[0].reply_index)
         }),
     ];
     assert_eq!(checked.iter().sum::<usize>(), RELEASED.lines().count());

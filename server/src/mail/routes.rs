@@ -18,7 +18,7 @@ use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::Member;
 
 /// The address of a slot that currently has no primary.
-pub(crate) const NOWHERE: u16 = u16::MAX;
+pub(crate) const NO_ADDRESS: u16 = u16::MAX;
 
 /// An immutable routing table. Each cluster change produces a new one.
 #[derive(Clone, Debug)]
@@ -30,9 +30,9 @@ pub(crate) struct Routes {
     addresses: Box<[u16; SLOT_COUNT]>,
     peers: Vec<Peer>,
     /// The addresses of the local shards.
-    own: Vec<u16>,
+    local_shards: Vec<u16>,
     /// The shards of all live nodes, in an order on which the nodes agree.
-    everywhere: Vec<u16>,
+    all_shards: Vec<u16>,
 }
 
 /// Another node.
@@ -41,27 +41,27 @@ pub(crate) struct Peer {
     pub(crate) member: Member,
     pub(crate) addresses: Range<u16>,
     /// By group: the address of the peer's shard that is a replica or learner of it.
-    copies: Box<[u16; GROUP_COUNT]>,
+    replica_addresses: Box<[u16; GROUP_COUNT]>,
 }
 
 impl Routes {
     /// The routes of a standalone node: each shard serves an equal range of slots.
-    pub(crate) fn alone(shards: u16) -> Self {
+    pub(crate) fn standalone(shards: u16) -> Self {
         let mut addresses = Box::new([0; SLOT_COUNT]);
         for (slot, address) in addresses.iter_mut().enumerate() {
             *address = (slot * usize::from(shards) / SLOT_COUNT) as u16;
         }
         {
-            let own: Vec<u16> = (0..shards).collect();
-            let everywhere = own.clone();
-            Self { cluster: None, shards, addresses, peers: Vec::new(), own, everywhere }
+            let local_shards: Vec<u16> = (0..shards).collect();
+            let all_shards = local_shards.clone();
+            Self { cluster: None, shards, addresses, peers: Vec::new(), local_shards, all_shards }
         }
     }
 
     /// The routes of a node that has not joined its cluster yet: no slot is served.
     pub(crate) fn unserved(shards: u16) -> Self {
-        let mut routes = Self::alone(shards);
-        routes.addresses.fill(NOWHERE);
+        let mut routes = Self::standalone(shards);
+        routes.addresses.fill(NO_ADDRESS);
         routes
     }
 
@@ -73,11 +73,11 @@ impl Routes {
                 continue;
             }
             let first = peers.last().map_or(self.shards, |last| last.addresses.end);
-            match first.checked_add(node.cores).filter(|end| *end < NOWHERE) {
+            match first.checked_add(node.cores).filter(|end| *end < NO_ADDRESS) {
                 Some(end) => peers.push(Peer {
                     member: node.member,
                     addresses: first..end,
-                    copies: Box::new([NOWHERE; GROUP_COUNT]),
+                    replica_addresses: Box::new([NO_ADDRESS; GROUP_COUNT]),
                 }),
                 None => tracing::error!(
                     node = node.name,
@@ -85,12 +85,13 @@ impl Routes {
                 ),
             }
         }
-        for Peer { member, addresses, copies } in &mut peers {
-            for (copy, group) in copies.iter_mut().zip(&cluster.groups) {
-                *copy = group.core(member.node).map_or(NOWHERE, |core| addresses.start + core);
+        for Peer { member, addresses, replica_addresses } in &mut peers {
+            for (address, group) in replica_addresses.iter_mut().zip(&cluster.groups) {
+                *address =
+                    group.core(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
             }
         }
-        let mut addresses = Box::new([NOWHERE; SLOT_COUNT]);
+        let mut addresses = Box::new([NO_ADDRESS; SLOT_COUNT]);
         for (group, slots) in cluster.groups.iter().zip(addresses.chunks_mut(SLOTS_PER_GROUP)) {
             let Some(primary) = group.configuration.primary else { continue };
             let Some(core) = group.core(primary.node) else { continue };
@@ -101,16 +102,16 @@ impl Routes {
             };
             slots.fill(first + core);
         }
-        let mut everywhere = Vec::new();
+        let mut all_shards = Vec::new();
         for node in cluster.nodes.values().filter(|node| !node.is_down) {
             match peers.iter().find(|peer| peer.member == node.info.member) {
-                Some(peer) => everywhere.extend(peer.addresses.clone()),
-                None if node.info.member == me => everywhere.extend(0..self.shards),
+                Some(peer) => all_shards.extend(peer.addresses.clone()),
+                None if node.info.member == me => all_shards.extend(0..self.shards),
                 None => {}
             }
         }
-        let (own, shards) = (self.own.clone(), self.shards);
-        Self { cluster: Some(cluster), shards, addresses, peers, own, everywhere }
+        let (local_shards, shards) = (self.local_shards.clone(), self.shards);
+        Self { cluster: Some(cluster), shards, addresses, peers, local_shards, all_shards }
     }
 
     /// The address of the shard that serves a slot.
@@ -122,38 +123,39 @@ impl Routes {
     /// The address of each group's primary, in group order; `NO_ADDRESS` if it is down.
     pub(crate) fn primaries(&self) -> impl Iterator<Item = u16> {
         let addresses = self.addresses.iter().step_by(SLOTS_PER_GROUP);
-        addresses.map(|address| if self.everywhere.contains(address) { *address } else { NOWHERE })
+        addresses
+            .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
     }
 
     /// Whether this node belongs to a cluster or is waiting to join one.
     pub(crate) fn is_clustered(&self) -> bool {
-        self.cluster.is_some() || self.core(0) == NOWHERE
+        self.cluster.is_some() || self.core(0) == NO_ADDRESS
     }
 
     /// Whether this is a standalone node with a single shard.
     pub(crate) fn has_one_shard(&self) -> bool {
-        self.cluster.is_none() && self.shards == 1 && self.core(0) != NOWHERE
+        self.cluster.is_none() && self.shards == 1 && self.core(0) != NO_ADDRESS
     }
 
     /// Whether the address belongs to a shard of this node.
     #[inline]
-    pub(crate) fn is_own(&self, address: u16) -> bool {
+    pub(crate) fn is_local(&self, address: u16) -> bool {
         address < self.shards
     }
 
     /// The shards of all live nodes, in the order in which SCAN visits them.
-    pub(crate) fn everywhere(&self) -> &[u16] {
-        &self.everywhere
+    pub(crate) fn all_shards(&self) -> &[u16] {
+        &self.all_shards
     }
 
     /// The addresses of the local shards.
-    pub(crate) fn own(&self) -> &[u16] {
-        &self.own
+    pub(crate) fn local_shards(&self) -> &[u16] {
+        &self.local_shards
     }
 
     /// Whether two shards belong to one node.
-    pub(crate) fn are_neighbours(&self, one: u16, other: u16) -> bool {
-        match (self.is_own(one), self.is_own(other)) {
+    pub(crate) fn on_same_node(&self, one: u16, other: u16) -> bool {
+        match (self.is_local(one), self.is_local(other)) {
             (false, false) => self.peer(one).is_some_and(|peer| peer.addresses.contains(&other)),
             (one, other) => one == other,
         }
@@ -170,9 +172,9 @@ impl Routes {
     }
 
     /// The address of the shard on `member` that is a replica or learner of `group`.
-    pub(crate) fn copy(&self, group: u16, member: Member) -> Option<u16> {
+    pub(crate) fn replica_address(&self, group: u16, member: Member) -> Option<u16> {
         let peer = self.peers.iter().find(|peer| peer.member == member)?;
-        Some(peer.copies[usize::from(group)]).filter(|address| *address != NOWHERE)
+        Some(peer.replica_addresses[usize::from(group)]).filter(|address| *address != NO_ADDRESS)
     }
 
     /// One more than the highest address.

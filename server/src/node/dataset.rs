@@ -7,33 +7,33 @@ use velodrome_process::clock::boot_ns;
 use crate::allocator::MIMALLOC;
 use crate::shard::Engine;
 use crate::shard::consumers::Consumers;
-use crate::shard::facts::Facts;
+use crate::shard::node_state::NodeState;
 
 /// The parameters from which each shard's dataset is created.
-pub(crate) struct Origin<'a> {
+pub(crate) struct DatasetParams<'a> {
     pub(crate) config: &'a Config,
-    pub(crate) facts: &'a Facts,
+    pub(crate) node_state: &'a NodeState,
     pub(crate) hasher: &'a KeyHasher,
     pub(crate) memory_bytes_max: u64,
 }
 
-pub(crate) fn engine(id: u16, origin: &Origin<'_>) -> Result<Engine, StartError> {
-    let Origin { config, facts, hasher, memory_bytes_max } = origin;
-    let shards = facts.shard_count() as u64;
+pub(crate) fn engine(id: u16, params: &DatasetParams<'_>) -> Result<Engine, StartError> {
+    let DatasetParams { config, node_state, hasher, memory_bytes_max } = params;
+    let shards = node_state.shard_count() as u64;
     let (quota, slot_of) = (memory_bytes_max / shards, velodrome_ring::slot);
     let mut engine = EngineConfig::for_memory(quota, (*hasher).clone(), slot_of);
     // The quota may grow later, by CONFIG SET or by what other shards give away.
-    let wanted_bytes = facts.machine_memory_bytes.max(*memory_bytes_max);
+    let wanted_bytes = node_state.machine_memory_bytes.max(*memory_bytes_max);
     engine.address_space_bytes = EngineConfig::address_space_for(wanted_bytes);
     engine.limits.value_len_max = config.value_len_max;
     engine.limits.items_max = config.max_items.map(|items| share(items, shards, u64::from(id)));
     // The remaining mappings are for values being received or sent, and for the rest of the
     // process.
-    engine.limits.large_values_max = facts.mappings_max / 4 * 3 / shards as usize;
+    engine.limits.large_values_max = node_state.mappings_max / 4 * 3 / shards as usize;
     engine.policy = config.eviction;
     engine.compression = config.compression();
     engine.clock_ns = boot_ns;
-    engine.start = Version::at_start(facts.started_ms);
+    engine.start = Version::at_start(node_state.started_ms);
     engine.seed = u64::from(id) + 1;
     let mut engine = Engine::new(engine, Consumers::default())?;
     engine.enable_defragmentation(MIMALLOC);

@@ -16,35 +16,35 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_tls::Certificates;
 
+use crate::mail::event::ShardEvent;
 use crate::mail::mailbox::Mailboxes;
-use crate::mail::news::News;
-use crate::shard::facts::Facts;
+use crate::shard::node_state::NodeState;
 
 /// Gives the HTTP thread the node's shared state and a way to reach its shards.
 pub(super) struct HttpBackend {
-    facts: Arc<Facts>,
+    node_state: Arc<NodeState>,
     mailboxes: Arc<Mailboxes>,
 }
 
 impl HttpBackend {
-    pub(super) fn new(facts: Arc<Facts>, mailboxes: Arc<Mailboxes>) -> Self {
-        Self { facts, mailboxes }
+    pub(super) fn new(node_state: Arc<NodeState>, mailboxes: Arc<Mailboxes>) -> Self {
+        Self { node_state, mailboxes }
     }
 }
 
 impl Backend for HttpBackend {
     fn connect(&self, shard: u16, socket: OwnedFd) -> io::Result<()> {
-        let sent = self.mailboxes.tell(shard, News::Client(socket));
+        let sent = self.mailboxes.notify(shard, ShardEvent::Client(socket));
         sent.map_err(|_| io::ErrorKind::ResourceBusy.into())
     }
 
     fn id(&self) -> NodeId {
-        self.facts.node
+        self.node_state.node
     }
 
     fn identity(&self) -> Identity<'_> {
-        let Facts { name, run_id, started_ms, resp_port, .. } = &*self.facts;
-        let (driver, driver_fallback_reason) = self.facts.driver();
+        let NodeState { name, run_id, started_ms, resp_port, .. } = &*self.node_state;
+        let (driver, driver_fallback_reason) = self.node_state.driver();
         Identity {
             name,
             run_id,
@@ -56,50 +56,50 @@ impl Backend for HttpBackend {
     }
 
     fn config(&self) -> Arc<Config> {
-        self.facts.config()
+        self.node_state.config()
     }
 
     fn users(&self) -> &LatestUsers {
-        &self.facts.users
+        &self.node_state.users
     }
 
     fn certificates(&self) -> &Arc<Certificates> {
-        &self.facts.certificates
+        &self.node_state.certificates
     }
 
     fn cluster(&self, config: &Config) -> Arc<Cluster> {
-        self.facts.cluster(config)
+        self.node_state.cluster(config)
     }
 
     fn is_member(&self) -> bool {
-        self.facts.is_member()
+        self.node_state.is_member()
     }
 
     fn is_loading(&self) -> bool {
-        self.facts.is_loading()
+        self.node_state.is_loading()
     }
 
     fn is_ready(&self, config: &Config) -> bool {
-        self.facts.is_ready(config)
+        self.node_state.is_ready(config)
     }
 
     fn is_aof_enabled(&self) -> bool {
-        self.facts.log.as_ref().is_some_and(|aof| aof.is_on())
+        self.node_state.aof.as_ref().is_some_and(|aof| aof.is_on())
     }
 
     fn has_snapshots(&self) -> bool {
-        self.facts.snapshots.is_some()
+        self.node_state.snapshots.is_some()
     }
 
     fn memory_bytes_max(&self) -> u64 {
-        self.facts.memory_bytes_max.load(Ordering::Relaxed)
+        self.node_state.memory_bytes_max.load(Ordering::Relaxed)
     }
 
     fn gauges(&self) -> &[CachePadded<Gauges>] {
-        &self.facts.gauges
+        &self.node_state.gauges
     }
 
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {
-        self.facts.take_reports()
+        self.node_state.take_peer_metrics()
     }
 }

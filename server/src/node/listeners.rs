@@ -8,13 +8,13 @@ use velodrome_config::{Config, rules};
 use velodrome_net::{BindError, bind_tcp, bind_unix};
 
 use crate::limits::{ADDRESS_RETRY_MS, ADDRESS_WAIT_MS_MAX, LISTEN_BACKLOG, PORTS_TRIED_MAX};
-use crate::mail::entrance::{Entrance, Serves};
-use crate::mail::parcel::Scope;
+use crate::mail::batch::Scope;
+use crate::mail::listener_kind::{ListenerKind, Service};
 
 pub(crate) struct Listener {
     pub(crate) name: String,
     pub(crate) socket: OwnedFd,
-    pub(crate) entrance: Entrance,
+    pub(crate) kind: ListenerKind,
 }
 
 /// Everything that clients connect to.
@@ -26,15 +26,17 @@ pub(crate) struct Listeners {
 }
 
 /// A client port setting that has a default.
-struct Movable {
+struct PortSetting {
     setting: &'static str,
     port: fn(&mut Config) -> &mut u16,
 }
 
-const RESP: Movable = Movable { setting: "resp-port", port: |config| &mut config.resp_port };
-const MEMCACHED: Movable =
-    Movable { setting: "memcached-port", port: |config| &mut config.memcached_port };
-const HTTP: Movable = Movable { setting: "http-port", port: |config| &mut config.http_port };
+const RESP: PortSetting =
+    PortSetting { setting: "resp-port", port: |config| &mut config.resp_port };
+const MEMCACHED: PortSetting =
+    PortSetting { setting: "memcached-port", port: |config| &mut config.memcached_port };
+const HTTP: PortSetting =
+    PortSetting { setting: "http-port", port: |config| &mut config.http_port };
 
 /// Binds all configured addresses, or none. If a port is in use and `may_move` allows it for that
 /// setting, the next free port is used and written to `config`.
@@ -52,35 +54,43 @@ pub(crate) fn bind(
                 .into(),
         );
     }
-    let (redis, cluster) = (Serves::Redis(Scope::Cluster), Serves::Redis(Scope::Node));
-    let memcached = Serves::Memcached;
-    let mut patience_ms = ADDRESS_WAIT_MS_MAX;
-    let mut settle = |config: &mut Config, movable: Movable, ports: Ports<'_>| {
-        settle(config, &movable, may_move(movable.setting), &mut patience_ms, ports)
-    };
+    let (redis, cluster) = (Service::Redis(Scope::Cluster), Service::Redis(Scope::Node));
+    let memcached = Service::Memcached;
+    let mut retry_ms = ADDRESS_WAIT_MS_MAX;
+    let mut bind_with_fallback =
+        |config: &mut Config, port_setting: PortSetting, ports: Ports<'_>| {
+            bind_with_fallback(
+                config,
+                &port_setting,
+                may_move(port_setting.setting),
+                &mut retry_ms,
+                ports,
+            )
+        };
     // Cluster-aware clients may share the ordinary RESP port.
-    let has_own =
+    let has_cluster_port =
         |config: &Config| config.is_clustered() && config.cluster_port() != config.resp_port;
-    let mut listeners = settle(config, RESP, &|config| {
+    let mut listeners = bind_with_fallback(config, RESP, &|config| {
         let mut ports = vec![(config.resp_port, "--resp-port", redis, false)];
-        if has_own(config) && config.cluster_client_port.is_none() {
+        if has_cluster_port(config) && config.cluster_client_port.is_none() {
             ports.push((config.cluster_port(), "--resp-port plus 10000", cluster, false));
         }
         ports
     })?;
-    listeners.extend(settle(config, MEMCACHED, &|config| {
+    listeners.extend(bind_with_fallback(config, MEMCACHED, &|config| {
         vec![(config.memcached_port, "--memcached-port", memcached, false)]
     })?);
     // HTTP connections are not served by a shard.
-    let mut http =
-        settle(config, HTTP, &|config| vec![(config.http_port, "--http-port", redis, false)])?;
+    let mut http = bind_with_fallback(config, HTTP, &|config| {
+        vec![(config.http_port, "--http-port", redis, false)]
+    })?;
     http.extend(listen(config, &[(config.http_tls_port, "--http-tls-port", redis, true)])?);
-    let http = http.into_iter().map(|it| (it.socket, it.entrance.is_encrypted)).collect();
+    let http = http.into_iter().map(|it| (it.socket, it.kind.is_encrypted)).collect();
     let mut others = vec![
         (config.tls_port, "--tls-port", redis, true),
         (config.memcached_tls_port, "--memcached-tls-port", memcached, true),
     ];
-    if has_own(config) && config.cluster_client_port.is_some() {
+    if has_cluster_port(config) && config.cluster_client_port.is_some() {
         others.push((config.cluster_port(), "--cluster-port", cluster, false));
     }
     if config.is_clustered() && config.cluster_tls_port() != config.tls_port {
@@ -90,49 +100,52 @@ pub(crate) fn bind(
     if let Some(path) = &config.unix_socket {
         let socket = bind_unix(path, LISTEN_BACKLOG, "--unix-socket");
         let socket = socket.map_err(|error| error.to_string())?;
-        let entrance = Entrance { serves: redis, is_encrypted: false };
-        listeners.push(Listener { name: path.display().to_string(), socket, entrance });
+        let kind = ListenerKind { service: redis, is_encrypted: false };
+        listeners.push(Listener { name: path.display().to_string(), socket, kind });
     }
     let mut all = vec![listeners];
     all.resize_with(shards, Vec::new);
-    for (port, own) in config.core_ports(shards).into_iter().zip(&mut all) {
-        let port = (port, "--core-ports", Serves::Redis(Scope::Core), false);
-        own.extend(listen(config, &[port])?);
+    for (port, shard_listeners) in config.core_ports(shards).into_iter().zip(&mut all) {
+        let port = (port, "--core-ports", Service::Redis(Scope::Core), false);
+        shard_listeners.extend(listen(config, &[port])?);
     }
     Ok(Listeners { shards: all, http })
 }
 
 /// A port, its flag, what it serves, and whether it is for TLS.
-type Port = (u16, &'static str, Serves, bool);
+type Port = (u16, &'static str, Service, bool);
 /// Computes the ports to bind from the current configuration.
 type Ports<'a> = &'a dyn Fn(&Config) -> Vec<Port>;
 
 /// Binds a set of ports, incrementing one setting while they are in use. Only the first conflict is
 /// retried.
-fn settle(
+fn bind_with_fallback(
     config: &mut Config,
-    movable: &Movable,
+    port_setting: &PortSetting,
     may_move: bool,
-    patience_ms: &mut u64,
+    retry_ms: &mut u64,
     ports: Ports<'_>,
 ) -> Result<Vec<Listener>, String> {
-    let wanted = *(movable.port)(config);
+    let wanted = *(port_setting.port)(config);
     for _ in 0..PORTS_TRIED_MAX {
-        let bound = listen_within(config, &ports(config), *patience_ms);
-        let port = (movable.port)(config);
+        let bound = listen_within(config, &ports(config), *retry_ms);
+        let port = (port_setting.port)(config);
         if !may_move || !matches!(bound, Err(BindError::AddressInUse(_))) {
             if *port != wanted {
-                tracing::warn!("port {wanted} is in use: --{} is {port} instead", movable.setting);
+                tracing::warn!(
+                    "port {wanted} is in use: --{} is {port} instead",
+                    port_setting.setting
+                );
             }
             return bound.map_err(|error| error.to_string());
         }
-        *patience_ms = 0;
+        *retry_ms = 0;
         *port += 1;
-        while rules::same_port(config).is_some() {
-            *(movable.port)(config) += 1;
+        while rules::duplicate_port(config).is_some() {
+            *(port_setting.port)(config) += 1;
         }
     }
-    let setting = movable.setting;
+    let setting = port_setting.setting;
     Err(format!(
         "the {PORTS_TRIED_MAX} ports starting at {wanted} are in use: choose one with --{setting}"
     ))
@@ -146,15 +159,15 @@ fn listen(config: &Config, ports: &[Port]) -> Result<Vec<Listener>, String> {
 fn listen_within(
     config: &Config,
     ports: &[Port],
-    patience_ms: u64,
+    retry_ms: u64,
 ) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::new();
-    for &(port, flag, serves, is_encrypted) in ports.iter().filter(|(port, ..)| *port != 0) {
+    for &(port, flag, service, is_encrypted) in ports.iter().filter(|(port, ..)| *port != 0) {
         for address in &config.bind {
             let address = SocketAddr::new(*address, port);
-            let socket = bind_patiently(address, flag, patience_ms)?;
-            let entrance = Entrance { serves, is_encrypted };
-            listeners.push(Listener { name: address.to_string(), socket, entrance });
+            let socket = bind_with_retry(address, flag, retry_ms)?;
+            let kind = ListenerKind { service, is_encrypted };
+            listeners.push(Listener { name: address.to_string(), socket, kind });
         }
     }
     Ok(listeners)
@@ -162,8 +175,8 @@ fn listen_within(
 
 /// Binds an address, and retries for a moment because a node that was just killed may still occupy
 /// it.
-fn bind_patiently(address: SocketAddr, flag: &str, patience_ms: u64) -> Result<OwnedFd, BindError> {
-    for _ in 0..patience_ms / ADDRESS_RETRY_MS {
+fn bind_with_retry(address: SocketAddr, flag: &str, retry_ms: u64) -> Result<OwnedFd, BindError> {
+    for _ in 0..retry_ms / ADDRESS_RETRY_MS {
         match bind_tcp(address, LISTEN_BACKLOG, flag) {
             Err(BindError::AddressInUse(_)) => {
                 std::thread::sleep(Duration::from_millis(ADDRESS_RETRY_MS));
@@ -176,14 +189,17 @@ fn bind_patiently(address: SocketAddr, flag: &str, patience_ms: u64) -> Result<O
 
 /// Drops `::`, `::1` and the like if this host lacks that address family, as long as other
 /// addresses remain.
-pub(crate) fn leave_out_missing(bind: &mut Vec<IpAddr>) {
-    let is_there = |ip: &IpAddr| {
+pub(crate) fn drop_unavailable(bind: &mut Vec<IpAddr>) {
+    let is_available = |ip: &IpAddr| {
         !(ip.is_unspecified() || ip.is_loopback()) || UdpSocket::bind((*ip, 0)).is_ok()
     };
-    let (there, missing): (Vec<IpAddr>, Vec<IpAddr>) = bind.iter().partition(|ip| is_there(ip));
-    if !missing.is_empty() && !there.is_empty() {
-        tracing::warn!("{missing:?} is not available on this host: listening only on {there:?}");
-        *bind = there;
+    let (available, missing): (Vec<IpAddr>, Vec<IpAddr>) =
+        bind.iter().partition(|ip| is_available(ip));
+    if !missing.is_empty() && !available.is_empty() {
+        tracing::warn!(
+            "{missing:?} is not available on this host: listening only on {available:?}"
+        );
+        *bind = available;
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! Either every shard starts and listens, or the process ends with one line that says what to do.
 
+pub(crate) mod compression_worker;
 pub(crate) mod dataset;
 mod http;
 mod listeners;
-pub(crate) mod packing_worker;
 pub(crate) mod replay;
 pub(crate) mod turn;
 
@@ -25,8 +25,8 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::settings::CLIENTS_MAX;
 use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, rules};
 use velodrome_control::NodeMemory;
-use velodrome_control::programs::LatestPrograms;
-use velodrome_control::{self as control, Asks, Control, Setup};
+use velodrome_control::scripts::ScriptStore;
+use velodrome_control::{self as control, Control, ControlConfig, ControlHandle};
 use velodrome_engine::Policy;
 use velodrome_engine::{KeyHasher, SLOT_COUNT};
 use velodrome_http::Http;
@@ -39,72 +39,72 @@ use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
 use velodrome_ring::replication::Member;
-use velodrome_storage::direct::DirectFolder;
-use velodrome_storage::disk::Folder;
+use velodrome_storage::direct::DirectDataDir;
+use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
 use velodrome_storage::writer::Writer;
-use velodrome_tls::Watch;
+use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
-use crate::durability::handover::LogEnd;
-use crate::durability::log::Log;
+use crate::durability::aof::Aof;
+use crate::durability::handover::AofHandle;
+use crate::durability::positions;
+use crate::durability::positions::LoggedPosition;
 use crate::durability::snapshot::Snapshots;
-use crate::durability::standings;
-use crate::durability::standings::Noted;
 use crate::limits::REPLICA_HEADROOM_SHARE;
 use crate::limits::{
-    HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, LOG_FILE_BYTES_MAX, MEMORY_PER_SHARD_MIN,
+    AOF_FILE_BYTES_MAX, HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, MEMORY_PER_SHARD_MIN,
     REPLACE_AFTER_MS, TICK_MS,
 };
+use crate::mail::event::ShardEvent;
 use crate::mail::mailbox::Mailboxes;
-use crate::mail::news::News;
 use crate::mail::routes::Routes;
-use crate::node::dataset::Origin;
+use crate::node::compression_worker::CompressionWorker;
+use crate::node::dataset::DatasetParams;
 use crate::node::http::HttpBackend;
 use crate::node::listeners::Listener;
-use crate::node::packing_worker::PackingWorker;
-use crate::node::replay::{Heard, Replay};
-use crate::node::turn::{Errand, Turn};
+use crate::node::replay::{Replay, ReplayEvent};
+use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
-use crate::shard::facts::Facts;
+use crate::shard::node_state::NodeState;
 
 /// A running node.
 pub struct Node {
     mailboxes: Arc<Mailboxes>,
-    packing: Arc<PackingWorker>,
-    facts: Arc<Facts>,
+    compression: Arc<CompressionWorker>,
+    node_state: Arc<NodeState>,
     threads: Vec<JoinHandle<()>>,
     /// `None` on a standalone node.
     control: Option<Control>,
     /// `None` if it has no port.
     http: Option<Http>,
     /// `None` without certificates.
-    _certificates: Option<Watch>,
+    _certificates: Option<CertificateWatcher>,
     signals: StopSignals,
     /// The file of the Unix socket, which is removed at the end.
     unix_socket: Option<PathBuf>,
     /// Keeps the data directory locked.
-    _folder: Option<Folder>,
+    _data_dir: Option<DataDir>,
 }
 
 /// Within this time every shard begins a turn and publishes its metrics.
-const FIGURES_WAIT: Duration = Duration::from_millis(3 * TICK_MS);
+const METRICS_WAIT: Duration = Duration::from_millis(3 * TICK_MS);
 /// Digits in a generated node name.
 const NAME_LEN: usize = 8;
 
 /// What every shard is built from.
 #[derive(Clone)]
-struct Blueprint {
+struct ShardParams {
     config: Config,
-    facts: Arc<Facts>,
+    node_state: Arc<NodeState>,
     mailboxes: Arc<Mailboxes>,
-    packing: Arc<PackingWorker>,
+    compression: Arc<CompressionWorker>,
     routes: Arc<Routes>,
     clock: Clock,
     hasher: KeyHasher,
     memory_bytes_max: u64,
-    asks: Option<Asks>,
-    errands: Option<Sender<Errand>>,
+    control_handle: Option<ControlHandle>,
+    blocking_tasks: Option<Sender<BlockingTask>>,
 }
 
 impl Node {
@@ -115,7 +115,7 @@ impl Node {
     pub fn start(loaded: Loaded) -> Result<Self, Failure> {
         let may_move = |setting: &str| loaded.origin(setting) == Some(&ConfigOrigin::Default);
         let mut config = loaded.config.clone();
-        let mut signals = StopSignals::hold().map_err(|error| format!("signals: {error}"))?;
+        let mut signals = StopSignals::install().map_err(|error| format!("signals: {error}"))?;
         let host = Host::read_here();
         // If transparent huge pages are always on, the allocator works better without requesting
         // its own.
@@ -124,45 +124,46 @@ impl Node {
         {
             tracing::info!(%error, "huge pages could not be enabled");
         }
-        let folder = config.data_dir.as_deref().map(Folder::open).transpose()?;
+        let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
         let plan = plan(&config, &host)?;
-        listeners::leave_out_missing(&mut config.bind);
+        listeners::drop_unavailable(&mut config.bind);
         let listeners = listeners::bind(&mut config, &may_move, plan.shard_cpus.len())?;
-        let mut blueprint = blueprint(config, loaded.file, &host, &plan)?;
-        let control = match blueprint.config.is_clustered() {
-            true => Some(start_control(&blueprint)?),
+        let mut shard_params = shard_params(config, loaded.file, &host, &plan)?;
+        let control = match shard_params.config.is_clustered() {
+            true => Some(start_control(&shard_params)?),
             false => None,
         };
-        blueprint.asks = control.as_ref().map(Control::asks);
-        let errands = match control {
+        shard_params.control_handle = control.as_ref().map(Control::handle);
+        let blocking_tasks = match control {
             Some(_) => None,
-            None => Some(start_errands(&mut blueprint)?),
+            None => Some(start_blocking_thread(&mut shard_params)?),
         };
-        let (readers, heard) = match blueprint.facts.snapshots {
+        let (readers, replay_rx) = match shard_params.node_state.snapshots {
             Some(_) => replay::channels(plan.shard_cpus.len()),
             None => Default::default(),
         };
-        let loading = &blueprint.facts.loading;
-        loading.is_under_way.store(!readers.is_empty(), Ordering::Release);
-        let mut heard = heard.into_iter();
+        let loading = &shard_params.node_state.loading;
+        loading.in_progress.store(!readers.is_empty(), Ordering::Release);
+        let mut replay_rx = replay_rx.into_iter();
         let mut starting = Vec::new();
         for ((id, cpu), listeners) in plan.shard_cpus.iter().enumerate().zip(listeners.shards) {
             let cpu = plan.pinned.then_some(*cpu);
-            let blueprint = blueprint.clone();
-            starting.push(start_shard(id as u16, cpu, blueprint, listeners, heard.next())?);
+            let shard_params = shard_params.clone();
+            starting.push(start_shard(id as u16, cpu, shard_params, listeners, replay_rx.next())?);
         }
         let http = match listeners.http.is_empty() {
             true => None,
-            false => Some(start_http(&blueprint, &plan, listeners.http)?),
+            false => Some(start_http(&shard_params, &plan, listeners.http)?),
         };
-        let recovered = match &folder {
-            Some(folder) if !readers.is_empty() => {
+        let recovered = match &data_dir {
+            Some(data_dir) if !readers.is_empty() => {
                 // In a cluster, other nodes have replicas of whatever is truncated here.
-                let cuts = blueprint.config.cuts_damage() || control.is_some();
-                let read =
-                    replay::read(folder, cuts, &readers, loading, &mut || signals.have_come());
+                let truncates = shard_params.config.truncates_corrupt_aof() || control.is_some();
+                let read = replay::read(data_dir, truncates, &readers, loading, &mut || {
+                    signals.is_pending()
+                });
                 if read.is_err() {
-                    remove_socket(blueprint.config.unix_socket.as_deref());
+                    remove_socket(shard_params.config.unix_socket.as_deref());
                 }
                 Some(read?)
             }
@@ -173,35 +174,38 @@ impl Node {
             ready.recv().map_err(|_| "a shard failed during startup".to_owned())??;
             threads.push(thread);
         }
-        threads.extend(errands);
-        if let Some((folder, recovered)) = folder.as_ref().zip(recovered) {
-            keep_data(&blueprint.facts, folder, &recovered)?;
+        threads.extend(blocking_tasks);
+        if let Some((data_dir, recovered)) = data_dir.as_ref().zip(recovered) {
+            start_persistence(&shard_params.node_state, data_dir, &recovered)?;
             let items: u64 =
-                blueprint.facts.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
-            let Recovered { snapshot_bytes, log_bytes, .. } = recovered;
-            tracing::info!(items, snapshot_bytes, log_bytes = log_bytes, "the data is loaded");
+                shard_params.node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
+            let Recovered { snapshot_bytes, aof_bytes: log_bytes, .. } = recovered;
+            tracing::info!(items, snapshot_bytes, aof_bytes = log_bytes, "the data is loaded");
         }
-        loading.is_under_way.store(false, Ordering::Release);
+        loading.in_progress.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
         control.iter().for_each(Control::enter);
-        announce(&blueprint, &plan);
-        let certificates = &blueprint.facts.certificates;
-        let certificates =
-            certificates.identity().ok().map(|_| Watch::start(certificates.clone())).transpose()?;
-        tell_systemd(NotifyState::Ready);
-        let unix_socket = blueprint.config.unix_socket.clone();
-        let Blueprint { mailboxes, packing, facts, .. } = blueprint;
+        announce(&shard_params, &plan);
+        let certificates = &shard_params.node_state.certificates;
+        let certificates = certificates
+            .identity()
+            .ok()
+            .map(|_| CertificateWatcher::start(certificates.clone()))
+            .transpose()?;
+        notify_systemd(NotifyState::Ready);
+        let unix_socket = shard_params.config.unix_socket.clone();
+        let ShardParams { mailboxes, compression, node_state, .. } = shard_params;
         Ok(Self {
             mailboxes,
-            packing,
-            facts,
+            compression,
+            node_state,
             threads,
             control,
             http,
             _certificates: certificates,
             signals,
             unix_socket,
-            _folder: folder,
+            _data_dir: data_dir,
         })
     }
 
@@ -211,8 +215,8 @@ impl Node {
         let (signal, invitation) = loop {
             let signal = self.signals.wait();
             let invitation =
-                self.facts.invitation.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if invitation.is_none() || self.is_empty_for_good() {
+                self.node_state.invitation.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if invitation.is_none() || self.close_if_empty() {
                 break (signal, invitation);
             }
             tracing::warn!(
@@ -220,7 +224,7 @@ impl Node {
             );
         };
         if invitation.is_none() {
-            tell_systemd(NotifyState::Stopping);
+            notify_systemd(NotifyState::Stopping);
         }
         self.http.take().into_iter().for_each(Http::stop);
         if let Some(control) = &self.control {
@@ -230,13 +234,13 @@ impl Node {
             // forwarded.
             std::thread::sleep(LINGER);
         }
-        let snapshots = self.facts.snapshots.as_ref();
-        let saved = snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&*self.facts));
+        let snapshots = self.node_state.snapshots.as_ref();
+        let saved = snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&*self.node_state));
         tracing::info!(signal, "stopping: closing open connections after their last replies");
         self.mailboxes.stop();
         let failed = self.threads.into_iter().filter_map(|thread| thread.join().err()).count();
-        self.packing.stop();
-        let logged = self.facts.log.as_ref().map_or(Ok(()), |log| log.stop());
+        self.compression.stop();
+        let logged = self.node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
         self.control.into_iter().for_each(Control::stop);
         remove_socket(self.unix_socket.as_deref());
         if failed > 0 {
@@ -249,20 +253,21 @@ impl Node {
         })?;
         tracing::info!("stopped");
         // A stop signal since the invitation takes precedence over the restart.
-        let invitation = invitation.filter(|_| !self.signals.have_come());
-        self.facts.refusal.get().map_or(Ok(invitation), |refusal| Err(refusal.clone().into()))
+        let invitation = invitation.filter(|_| !self.signals.is_pending());
+        self.node_state.join_error.get().map_or(Ok(invitation), |error| Err(error.clone().into()))
     }
 }
 
 impl Node {
     /// If the node is empty, stops it from accepting commands on keys and returns true. Otherwise
     /// it continues as before.
-    fn is_empty_for_good(&self) -> bool {
-        let is_closed = &self.facts.loading.is_under_way;
+    fn close_if_empty(&self) -> bool {
+        let is_closed = &self.node_state.loading.in_progress;
         is_closed.store(true, Ordering::Release);
         // By then every shard has seen the flag and published its item count.
-        std::thread::sleep(FIGURES_WAIT);
-        let items = self.facts.gauges.iter().map(|gauges| gauges.snapshot().items).sum::<u64>();
+        std::thread::sleep(METRICS_WAIT);
+        let items =
+            self.node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum::<u64>();
         if items > 0 {
             is_closed.store(false, Ordering::Release);
         }
@@ -279,135 +284,142 @@ fn remove_socket(path: Option<&Path>) {
 }
 
 /// Starts the append-only log and snapshot threads, continuing from the recovered state.
-fn keep_data(facts: &Arc<Facts>, folder: &Folder, recovered: &Recovered) -> Result<(), String> {
-    if let Some(log) = &facts.log {
-        let run = Random::draw()?.secrets()[0];
-        let writer = Writer::new(folder.clone(), run, recovered.next, LOG_FILE_BYTES_MAX);
-        log.start(writer)
+fn start_persistence(
+    node_state: &Arc<NodeState>,
+    data_dir: &DataDir,
+    recovered: &Recovered,
+) -> Result<(), String> {
+    if let Some(aof) = &node_state.aof {
+        let run = Random::generate()?.secrets()[0];
+        let writer = Writer::new(data_dir.clone(), run, recovered.next, AOF_FILE_BYTES_MAX);
+        aof.start(writer)
             .map_err(|error| format!("cannot start the append-only log thread: {error}"))?;
     }
-    if let Some(snapshots) = &facts.snapshots {
-        let has_io_uring = facts.driver().0 == DriverKind::IoUring.name();
-        let disk_bytes = folder
+    if let Some(snapshots) = &node_state.snapshots {
+        let has_io_uring = node_state.driver().0 == DriverKind::IoUring.name();
+        let disk_bytes = data_dir
             .disk_bytes()
             .map_err(|error| format!("cannot read the size of the disk: {error}"))?;
-        let folder = folder.clone();
-        let open = move || DirectFolder::new(folder, has_io_uring);
-        let started = snapshots.start(open, recovered, disk_bytes, facts.clone());
+        let data_dir = data_dir.clone();
+        let open = move || DirectDataDir::new(data_dir, has_io_uring);
+        let started = snapshots.start(open, recovered, disk_bytes, node_state.clone());
         started.map_err(|error| format!("cannot start the snapshot thread: {error}"))?;
     }
     Ok(())
 }
 
 /// The control thread's interface to the shards.
-struct Newsboy {
+struct ShardNotifier {
     mailboxes: Arc<Mailboxes>,
-    facts: Arc<Facts>,
+    node_state: Arc<NodeState>,
     clock: Clock,
 }
 
-impl control::Shards for Newsboy {
+impl control::Shards for ShardNotifier {
     fn count(&self) -> u16 {
-        self.facts.shard_count() as u16
+        self.node_state.shard_count() as u16
     }
 
-    fn tell(&self, shard: u16, news: control::News) {
-        if let control::News::Cluster { cluster, me } = &news {
-            self.facts.set_cluster(cluster, *me);
+    fn notify(&self, shard: u16, event: control::ControlEvent) {
+        if let control::ControlEvent::Cluster { cluster, me } = &event {
+            self.node_state.set_cluster(cluster, *me);
         }
-        if self.mailboxes.tell(shard, News::Control(news)).is_err() {
+        if self.mailboxes.notify(shard, ShardEvent::Control(event)).is_err() {
             tracing::error!(shard, "dropped a cluster event: a stalled shard's queue is full");
         }
     }
 
-    fn silent(&self, nodes: BTreeSet<NodeId>) {
-        self.facts.set_silent(nodes);
+    fn set_unreachable(&self, nodes: BTreeSet<NodeId>) {
+        self.node_state.set_unreachable(nodes);
     }
 
     fn costs_us(&self) -> Vec<u64> {
-        self.facts.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
+        self.node_state.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
     }
 
-    fn figures(&self) -> Vec<u8> {
-        let reading = self.facts.reading(self.clock.now_ms());
+    fn metrics(&self) -> Vec<u8> {
+        let reading = self.node_state.read_metrics(self.clock.now_ms());
         serde_json::to_vec(&reading.summed()).unwrap_or_default()
     }
 
-    fn note_figures(&self, node: NodeId, figures: Vec<u8>) {
-        self.facts.note_report(node, figures);
+    fn record_metrics(&self, node: NodeId, metrics: Vec<u8>) {
+        self.node_state.record_peer_metrics(node, metrics);
     }
 
     fn memory_of(&self, node: NodeId) -> Option<control::NodeMemory> {
-        let report =
-            if node == self.facts.node { self.figures() } else { self.facts.report_of(node)? };
-        memory_demand(&serde_json::from_slice(&report).ok()?, self.facts.config().eviction)
+        let report = if node == self.node_state.node {
+            self.metrics()
+        } else {
+            self.node_state.peer_metrics_of(node)?
+        };
+        memory_demand(&serde_json::from_slice(&report).ok()?, self.node_state.config().eviction)
     }
 
-    fn parted(&self, outcome: Result<(), String>) {
+    fn on_exit(&self, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => tracing::info!("this node has left the cluster"),
             Err(reason) => {
                 tracing::error!("{reason}");
-                let _ = self.facts.refusal.set(reason);
+                let _ = self.node_state.join_error.set(reason);
             }
         }
-        signals::ask_to_stop();
+        signals::request_stop();
     }
 }
 
 /// The memory that the node needs under this policy; `None` if all keys may be evicted.
 fn memory_demand(reading: &Reading, policy: Policy) -> Option<NodeMemory> {
-    let sum = *reading.summed().shards.first().filter(|_| policy.refuses())?;
+    let sum = *reading.summed().shards.first().filter(|_| policy.can_reject_writes())?;
     let evictable = if policy == Policy::NoEviction { 0 } else { sum.expires.iter().sum() };
     let kept_share = 1.0 - evictable as f64 / sum.items.max(1) as f64;
     let used_bytes = sum.accounted_bytes.saturating_sub(sum.dead_bytes);
     Some(NodeMemory {
-        kept_bytes: (used_bytes as f64 * kept_share) as u64,
+        unevictable_bytes: (used_bytes as f64 * kept_share) as u64,
         usable_bytes: reading.memory_max_bytes - reading.memory_max_bytes / REPLICA_HEADROOM_SHARE,
     })
 }
 
 /// Starts the HTTP thread, on the control thread's CPU and at low priority.
 fn start_http(
-    blueprint: &Blueprint,
+    shard_params: &ShardParams,
     plan: &Plan,
     sockets: Vec<(OwnedFd, bool)>,
 ) -> Result<Http, String> {
     let cpu = plan.pinned.then_some(plan.control_cpu);
-    let settle = move || {
+    let init_thread = move || {
         pin(cpu, "the HTTP thread");
         if let Err(error) = tuning::lower_priority() {
             tracing::warn!(%error, "the HTTP thread's priority could not be lowered");
         }
     };
-    let Blueprint { config, facts, mailboxes, clock, .. } = blueprint;
-    let backend = Arc::new(HttpBackend::new(facts.clone(), mailboxes.clone()));
-    velodrome_http::start(config, backend, *clock, sockets, settle)
+    let ShardParams { config, node_state, mailboxes, clock, .. } = shard_params;
+    let backend = Arc::new(HttpBackend::new(node_state.clone(), mailboxes.clone()));
+    velodrome_http::start(config, backend, *clock, sockets, init_thread)
 }
 
 /// Starts the thread that runs the shards' blocking disk tasks in order. It exits after the shards.
-fn start_errands(blueprint: &mut Blueprint) -> Result<JoinHandle<()>, String> {
-    let (errands, incoming) = channel::<Errand>();
-    blueprint.errands = Some(errands);
-    let work = move || incoming.into_iter().for_each(|errand| errand());
+fn start_blocking_thread(shard_params: &mut ShardParams) -> Result<JoinHandle<()>, String> {
+    let (blocking_tasks, incoming) = channel::<BlockingTask>();
+    shard_params.blocking_tasks = Some(blocking_tasks);
+    let work = move || incoming.into_iter().for_each(|task| task());
     let thread = std::thread::Builder::new().name("blocking".to_owned()).spawn(work);
     thread.map_err(|error| format!("cannot start the thread for blocking tasks: {error}"))
 }
 
 /// Starts the control thread, which joins this node to its cluster.
-fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
-    let Blueprint { config, facts, mailboxes, .. } = blueprint;
-    let shards = facts.shard_count();
-    let node = facts.node;
+fn start_control(shard_params: &ShardParams) -> Result<Control, String> {
+    let ShardParams { config, node_state, mailboxes, .. } = shard_params;
+    let shards = node_state.shard_count();
+    let node = node_state.node;
     let host = config.bind.first().filter(|ip| !ip.is_unspecified());
-    let host = host.map_or_else(own_host, |ip| match ip {
+    let host = host.map_or_else(hostname, |ip| match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
     });
     let announced = config.announce.as_ref();
     let client_port = announced.and_then(|address| address.port);
     let info = NodeInfo {
-        name: facts.name.clone(),
+        name: node_state.name.clone(),
         member: Member { node, incarnation: 0 },
         peer_address: format!("{host}:{}", config.peer_port()),
         client_host: announced.map_or_else(
@@ -428,7 +440,7 @@ fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
     let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let is_everywhere = all.iter().all(|ip| config.bind.contains(ip));
     let listen = if is_everywhere { vec![all[1]] } else { config.bind.clone() };
-    let setup = Setup {
+    let setup = ControlConfig {
         info,
         listen,
         is_host_guessed: announced.is_none() && config.bind.iter().any(|ip| ip.is_unspecified()),
@@ -436,21 +448,24 @@ fn start_control(blueprint: &Blueprint) -> Result<Control, String> {
         peers: config.peer_addresses(),
         join: config.join_addresses(),
         secret: config.cluster_secret.clone().map(String::into_bytes),
-        certificates: config.tls_cluster.then(|| facts.certificates.clone()),
+        certificates: config.tls_cluster.then(|| node_state.certificates.clone()),
         layout: Layout { copies: config.replicas, virtual_nodes: config.virtual_nodes },
         data_dir: config.data_dir.clone(),
-        users: facts.users.clone(),
-        programs: facts.programs.clone(),
+        users: node_state.users.clone(),
+        scripts: node_state.script_store.clone(),
         replace_after_ms: REPLACE_AFTER_MS,
         probe_interval: Duration::from_millis(config.health_check_interval_ms),
     };
-    let newsboy =
-        Newsboy { mailboxes: mailboxes.clone(), facts: facts.clone(), clock: blueprint.clock };
-    control::start(setup, Arc::new(newsboy))
+    let notifier = ShardNotifier {
+        mailboxes: mailboxes.clone(),
+        node_state: node_state.clone(),
+        clock: shard_params.clock,
+    };
+    control::start(setup, Arc::new(notifier))
 }
 
 /// This machine's host name.
-fn own_host() -> String {
+fn hostname() -> String {
     let name = rustix::system::uname();
     name.nodename().to_str().map_or_else(|_| "localhost".into(), str::to_owned)
 }
@@ -462,79 +477,86 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     let plan = tuning::plan_shards(host, cores.clone(), config.shards);
     let mut plan = plan.map_err(|error| error.to_string())?;
     let wanted = plan.shard_cpus.len() as u64;
-    let most = config.max_items.map_or(wanted, |items| (items / ITEMS_PER_SHARD_MIN).max(1));
-    if most < wanted {
+    let shards_max = config.max_items.map_or(wanted, |items| (items / ITEMS_PER_SHARD_MIN).max(1));
+    if shards_max < wanted {
         plan.notes.push(format!(
-            "{most} instead of {wanted} shards: --max-items leaves fewer than \
+            "{shards_max} instead of {wanted} shards: --max-items leaves fewer than \
              {ITEMS_PER_SHARD_MIN} items to each"
         ));
-        plan.shard_cpus.truncate(most as usize);
+        plan.shard_cpus.truncate(shards_max as usize);
     }
     // A small container may run on a machine with many cores.
     let wanted = plan.shard_cpus.len() as u64;
     let default = capacity::memory_default(host, config, wanted);
-    let memory_bytes = config.memory_bytes_max(capacity::room(host).unwrap_or(default), default);
-    let most = (memory_bytes / MEMORY_PER_SHARD_MIN).max(1);
-    if config.shards.is_none() && most < wanted {
+    let memory_bytes =
+        config.memory_bytes_max(capacity::usable_memory(host).unwrap_or(default), default);
+    let shards_max = (memory_bytes / MEMORY_PER_SHARD_MIN).max(1);
+    if config.shards.is_none() && shards_max < wanted {
         plan.notes.push(format!(
-            "{most} instead of {wanted} shards: each needs {} MiB of --max-memory",
+            "{shards_max} instead of {wanted} shards: each needs {} MiB of --max-memory",
             MEMORY_PER_SHARD_MIN >> 20
         ));
-        plan.shard_cpus.truncate(most as usize);
+        plan.shard_cpus.truncate(shards_max as usize);
     }
     Ok(plan)
 }
 
-fn blueprint(
+fn shard_params(
     config: Config,
     config_file: String,
     host: &Host,
     plan: &Plan,
-) -> Result<Blueprint, String> {
+) -> Result<ShardParams, String> {
     let shards = plan.shard_cpus.len();
     let clock = Clock::anchor();
     let memory_default = capacity::memory_default(host, &config, shards as u64);
     let machine_bytes = host.memory_bytes.unwrap_or(memory_default);
-    let room = capacity::room(host);
-    let memory_bytes_max = config.memory_bytes_max(room.unwrap_or(machine_bytes), memory_default);
-    let random = Random::draw()?;
+    let usable_memory = capacity::usable_memory(host);
+    let memory_bytes_max =
+        config.memory_bytes_max(usable_memory.unwrap_or(machine_bytes), memory_default);
+    let random = Random::generate()?;
     let node_id = match &config.node_id {
         Some(name) => name.clone(),
-        None => Random::draw()?.hex()[..NAME_LEN].to_owned(),
+        None => Random::generate()?.hex()[..NAME_LEN].to_owned(),
     };
     let node = NodeId::of_name(&node_id);
-    let mut facts = Facts::new(shards, clock.now_ms());
+    let mut node_state = NodeState::new(shards, clock.now_ms());
     if plan.pinned && config.busy_poll_us > 0 {
-        facts.polling_cpus.clone_from(&plan.shard_cpus);
+        node_state.polling_cpus.clone_from(&plan.shard_cpus);
     }
-    facts.certificates.configure(&config)?;
-    facts.run_id = random.hex();
-    facts.node_id = format!("{node}{node}{:.8}", node.to_string());
-    (facts.node, facts.name) = (node, node_id);
-    facts.resp_port = config.resp_port;
-    facts.config_file = config_file;
-    facts.machine_memory_bytes = machine_bytes;
-    facts.room_bytes = room.unwrap_or(u64::MAX);
-    let client_bytes = facts.client_memory_bytes_max(&config, memory_bytes_max);
-    capacity::check(memory_bytes_max, client_bytes, room, shards as u64)?;
+    node_state.certificates.configure(&config)?;
+    node_state.run_id = random.hex();
+    node_state.node_id = format!("{node}{node}{:.8}", node.to_string());
+    (node_state.node, node_state.name) = (node, node_id);
+    node_state.resp_port = config.resp_port;
+    node_state.config_file = config_file;
+    node_state.machine_memory_bytes = machine_bytes;
+    node_state.usable_memory_bytes = usable_memory.unwrap_or(u64::MAX);
+    let client_bytes = node_state.client_memory_bytes_max(&config, memory_bytes_max);
+    capacity::check(memory_bytes_max, client_bytes, usable_memory, shards as u64)?;
     if let Some(count) = host.kernel.max_map_count {
-        facts.mappings_max = count as usize;
+        node_state.mappings_max = count as usize;
     }
-    facts.executable = std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
-    facts.memory_bytes_max = memory_bytes_max.into();
-    facts.set_config(&config);
-    facts.users = LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
-    facts.programs = LatestPrograms::load(config.data_dir.as_deref())?.into();
-    let has_password = facts.users.get().anybody().is_none();
-    if let Some(reason) = rules::exposed(&config.bind, has_password, config.insecure) {
+    node_state.executable =
+        std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
+    node_state.memory_bytes_max = memory_bytes_max.into();
+    node_state.set_config(&config);
+    node_state.users =
+        LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
+    node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
+    let has_password = node_state.users.get().anonymous_user().is_none();
+    if let Some(reason) =
+        rules::exposed_without_password(&config.bind, has_password, config.insecure)
+    {
         return Err(reason);
     }
     let mailboxes = Arc::new(Mailboxes::new(shards));
     if config.is_durable() {
-        let log = Log::new(shards, config.appendfsync, mailboxes.clone());
-        log.set_on(config.appendonly);
-        facts.log = Some(log);
-        facts.snapshots = Some(Snapshots::new(shards, facts.log.clone(), mailboxes.clone()));
+        let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
+        aof.set_on(config.appendonly);
+        node_state.aof = Some(aof);
+        node_state.snapshots =
+            Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
     }
     // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
     let (secrets, routes) = match config.is_clustered() {
@@ -542,12 +564,12 @@ fn blueprint(
             shared_secrets(config.cluster_secret.as_deref().unwrap_or_default()),
             Routes::unserved(shards as u16),
         ),
-        false => (random.secrets(), Routes::alone(shards as u16)),
+        false => (random.secrets(), Routes::standalone(shards as u16)),
     };
-    Ok(Blueprint {
+    Ok(ShardParams {
         config,
-        facts: Arc::new(facts),
-        packing: PackingWorker::new(
+        node_state: Arc::new(node_state),
+        compression: CompressionWorker::new(
             shards,
             plan.pinned.then_some(plan.control_cpu),
             mailboxes.clone(),
@@ -557,8 +579,8 @@ fn blueprint(
         clock,
         hasher: KeyHasher::new(secrets),
         memory_bytes_max,
-        asks: None,
-        errands: None,
+        control_handle: None,
+        blocking_tasks: None,
     })
 }
 
@@ -568,35 +590,35 @@ type Ready = Receiver<Result<(), Failure>>;
 fn start_shard(
     id: u16,
     cpu: Option<usize>,
-    blueprint: Blueprint,
+    shard_params: ShardParams,
     listeners: Vec<Listener>,
-    heard: Option<Receiver<Heard>>,
+    replay_rx: Option<Receiver<ReplayEvent>>,
 ) -> Result<(JoinHandle<()>, Ready), String> {
     let (report, ready) = channel();
-    let body = move || run_shard(id, cpu, blueprint, listeners, heard, &report);
+    let body = move || run_shard(id, cpu, shard_params, listeners, replay_rx, &report);
     let thread = std::thread::Builder::new().name(format!("shard-{id}")).spawn(body);
     Ok((thread.map_err(|error| format!("a shard's thread could not be started: {error}"))?, ready))
 }
 
 /// Pins the calling thread to a CPU, if it has one of its own.
-fn pin(cpu: Option<usize>, who: &str) {
+fn pin(cpu: Option<usize>, thread_name: &str) {
     if let Some(cpu) = cpu
         && let Err(error) = tuning::pin_current_thread(cpu)
     {
-        tracing::warn!(%error, cpu, "{who} could not be pinned to its CPU");
+        tracing::warn!(%error, cpu, "{thread_name} could not be pinned to its CPU");
     }
 }
 
 fn run_shard(
     id: u16,
     cpu: Option<usize>,
-    blueprint: Blueprint,
+    shard_params: ShardParams,
     listeners: Vec<Listener>,
-    heard: Option<Receiver<Heard>>,
+    replay_rx: Option<Receiver<ReplayEvent>>,
     report: &Sender<Result<(), Failure>>,
 ) {
     pin(cpu, "a shard's thread");
-    let (turn, outcome) = match build(id, &blueprint, listeners, heard) {
+    let (turn, outcome) = match build(id, &shard_params, listeners, replay_rx) {
         Ok(turn) => (Some(turn), Ok(())),
         Err(error) => (None, Err(error)),
     };
@@ -605,26 +627,35 @@ fn run_shard(
     let Some(turn) = turn else { return };
     if let Err(error) = turn.run() {
         tracing::error!(%error, shard = id, "a shard's event loop failed");
-        signals::ask_to_stop();
+        signals::request_stop();
         panic!("shard {id}: {error}");
     }
 }
 
 fn build(
     id: u16,
-    blueprint: &Blueprint,
+    shard_params: &ShardParams,
     listeners: Vec<Listener>,
-    heard: Option<Receiver<Heard>>,
+    replay_rx: Option<Receiver<ReplayEvent>>,
 ) -> Result<Turn<Driver>, Failure> {
-    let Blueprint {
-        config, facts, mailboxes, packing, routes, clock, hasher, asks, errands, ..
-    } = blueprint;
-    let memory_bytes_max = &blueprint.memory_bytes_max;
-    let origin = Origin { config, facts, hasher, memory_bytes_max: *memory_bytes_max };
-    let engine = dataset::engine(id, &origin).map_err(|error| error.to_string())?;
+    let ShardParams {
+        config,
+        node_state,
+        mailboxes,
+        compression,
+        routes,
+        clock,
+        hasher,
+        control_handle,
+        blocking_tasks,
+        ..
+    } = shard_params;
+    let memory_bytes_max = &shard_params.memory_bytes_max;
+    let params = DatasetParams { config, node_state, hasher, memory_bytes_max: *memory_bytes_max };
+    let engine = dataset::engine(id, &params).map_err(|error| error.to_string())?;
     let mut driver = Driver::new(driver_config(config)).map_err(|error| error.to_string())?;
     if config.busy_poll_us > 0
-        && let Err(error) = driver.poll_busily(config.busy_poll_us)
+        && let Err(error) = driver.enable_busy_poll(config.busy_poll_us)
         && id == 0
     {
         tracing::warn!("busy-poll-us has no effect: {error}");
@@ -635,24 +666,24 @@ fn build(
             None => tracing::info!(driver = driver.kind().name(), "I/O backend"),
         }
     }
-    facts.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
-    let mut shard = Shard::new(id, engine, config.clone(), facts.clone(), routes.clone());
-    let log = facts.log.clone().filter(|log| log.is_on());
-    shard.log = log.map(|log| LogEnd::new(log, id));
-    shard.moment.now_ms = clock.now_ms();
-    shard.moment.default_ttl_ms = config.default_ttl_ms;
-    shard.set_client_memory_max(facts.client_memory_bytes_max(config, *memory_bytes_max));
+    node_state.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
+    let mut shard = Shard::new(id, engine, config.clone(), node_state.clone(), routes.clone());
+    let aof = node_state.aof.clone().filter(|aof| aof.is_on());
+    shard.aof = aof.map(|aof| AofHandle::new(aof, id));
+    shard.ctx.now_ms = clock.now_ms();
+    shard.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
     // Other shards read these metrics when they need quota, even before this one has clients.
     shard.publish();
-    let mut turn = Turn::new(shard, driver, mailboxes.clone(), packing.clone(), *clock);
-    (turn.control, turn.errands) = (asks.clone(), errands.clone());
+    let mut turn = Turn::new(shard, driver, mailboxes.clone(), compression.clone(), *clock);
+    (turn.control, turn.blocking_tasks) = (control_handle.clone(), blocking_tasks.clone());
     mailboxes.set_waker(id, turn.wire.waker());
-    for Listener { name, socket, entrance } in listeners {
-        let listening = turn.wire.listen(socket, entrance.number());
+    for Listener { name, socket, kind } in listeners {
+        let listening = turn.wire.listen(socket, kind.number());
         listening.map_err(|error| format!("{name}: {error}"))?;
     }
-    if let Some(heard) = heard {
-        load(id, blueprint, &mut turn, heard)?;
+    if let Some(replay_rx) = replay_rx {
+        load(id, shard_params, &mut turn, replay_rx)?;
     }
     Ok(turn)
 }
@@ -660,37 +691,37 @@ fn build(
 /// Loads a shard's data from disk.
 fn load(
     id: u16,
-    blueprint: &Blueprint,
+    shard_params: &ShardParams,
     turn: &mut Turn<Driver>,
-    heard: Receiver<Heard>,
+    replay_rx: Receiver<ReplayEvent>,
 ) -> Result<(), Failure> {
-    let Blueprint { config, facts, routes, .. } = blueprint;
-    let (is_logged, shards) = (turn.shard.log.is_some(), facts.shard_count() as u16);
+    let ShardParams { config, node_state, routes, .. } = shard_params;
+    let (has_aof, shards) = (turn.shard.aof.is_some(), node_state.shard_count() as u16);
     let routes = routes.clone();
-    let is_own: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
+    let owns_slot: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
         true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
         false => Box::new(move |slot| routes.core(slot) == id),
     };
     if config.is_clustered() {
         // As a replica, the shard evicts nothing until a primary does.
-        let now_ms = turn.shard.moment.now_ms;
-        turn.shard.engine.set_copy(0..SLOT_COUNT as u16, true, now_ms);
+        let now_ms = turn.shard.ctx.now_ms;
+        turn.shard.engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
     }
-    let replay = Replay::begin(&mut turn.shard.engine, heard, is_own, is_logged);
-    let standings = turn.load(replay)?;
+    let replay = Replay::begin(&mut turn.shard.engine, replay_rx, owns_slot, has_aof);
+    let positions = turn.load(replay)?;
     turn.shard.publish();
     let engine = &mut turn.shard.engine;
     if !config.is_clustered() {
-        if let Some(logged) = &mut engine.effects_mut().logged {
-            standings::forget(&standings, logged.bytes_mut());
+        if let Some(logged) = &mut engine.effects_mut().aof_records {
+            positions::push_standalone(&positions, logged.bytes_mut());
         }
-    } else if !standings.values().any(Noted::is_of_cluster) && engine.stats().items > 0 {
+    } else if !positions.values().any(LoggedPosition::is_of_cluster) && engine.stats().items > 0 {
         let text = "--data-dir has the data of a standalone node. Choose an empty directory for \
                     this cluster, start the old node as before, and copy its keys with \
                     `velodrome data import`";
         return Err(Failure::new(UNUSABLE, text.into()));
     } else {
-        turn.shard.copies.returned = standings;
+        turn.shard.replication.recovered = positions;
     }
     Ok(())
 }
@@ -701,27 +732,27 @@ fn driver_config(config: &Config) -> DriverConfig {
         DriverChoice::IoUring => velodrome_net::DriverChoice::IoUring,
         DriverChoice::Epoll => velodrome_net::DriverChoice::Epoll,
     };
-    let shed_answer = b"-ERR max number of clients reached\r\n".to_vec();
+    let shed_reply = b"-ERR max number of clients reached\r\n".to_vec();
     // One shard may get all clients, and CONFIG SET may raise their limit.
     let limits = Limits { connections_max: CLIENTS_MAX as u32, ..Limits::default() };
-    DriverConfig { choice, shed_answer, limits, ..DriverConfig::default() }
+    DriverConfig { choice, shed_reply, limits, ..DriverConfig::default() }
 }
 
-fn announce(blueprint: &Blueprint, plan: &Plan) {
-    let facts = &blueprint.facts;
-    plan.notes.iter().for_each(|note| tracing::info!("{note}"));
+fn announce(shard_params: &ShardParams, plan: &Plan) {
+    let node_state = &shard_params.node_state;
+    plan.notes.iter().for_each(|notice| tracing::info!("{notice}"));
     tracing::info!(
-        shards = facts.shard_count(),
+        shards = node_state.shard_count(),
         pinned_to = plan.pinned.then(|| format!("{:?}", plan.shard_cpus)),
-        max_memory_mb = blueprint.memory_bytes_max >> 20,
-        listening = listeners::describe(&blueprint.config),
+        max_memory_mb = shard_params.memory_bytes_max >> 20,
+        listening = listeners::describe(&shard_params.config),
         "Velodrome {} is ready",
         env!("CARGO_PKG_VERSION"),
     );
 }
 
 /// Sends a state to systemd. Does nothing unless it runs as a `Type=notify` service.
-fn tell_systemd(state: NotifyState<'_>) {
+fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
@@ -742,7 +773,7 @@ fn shared_secrets(secret: &str) -> [u64; 2] {
 struct Random([u8; 20]);
 
 impl Random {
-    fn draw() -> Result<Self, String> {
+    fn generate() -> Result<Self, String> {
         let mut bytes = [0; 20];
         getrandom::fill(&mut bytes).map_err(|error| format!("no random numbers: {error}"))?;
         Ok(Self(bytes))

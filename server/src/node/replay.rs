@@ -12,60 +12,65 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
 use velodrome_engine::{
-    Cause, Change, Effect, Key, KeyHasher, Limits, Refused, SLOT_COUNT, Version, log,
+    Cause, Change, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version, aof,
 };
 use velodrome_process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
-use velodrome_storage::disk::Folder;
-use velodrome_storage::recovery::{Damage, Piece, Recovered, clean, recover};
+use velodrome_storage::disk::DataDir;
+use velodrome_storage::recovery::{Damage, FrameChunk, Recovered, clean, recover};
 
+use crate::durability::positions::{LoggedPosition, LoggedPositions};
 use crate::durability::records::Records;
-use crate::durability::standings::{Noted, Standings};
-use crate::limits::{COMMANDS_PER_BATCH_MAX, LOADING_LOOK, PIECES_WAITING_MAX, REPLAY_TOLD_EVERY};
+use crate::limits::{
+    COMMANDS_PER_BATCH_MAX, LOADING_POLL_INTERVAL, REPLAY_CHUNKS_WAITING_MAX,
+    REPLAY_PROGRESS_INTERVAL,
+};
 use crate::shard::Engine;
-use crate::shard::facts::Loading;
+use crate::shard::node_state::Loading;
 
 /// What the reading thread sends to a shard. If the channel closes without `End`, the node does not
 /// start.
-pub(crate) enum Heard {
-    Piece(Arc<Piece>),
+pub(crate) enum ReplayEvent {
+    Chunk(Arc<FrameChunk>),
     /// `is_intact` is false if the disk has lost data.
     End {
-        is_whole: bool,
+        is_intact: bool,
     },
 }
 
 /// The channels from the reading thread to the shards.
-pub(crate) fn channels(shards: usize) -> (Vec<SyncSender<Heard>>, Vec<Receiver<Heard>>) {
-    (0..shards).map(|_| sync_channel(PIECES_WAITING_MAX)).unzip()
+pub(crate) fn channels(
+    shards: usize,
+) -> (Vec<SyncSender<ReplayEvent>>, Vec<Receiver<ReplayEvent>>) {
+    (0..shards).map(|_| sync_channel(REPLAY_CHUNKS_WAITING_MAX)).unzip()
 }
 
 /// Reads the data and sends it to all shards, unless the node is stopped meanwhile.
 pub(crate) fn read(
-    folder: &Folder,
-    cut_damage: bool,
-    shards: &[SyncSender<Heard>],
+    data_dir: &DataDir,
+    truncates: bool,
+    shards: &[SyncSender<ReplayEvent>],
     loading: &Loading,
     is_stopped: &mut dyn FnMut() -> bool,
 ) -> Result<Recovered, Failure> {
-    let mut told = Instant::now();
-    let read = recover(folder, &mut |piece, bytes| {
+    let mut last_logged = Instant::now();
+    let read = recover(data_dir, &mut |chunk, bytes| {
         if is_stopped() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         loading.bytes.store(bytes, Ordering::Relaxed);
-        let piece = Arc::new(piece);
+        let chunk = Arc::new(chunk);
         for shard in shards {
             // A shard that has failed reports that itself.
-            let _ = shard.send(Heard::Piece(Arc::clone(&piece)));
+            let _ = shard.send(ReplayEvent::Chunk(Arc::clone(&chunk)));
         }
-        if told.elapsed() >= REPLAY_TOLD_EVERY {
-            told = Instant::now();
+        if last_logged.elapsed() >= REPLAY_PROGRESS_INTERVAL {
+            last_logged = Instant::now();
             tracing::info!("reading the data: {} MB so far", bytes >> 20);
         }
         Ok(())
     });
-    let shown = folder.path().display();
+    let shown = data_dir.path().display();
     let unusable = |error: io::Error| match error.kind() {
         io::ErrorKind::Interrupted => Failure::new(STOPPED, "stopped while loading".into()),
         _ => Failure::new(
@@ -77,7 +82,7 @@ pub(crate) fn read(
     if let Some(Damage { name, frame, .. }) = &recovered.damage {
         let text =
             format!("{shown}/{name} is damaged: frame {frame} was written but cannot be read");
-        if !cut_damage {
+        if !truncates {
             let advice = "Restore a backup, or start with --recover truncate to discard everything from that frame on";
             return Err(Failure::new(DAMAGED, format!("{text}. {advice}")));
         }
@@ -86,30 +91,30 @@ pub(crate) fn read(
         let bytes = recovered.torn_bytes;
         tracing::warn!(bytes, "truncated a torn write at the end of the append-only log");
     }
-    clean(folder, &recovered).map_err(unusable)?;
-    let is_whole = recovered.damage.is_none();
-    shards.iter().for_each(|shard| _ = shard.send(Heard::End { is_whole }));
+    clean(data_dir, &recovered).map_err(unusable)?;
+    let is_intact = recovered.damage.is_none();
+    shards.iter().for_each(|shard| _ = shard.send(ReplayEvent::End { is_intact }));
     Ok(recovered)
 }
 
 /// Replays one shard's part of the data, chunk by chunk.
 pub(crate) struct Replay {
-    heard: Receiver<Heard>,
-    is_own: Box<dyn Fn(u16) -> bool>,
+    events: Receiver<ReplayEvent>,
+    owns_slot: Box<dyn Fn(u16) -> bool>,
     /// The engine's normal limits and those raised for replay, and the generation of the memory
     /// limit.
     limits: [Limits; 2],
     generation: u16,
-    standings: RefCell<Standings>,
+    positions: RefCell<LoggedPositions>,
 }
 
 impl Replay {
     /// Starts a replay. `has_aof` is whether the append-only log is enabled.
     pub(crate) fn begin(
         engine: &mut Engine,
-        heard: Receiver<Heard>,
-        is_own: Box<dyn Fn(u16) -> bool>,
-        is_logged: bool,
+        events: Receiver<ReplayEvent>,
+        owns_slot: Box<dyn Fn(u16) -> bool>,
+        has_aof: bool,
     ) -> Self {
         // Shards balance their quotas only after loading. Until then one may need more than its
         // share.
@@ -117,17 +122,17 @@ impl Replay {
         let wider = |limit: u64| limit.saturating_add(limit / 4);
         // The shard has already released the memory that it does not need, so start from its fair
         // share.
-        let share = limits.memory_bytes_max.max(engine.effects().memory.even_bytes);
+        let share = limits.memory_bytes_max.max(engine.effects().memory.fair_share_bytes);
         let memory_bytes_max = limits.memory_bytes_max + share / 4;
         let items_max = limits.items_max.map(wider);
         // If the engine cannot address more, its share must suffice.
         let _ = engine.set_limits(Limits { memory_bytes_max, items_max, ..limits });
         let consumers = engine.effects_mut();
-        (consumers.records, consumers.replays) = (is_logged, true);
-        consumers.logged = is_logged.then(Records::default);
+        (consumers.records, consumers.is_replaying) = (has_aof, true);
+        consumers.aof_records = has_aof.then(Records::default);
         let limits = [limits, *engine.limits()];
         let generation = engine.effects().memory.generation;
-        Self { heard, is_own, limits, generation, standings: RefCell::default() }
+        Self { events, owns_slot, limits, generation, positions: RefCell::default() }
     }
 
     /// Applies the next chunk, or waits briefly for one. At the end, returns the replication
@@ -136,39 +141,46 @@ impl Replay {
         &mut self,
         engine: &mut Engine,
         now_ms: u64,
-    ) -> Result<Option<Standings>, Failure> {
-        match self.heard.recv_timeout(LOADING_LOOK) {
-            Ok(Heard::Piece(piece)) => self.repeat(engine, &piece, now_ms).map(|()| None),
-            Ok(Heard::End { is_whole }) => self.end(engine, is_whole, now_ms).map(Some),
+    ) -> Result<Option<LoggedPositions>, Failure> {
+        match self.events.recv_timeout(LOADING_POLL_INTERVAL) {
+            Ok(ReplayEvent::Chunk(chunk)) => {
+                self.apply_chunk(engine, &chunk, now_ms).map(|()| None)
+            }
+            Ok(ReplayEvent::End { is_intact }) => self.end(engine, is_intact, now_ms).map(Some),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err("the data on disk could not be read".into()),
         }
     }
 
-    fn repeat(&self, engine: &mut Engine, piece: &Piece, now_ms: u64) -> Result<(), Failure> {
-        let note = |note: &[u8]| {
-            let is_own = |group: u16| (self.is_own)(group * SLOTS_PER_GROUP as u16);
-            let noted = Noted::read(note).filter(|(group, _)| is_own(*group));
-            self.standings.borrow_mut().extend(noted);
+    fn apply_chunk(
+        &self,
+        engine: &mut Engine,
+        chunk: &FrameChunk,
+        now_ms: u64,
+    ) -> Result<(), Failure> {
+        let on_metadata = |on_metadata: &[u8]| {
+            let owns_slot = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
+            let logged = LoggedPosition::read(on_metadata).filter(|(group, _)| owns_slot(*group));
+            self.positions.borrow_mut().extend(logged);
         };
-        let mut own = Vec::new();
-        for effect in piece.effects(&note) {
+        let mut local_effects = Vec::new();
+        for effect in chunk.effects(&on_metadata) {
             let Some(effect) = effect else {
                 return Err(Failure::new(
                     DAMAGED,
                     "the append-only log has records that this version cannot read: start the version that wrote it".into(),
                 ));
             };
-            if (self.is_own)(effect.slot) {
-                own.push(repeated(effect));
+            if (self.owns_slot)(effect.slot) {
+                local_effects.push(for_replay(effect));
             }
         }
-        for batch in own.chunks(COMMANDS_PER_BATCH_MAX) {
+        for batch in local_effects.chunks(COMMANDS_PER_BATCH_MAX) {
             // Prefetch, so that the cache misses overlap.
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
             engine.prefetch(keys.collect::<Vec<_>>().iter());
             for effect in batch {
-                engine.load(effect, now_ms).map_err(|refused| too_small(&refused))?;
+                engine.load(effect, now_ms).map_err(|error| too_small(&error))?;
             }
         }
         engine.maintain(now_ms, 1);
@@ -178,15 +190,15 @@ impl Replay {
     fn end(
         &mut self,
         engine: &mut Engine,
-        is_whole: bool,
+        is_intact: bool,
         now_ms: u64,
-    ) -> Result<Standings, Failure> {
-        let mut standings = self.standings.take();
-        if !is_whole {
+    ) -> Result<LoggedPositions, Failure> {
+        let mut positions = self.positions.take();
+        if !is_intact {
             // The items no longer match the recorded positions.
-            standings.values_mut().for_each(Noted::is_lost);
+            positions.values_mut().for_each(LoggedPosition::invalidate);
         }
-        note_evictions(engine, now_ms);
+        log_evictions(engine, now_ms);
         let items = engine.stats().evicted;
         if items > 0 {
             tracing::warn!(
@@ -201,7 +213,7 @@ impl Replay {
                  snapshot"
             );
         }
-        engine.effects_mut().replays = false;
+        engine.effects_mut().is_replaying = false;
         let ([before, wider], mut limits) = (self.limits, *engine.limits());
         if engine.effects().memory.generation == self.generation {
             limits.memory_bytes_max -= wider.memory_bytes_max - before.memory_bytes_max;
@@ -210,7 +222,7 @@ impl Replay {
             limits.items_max = before.items_max;
         }
         engine.set_limits(limits).map_err(|error| error.to_string())?;
-        Ok(standings)
+        Ok(positions)
     }
 }
 
@@ -224,10 +236,10 @@ fn has_live_items(engine: &Engine, now_ms: u64) -> bool {
 
 /// Logs the evictions made during replay, so that those items do not reappear at the next start.
 /// Keys that a later record rewrote are skipped, which is known only at the end.
-fn note_evictions(engine: &mut Engine, now_ms: u64) {
-    let Some(evicted) = engine.effects_mut().logged.take() else { return };
+fn log_evictions(engine: &mut Engine, now_ms: u64) {
+    let Some(evicted) = engine.effects_mut().aof_records.take() else { return };
     let mut records = Records::default();
-    for effect in log::effects(&evicted.into_bytes(), |_| {}).flatten() {
+    for effect in aof::effects(&evicted.into_bytes(), |_| {}).flatten() {
         let Change::Removed { key, .. } = effect.change else { continue };
         let key = engine.hasher().key(effect.db, effect.slot, key);
         if engine.peek(&key, now_ms).is_none() {
@@ -235,7 +247,7 @@ fn note_evictions(engine: &mut Engine, now_ms: u64) {
             records.push(&Effect { version, ..effect });
         }
     }
-    engine.effects_mut().logged = Some(records);
+    engine.effects_mut().aof_records = Some(records);
 }
 
 fn written_key<'a>(effect: &Effect<'a>, hasher: &KeyHasher) -> Option<Key<'a>> {
@@ -246,7 +258,7 @@ fn written_key<'a>(effect: &Effect<'a>, hasher: &KeyHasher) -> Option<Key<'a>> {
 }
 
 /// Turns a replayed eviction into a deletion, so that it is neither counted nor logged again.
-fn repeated(effect: Effect<'_>) -> Effect<'_> {
+fn for_replay(effect: Effect<'_>) -> Effect<'_> {
     match effect.change {
         Change::Removed { key, .. } => {
             Effect { change: Change::Removed { key, cause: Cause::Deleted }, ..effect }
@@ -255,11 +267,11 @@ fn repeated(effect: Effect<'_>) -> Effect<'_> {
     }
 }
 
-fn too_small(refused: &Refused) -> Failure {
+fn too_small(error: &EngineError) -> Failure {
     Failure::new(
         TOO_SMALL,
         format!(
-            "the data on disk exceeds a shard's limits: {refused}. Start with the node's previous \
+            "the data on disk exceeds a shard's limits: {error}. Start with the node's previous \
              --max-memory, --max-items and --value-len-max"
         ),
     )

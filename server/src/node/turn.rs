@@ -11,24 +11,24 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use velodrome_control::status::WAITING;
-use velodrome_control::{self as control, Ask, Asks, Operation};
+use velodrome_control::{self as control, ControlHandle, ControlRequest, Operation};
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::{Clock, thread_cpu_ns};
 use velodrome_process::failure::Failure;
 use velodrome_process::signals;
 use velodrome_ring::programs::Lesson;
 
-use crate::durability::log::Pace;
-use crate::durability::standings::Standings;
+use crate::durability::aof::Backpressure;
+use crate::durability::positions::LoggedPositions;
 use crate::limits::{
-    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_BEAT_MS, LOADING_UNTOLD_MS, LONG_PARCEL_BYTES_MIN,
+    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LARGE_BATCH_BYTES_MIN, LINK_HEARTBEAT_MS, LOADING_GRACE_MS,
     SPIN_US_MAX, TICK_MS,
 };
-use crate::mail::entrance::Entrance;
-use crate::mail::mailbox::{Mailboxes, Post};
-use crate::mail::news::News;
-use crate::mail::parcel::{Note, Scope, Ticket};
-use crate::node::packing_worker::PackingWorker;
+use crate::mail::batch::{Message, Scope, Ticket};
+use crate::mail::event::ShardEvent;
+use crate::mail::listener_kind::ListenerKind;
+use crate::mail::mailbox::{BatchSender, Mailboxes};
+use crate::node::compression_worker::CompressionWorker;
 use crate::node::replay::Replay;
 use crate::session::Profile;
 use crate::session::wire::Wire;
@@ -36,31 +36,31 @@ use crate::shard::input::Input;
 use crate::shard::{Shard, clients};
 
 /// How often a shard reads the wall clock, and how long a valid reading may take.
-const WALL_LOOK_EVERY_NS: u64 = 100_000_000;
-const WALL_LOOK_NS_MAX: u64 = 5_000_000;
+const WALL_CHECK_INTERVAL_NS: u64 = 100_000_000;
+const WALL_CHECK_NS_MAX: u64 = 5_000_000;
 
 /// Timer tokens: the periodic tick, and the next expiry or timeout.
 const TICK: u64 = 1;
 const DUE: u64 = 2;
 
 /// Work that may block, and so runs off the shard's thread.
-pub(crate) type Errand = Box<dyn FnOnce() + Send>;
+pub(crate) type BlockingTask = Box<dyn FnOnce() + Send>;
 
 /// One shard with everything that its thread needs.
 pub(crate) struct Turn<W> {
     pub(crate) shard: Shard,
     pub(crate) wire: W,
     mailboxes: Arc<Mailboxes>,
-    packing: Arc<PackingWorker>,
+    compression: Arc<CompressionWorker>,
     clock: Clock,
     /// When to read the wall clock again.
     wall_due_ns: u64,
     /// The handle to the control thread; `None` on a standalone node.
-    pub(crate) control: Option<Asks>,
+    pub(crate) control: Option<ControlHandle>,
     /// The queue of the thread for blocking tasks; `None` in a cluster.
-    pub(crate) errands: Option<Sender<Errand>>,
+    pub(crate) blocking_tasks: Option<Sender<BlockingTask>>,
     inputs: Vec<Input>,
-    post: Post,
+    sender: BatchSender,
     spin: Spin,
     /// Connections whose peers have stopped sending but may still wait for replies.
     half_closed: Vec<ConnId>,
@@ -78,12 +78,12 @@ pub(crate) struct Turn<W> {
 impl Turn<Driver> {
     /// Loads the shard's data. If that outlasts the grace period, it also runs turns, so that
     /// clients get LOADING errors.
-    pub(crate) fn load(&mut self, mut replay: Replay) -> Result<Standings, Failure> {
+    pub(crate) fn load(&mut self, mut replay: Replay) -> Result<LoggedPositions, Failure> {
         loop {
-            if let Some(standings) = replay.step(&mut self.shard.engine, self.clock.now_ms())? {
-                return Ok(standings);
+            if let Some(positions) = replay.step(&mut self.shard.engine, self.clock.now_ms())? {
+                return Ok(positions);
             }
-            if self.time_to_load().is_none() {
+            if self.loading_grace_left().is_none() {
                 self.wire.poll(Wait::Now).map_err(|error| error.to_string())?;
                 self.turn();
             }
@@ -92,27 +92,29 @@ impl Turn<Driver> {
 
     /// How much longer clients are kept waiting before they get LOADING errors. `None` once the
     /// node has loaded or the grace period is over.
-    fn time_to_load(&self) -> Option<Duration> {
-        let facts = &self.shard.facts;
-        let left_ms = (facts.started_ms + LOADING_UNTOLD_MS).checked_sub(self.clock.now_ms())?;
-        (facts.is_loading() && left_ms > 0).then(|| Duration::from_millis(left_ms))
+    fn loading_grace_left(&self) -> Option<Duration> {
+        let node_state = &self.shard.node_state;
+        let left_ms =
+            (node_state.started_ms + LOADING_GRACE_MS).checked_sub(self.clock.now_ms())?;
+        (node_state.is_loading() && left_ms > 0).then(|| Duration::from_millis(left_ms))
     }
 
     /// Runs turns until the node stops.
     pub(crate) fn run(mut self) -> io::Result<()> {
-        while let Some(time) = self.time_to_load() {
+        while let Some(time) = self.loading_grace_left() {
             // `Node::start` wakes this thread when all shards have loaded.
             std::thread::park_timeout(time);
         }
         self.shard.metrics.turn_times.start(thread_cpu_ns());
         while !self.stopped() {
-            let spins =
-                !self.has_work() && self.shard.awaits_siblings() && self.spin.goes_on(mono_ns());
+            let spins = !self.has_work()
+                && self.shard.awaits_siblings()
+                && self.spin.should_continue(mono_ns());
             let at_once = spins || self.has_work();
             self.wire.poll(if at_once { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
             self.turn();
         }
-        while !self.shard.hand_over() && self.shard.pace != Pace::Stuck {
+        while !self.shard.hand_over() && self.shard.aof_backpressure != Backpressure::Reject {
             std::thread::yield_now();
             self.shard.keep_pace(self.wire.now_ns());
         }
@@ -126,20 +128,20 @@ impl<W: Wire> Turn<W> {
         shard: Shard,
         wire: W,
         mailboxes: Arc<Mailboxes>,
-        packing: Arc<PackingWorker>,
+        compression: Arc<CompressionWorker>,
         clock: Clock,
     ) -> Self {
         Self {
-            post: Post::new(shard.id, shard.facts.shard_count()),
+            sender: BatchSender::new(shard.id, shard.node_state.shard_count()),
             ended_ns: wire.now_ns(),
             shard,
             wire,
             mailboxes,
-            packing,
+            compression,
             clock,
             wall_due_ns: 0,
             control: None,
-            errands: None,
+            blocking_tasks: None,
             inputs: Vec::new(),
             spin: Spin::default(),
             half_closed: Vec::new(),
@@ -179,15 +181,15 @@ impl<W: Wire> Turn<W> {
     pub(crate) fn has_work(&self) -> bool {
         self.shard.has_work()
             || self.maintain_at_once
-            || !self.post.is_done()
-            || self.mailboxes.any(self.shard.id)
+            || !self.sender.is_flushed()
+            || self.mailboxes.has_pending(self.shard.id)
     }
 
     /// Runs one turn within its budgets.
     pub(crate) fn turn(&mut self) {
         let began_ns = self.wire.now_ns();
         if began_ns >= self.wall_due_ns {
-            self.look_at_wall_clock(began_ns);
+            self.check_wall_clock(began_ns);
         }
         if let Some((to, until_ns)) = self.shard.mail.lagging
             && (began_ns >= until_ns || !self.mailboxes.lags(self.shard.id, to))
@@ -196,11 +198,11 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
         self.shard.end_waits(&mut self.wire);
-        self.take_news();
-        self.take_events();
-        self.take_mail();
+        self.take_shard_events();
+        self.take_driver_events();
+        self.receive_batches();
         self.shard.serve(&mut self.inputs, &mut self.wire);
-        self.wire.receive_narrowly(self.shard.receives_little(&self.wire));
+        self.wire.throttle_receives(self.shard.receives_little(&self.wire));
         self.shard.replicate();
         self.shard.settle_own(&mut self.wire);
         self.shard.replicate();
@@ -209,52 +211,56 @@ impl<W: Wire> Turn<W> {
             self.shard.tick(&mut self.wire);
         }
         self.shard.call_if_short();
-        self.close_those_done();
+        self.close_finished();
         self.shard.log_changes();
-        self.post_mail();
-        self.keep_house();
+        self.send_batches();
+        self.run_maintenance();
         self.end_turn();
     }
 
     /// Detects a step of the wall clock.
-    fn look_at_wall_clock(&mut self, began_ns: u64) {
-        let ahead_ms = self.wire.wall_ms().wrapping_sub(self.clock.ms_at(began_ns));
+    fn check_wall_clock(&mut self, began_ns: u64) {
+        let offset_ms = self.wire.wall_ms().wrapping_sub(self.clock.ms_at(began_ns));
         // If the thread was preempted between the two clock reads, the next turn retries.
-        if self.wire.now_ns() <= began_ns + WALL_LOOK_NS_MAX {
-            self.wall_due_ns = began_ns + WALL_LOOK_EVERY_NS;
-            self.shard.wall_clock_is(ahead_ms.cast_signed());
+        if self.wire.now_ns() <= began_ns + WALL_CHECK_NS_MAX {
+            self.wall_due_ns = began_ns + WALL_CHECK_INTERVAL_NS;
+            self.shard.wall_clock_is(offset_ms.cast_signed());
         }
     }
 
     /// Processes events from the control thread and other background threads.
-    fn take_news(&mut self) {
-        while let Some(news) = self.mailboxes.next_news(self.shard.id) {
-            match news {
-                News::Control(control::News::Cluster { cluster, me }) => {
+    fn take_shard_events(&mut self) {
+        while let Some(event) = self.mailboxes.next_event(self.shard.id) {
+            match event {
+                ShardEvent::Control(control::ControlEvent::Cluster { cluster, me }) => {
                     self.shard.adopt_cluster(cluster, me);
                 }
-                News::Control(control::News::Link { peer, link, features, socket, session }) => {
-                    match self.wire.adopt(socket, session.map(|session| *session)) {
-                        Ok(conn) => self.shard.linked(conn, (peer, features), link),
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot register a connection to another node");
-                            self.shard.asks.push(Ask::LinkLost { peer, link });
-                        }
+                ShardEvent::Control(control::ControlEvent::Link {
+                    peer,
+                    link,
+                    features,
+                    socket,
+                    session,
+                }) => match self.wire.adopt(socket, session.map(|session| *session)) {
+                    Ok(conn) => self.shard.linked(conn, (peer, features), link),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot register a connection to another node");
+                        self.shard.control_requests.push(ControlRequest::LinkLost { peer, link });
                     }
-                }
-                News::Client(socket) => {
-                    self.shard.facts.connections.add(self.shard.id, 1);
+                },
+                ShardEvent::Client(socket) => {
+                    self.shard.node_state.connections.add(self.shard.id, 1);
                     self.adopt(socket, clients::profile_of_http(), Scope::Cluster);
                 }
-                News::Answer { ticket, outcome } => self.shard.operated(ticket, &outcome),
+                ShardEvent::Reply { ticket, outcome } => self.shard.operated(ticket, &outcome),
             }
         }
     }
 
-    fn take_events(&mut self) {
+    fn take_driver_events(&mut self) {
         while let Some(event) = self.wire.next_event() {
             match event {
-                Event::Received { conn, bytes } if self.shard.links.has(conn) => {
+                Event::Received { conn, bytes } if self.shard.links.contains(conn) => {
                     self.shard.receive_abroad(conn, &bytes, &mut self.wire);
                 }
                 Event::Received { conn, bytes } => {
@@ -265,12 +271,12 @@ impl<W: Wire> Turn<W> {
                     tracing::warn!(%error, "a connection could not be accepted; trying again");
                 }
                 Event::Sent { conn } => self.shard.sent(conn),
-                Event::PeerClosed { conn, .. } if self.shard.links.has(conn) => {
+                Event::PeerClosed { conn, .. } if self.shard.links.contains(conn) => {
                     self.wire.abort(conn)
                 }
                 Event::PeerClosed { conn, reason: CloseReason::End } => self.half_closed.push(conn),
                 Event::PeerClosed { conn, .. } => self.wire.abort(conn),
-                Event::Closed { conn } if self.shard.links.has(conn) => {
+                Event::Closed { conn } if self.shard.links.contains(conn) => {
                     self.shard.unlinked(conn, &mut self.wire);
                 }
                 Event::Closed { conn } => self.closed(conn),
@@ -286,24 +292,24 @@ impl<W: Wire> Turn<W> {
         if self.mailboxes.stopping() {
             return;
         }
-        let entrance = Entrance::of_listener(listener);
-        let connections = &self.shard.facts.connections;
-        let shards = 0..self.shard.facts.shard_count() as u16;
+        let listener_kind = ListenerKind::of_listener(listener);
+        let connections = &self.shard.node_state.connections;
+        let shards = 0..self.shard.node_state.shard_count() as u16;
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.config.maxclients {
             self.shard.sessions.rejected += 1;
-            return clients::turn_away(&socket, entrance);
+            return clients::send_max_clients_error(&socket, listener_kind);
         }
-        let to = match entrance.scope() {
+        let to = match listener_kind.scope() {
             Scope::Core => self.shard.id,
-            _ => clients::shard_for(&self.shard.facts, || clients::receiving_cpu(&socket)),
+            _ => clients::shard_for(&self.shard.node_state, || clients::receiving_cpu(&socket)),
         };
         connections.add(to, 1);
         if to == self.shard.id {
-            let profile = clients::profile(&socket, entrance);
-            self.adopt(socket, profile, entrance.scope());
+            let profile = clients::profile(&socket, listener_kind);
+            self.adopt(socket, profile, listener_kind.scope());
         } else {
-            self.shard.send(to, Note::Adopt { socket, entrance });
+            self.shard.send(to, Message::Adopt { socket, listener: listener_kind });
         }
     }
 
@@ -314,7 +320,7 @@ impl<W: Wire> Turn<W> {
         }
         let session = match profile.is_encrypted {
             false => Ok(None),
-            true => self.shard.facts.certificates.accept().map(Some).map_err(io::Error::other),
+            true => self.shard.node_state.certificates.accept().map(Some).map_err(io::Error::other),
         };
         match session.and_then(|session| self.wire.adopt(socket, session)) {
             Ok(conn) => self.shard.open(conn, profile, scope),
@@ -332,28 +338,28 @@ impl<W: Wire> Turn<W> {
     }
 
     fn count_closed(&self) {
-        self.shard.facts.connections.sub(self.shard.id, 1);
+        self.shard.node_state.connections.sub(self.shard.id, 1);
     }
 
     /// Processes message batches from other shards.
-    fn take_mail(&mut self) {
+    fn receive_batches(&mut self) {
         let id = self.shard.id;
-        for from in 0..self.shard.facts.shard_count() as u16 {
+        for from in 0..self.shard.node_state.shard_count() as u16 {
             while !self.shard.has_undelivered()
-                && let Some(parcel) = self.mailboxes.take(from, id)
+                && let Some(batch) = self.mailboxes.take(from, id)
             {
-                self.spin.ends();
-                if self.shard.copies.are_kept() {
+                self.spin.record_arrival();
+                if self.shard.replication.is_enabled() {
                     // The process may have been suspended since this turn began, and its leases may
                     // have expired.
-                    self.shard.moment.now_ms = self.clock.ms_at(self.wire.now_ns());
+                    self.shard.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
                 }
-                self.shard.deliver(from, parcel, &mut self.wire);
+                self.shard.deliver(from, batch, &mut self.wire);
             }
         }
-        for (socket, entrance) in std::mem::take(&mut self.shard.sessions.arrivals) {
-            let profile = clients::profile(&socket, entrance);
-            self.adopt(socket, profile, entrance.scope());
+        for (socket, listener_kind) in std::mem::take(&mut self.shard.sessions.pending_sockets) {
+            let profile = clients::profile(&socket, listener_kind);
+            self.adopt(socket, profile, listener_kind.scope());
         }
     }
 
@@ -362,34 +368,36 @@ impl<W: Wire> Turn<W> {
     /// Waking at the end of every turn, rather than when the sender goes idle, lowers the CPU time
     /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
     /// machine.
-    fn post_mail(&mut self) {
+    fn send_batches(&mut self) {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
         for (ticket, operation) in std::mem::take(&mut self.shard.operations) {
             self.operate(ticket, operation);
         }
-        let Self { shard, mailboxes, post, wire, .. } = self;
-        let mut long_to = None;
+        let Self { shard, mailboxes, sender, wire, .. } = self;
+        let mut large_to = None;
         let take = |to| {
-            let parcel = shard.take_parcel(to)?;
-            if parcel.replies.len() >= LONG_PARCEL_BYTES_MIN {
-                long_to = Some(to);
+            let batch = shard.take_parcel(to)?;
+            if batch.reply_bytes.len() >= LARGE_BATCH_BYTES_MIN {
+                large_to = Some(to);
             }
-            Some(parcel)
+            Some(batch)
         };
-        post.send(mailboxes, take, |to| {
+        sender.send(mailboxes, take, |to| {
             if let Some(waker) = mailboxes.waker(to) {
                 wire.wake(waker);
             }
         });
-        if let Some(to) = long_to {
+        if let Some(to) = large_to {
             shard.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
         }
         shard.post_abroad(wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
-            let asks = std::mem::take(&mut shard.asks).into_iter();
-            shard.asks.extend(asks.filter_map(|ask| control.send(ask).err()));
+            let requests = std::mem::take(&mut shard.control_requests).into_iter();
+            shard
+                .control_requests
+                .extend(requests.filter_map(|request| control.send(request).err()));
         }
     }
 
@@ -397,42 +405,44 @@ impl<W: Wire> Turn<W> {
     /// blocking task, since it may write to disk.
     fn operate(&self, ticket: Option<Ticket>, operation: Operation) {
         let (shard, mailboxes) = (self.shard.id, self.mailboxes.clone());
-        let is_flush = matches!(operation, Operation::Teach(Lesson::Forget, _));
-        let flushed = is_flush.then(|| self.shard.facts.clone());
+        let is_flush = matches!(operation, Operation::ChangeScripts(Lesson::Forget, _));
+        let flushed = is_flush.then(|| self.shard.node_state.clone());
         let notify = move |outcome| match (ticket, outcome) {
             (Some(ticket), outcome) => {
-                if mailboxes.tell(shard, News::Answer { ticket, outcome }).is_err() {
+                if mailboxes.notify(shard, ShardEvent::Reply { ticket, outcome }).is_err() {
                     tracing::error!(shard, "dropped an admin reply: the event queue is full");
                 }
             }
             (None, Err(reason)) => tracing::info!(reason, "cannot persist scripts"),
             (None, Ok(_)) => {}
         };
-        let answer = move |outcome| {
-            flushed.iter().for_each(|facts| facts.scripts.finish_flush());
+        let on_done = move |outcome| {
+            flushed.iter().for_each(|node_state| node_state.scripts.finish_flush());
             notify(outcome);
         };
         if let Some(control) = &self.control {
-            return control.operate(operation, answer);
+            return control.operate(operation, on_done);
         }
-        let facts = self.shard.facts.clone();
-        let errand = move || match operation {
-            Operation::Users(edit) => answer(facts.users.edit(&edit)),
-            Operation::Teach(lesson, done) => answer(facts.programs.learn(lesson).map(|()| done)),
-            _ => answer(Err(WAITING.to_owned())),
+        let node_state = self.shard.node_state.clone();
+        let task = move || match operation {
+            Operation::Users(edit) => on_done(node_state.users.edit(&edit)),
+            Operation::ChangeScripts(change, done) => {
+                on_done(node_state.script_store.apply(change).map(|()| done))
+            }
+            _ => on_done(Err(WAITING.to_owned())),
         };
-        match &self.errands {
-            Some(errands) => {
-                if let Err(unsent) = errands.send(Box::new(errand)) {
+        match &self.blocking_tasks {
+            Some(blocking_tasks) => {
+                if let Err(unsent) = blocking_tasks.send(Box::new(task)) {
                     (unsent.0)();
                 }
             }
-            None => errand(),
+            None => task(),
         }
     }
 
     /// Closes killed connections, and half-closed ones that have received all their replies.
-    fn close_those_done(&mut self) {
+    fn close_finished(&mut self) {
         for conn in std::mem::take(&mut self.shard.sessions.to_kill) {
             self.wire.abort(conn);
         }
@@ -447,13 +457,13 @@ impl<W: Wire> Turn<W> {
     }
 
     /// Does background work, and sets the timers for more of it.
-    fn keep_house(&mut self) {
+    fn run_maintenance(&mut self) {
         self.shard.end_pause();
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
         let items_in_ms = self.shard.write_items(&self.wire);
         self.maintain_at_once =
-            more | self.packing.exchange(&mut self.shard) | (items_in_ms == Some(0));
-        let now_ms = self.shard.moment.now_ms;
+            more | self.compression.exchange(&mut self.shard) | (items_in_ms == Some(0));
+        let now_ms = self.shard.ctx.now_ms;
         let items_due_ms = items_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
         let waits_due_ms = self.shard.wait_due_ms();
         let next_due_ms = next_due_ms.into_iter().chain(items_due_ms).chain(waits_due_ms).min();
@@ -464,16 +474,17 @@ impl<W: Wire> Turn<W> {
         }
         if !self.tick_set && self.shard.wants_ticks() {
             self.tick_set = true;
-            let in_ms = if self.shard.sessions.count > 0 { TICK_MS } else { LINK_BEAT_MS };
+            let in_ms = if self.shard.sessions.count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
             self.wire.set_timer(in_ms, TICK);
         }
-        if let Some(shutdown) = self.shard.shutdown_wanted.take() {
+        if let Some(shutdown) = self.shard.shutdown_requested.take() {
             tracing::info!("a client sent SHUTDOWN");
-            if let (Some(save), Some(snapshots)) = (shutdown.save, &self.shard.facts.snapshots) {
+            if let (Some(save), Some(snapshots)) = (shutdown.save, &self.shard.node_state.snapshots)
+            {
                 // The first client decides.
                 let _ = snapshots.saves_at_end.set(save);
             }
-            signals::ask_to_stop();
+            signals::request_stop();
         }
     }
 
@@ -481,7 +492,7 @@ impl<W: Wire> Turn<W> {
     fn end_turn(&mut self) {
         self.shard.metrics.turns += 1;
         let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
-        self.shard.metrics.looks.turn_ended(self.ended_ns);
+        self.shard.metrics.poll_times.turn_ended(self.ended_ns);
         if self.shard.metrics.turn_times.add(self.ended_ns.saturating_sub(began_ns)) {
             self.shard.turns_took(thread_cpu_ns());
         }
@@ -505,17 +516,18 @@ impl Default for Spin {
 
 impl Spin {
     /// Whether to poll again instead of sleeping.
-    pub(crate) fn goes_on(&mut self, now_ns: u64) -> bool {
-        let goes_on = now_ns < *self.until_ns.get_or_insert(now_ns.saturating_add(self.us * 1000));
-        if !goes_on {
+    pub(crate) fn should_continue(&mut self, now_ns: u64) -> bool {
+        let should_continue =
+            now_ns < *self.until_ns.get_or_insert(now_ns.saturating_add(self.us * 1000));
+        if !should_continue {
             // Nothing arrived: the other shard may not even be running.
             self.us = (self.us / 2).max(1);
         }
-        goes_on
+        should_continue
     }
 
     /// Ends a spin because a message batch has arrived.
-    pub(crate) fn ends(&mut self) {
+    pub(crate) fn record_arrival(&mut self) {
         if self.until_ns.take().is_some() {
             self.us = (self.us + 1).min(SPIN_US_MAX);
         }
@@ -528,14 +540,14 @@ mod tests {
 
     /// Spins from `now_ns` on and returns for how many microseconds.
     fn spun_us(spin: &mut Spin, now_ns: u64) -> u64 {
-        (0..).find(|us| !spin.goes_on(now_ns + us * 1000)).expect("it ends")
+        (0..).find(|us| !spin.should_continue(now_ns + us * 1000)).expect("it ends")
     }
 
     #[test]
     fn spin_length_adapts_to_recent_success() {
         let mut spin = Spin::default();
         assert_eq!(spun_us(&mut spin, 5), SPIN_US_MAX);
-        spin.ends();
+        spin.record_arrival();
         let shorter = spun_us(&mut spin, 5);
         assert_eq!(
             shorter,
@@ -543,13 +555,13 @@ mod tests {
             "a useless spin halves the next one, a useful one lengthens it"
         );
         for _ in 0..10 {
-            assert!(!spin.goes_on(u64::MAX), "no new spin begins before a batch arrives");
+            assert!(!spin.should_continue(u64::MAX), "no new spin begins before a batch arrives");
         }
         for _ in 0..2 * SPIN_US_MAX {
-            spin.ends();
-            assert!(spin.goes_on(5));
+            spin.record_arrival();
+            assert!(spin.should_continue(5));
         }
-        spin.ends();
+        spin.record_arrival();
         assert_eq!(spun_us(&mut spin, 5), SPIN_US_MAX, "never longer");
     }
 }

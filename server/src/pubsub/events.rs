@@ -6,7 +6,7 @@
 
 use velodrome_config::EventClasses;
 use velodrome_engine::{Cause, Change, Effect};
-use velodrome_protocol::command::{Command, End, Expiry, SortedCommand, Spec};
+use velodrome_protocol::command::{Command, End, Expiry, SortedSetCommand, Spec};
 
 /// One shard's unpublished events.
 #[derive(Debug, Default)]
@@ -16,8 +16,8 @@ pub(crate) struct Events {
     names: Names,
     /// Event names that override those of the command; see
     /// [`Effects::set_event_names`](velodrome_engine::Effects::set_event_names).
-    pub(crate) told_as: &'static [&'static str],
-    pub(crate) noted: Vec<Event>,
+    pub(crate) name_override: &'static [&'static str],
+    pub(crate) pending: Vec<Event>,
 }
 
 #[derive(Debug)]
@@ -33,19 +33,19 @@ struct Names {
     written: &'static str,
     removed: &'static str,
     /// Its writes set a TTL, which is a separate event.
-    dates: bool,
+    sets_ttl: bool,
 }
 
 impl Default for Names {
     fn default() -> Self {
-        Self { written: "set", removed: "del", dates: false }
+        Self { written: "set", removed: "del", sets_ttl: false }
     }
 }
 
 impl Events {
     /// Whether no events are pending.
     pub(crate) fn is_empty(&self) -> bool {
-        self.noted.is_empty()
+        self.pending.is_empty()
     }
 
     /// Names the events of a command that is about to run. Most are named like the command.
@@ -81,34 +81,33 @@ impl Events {
             name => (name, "del"),
         };
         let without = [Expiry::None, Expiry::Keep, Expiry::Persist];
-        let dates = match command {
+        let sets_ttl = match command {
             Some(Command::Set(set)) => !without.contains(&set.expiry),
             Some(Command::MSetEx { expiry, .. }) => !without.contains(expiry),
             _ => false,
         };
-        let written = match command {
-            Some(Command::Sorted { command: SortedCommand::Add { rules, .. }, .. })
-                if rules.adds =>
-            {
-                "zincr"
-            }
-            Some(Command::PopFirst { sorted: false, end: End::First, .. }) => "lpop",
-            Some(Command::PopFirst { sorted: false, .. }) => "rpop",
-            Some(Command::PopFirst { end: End::First, .. }) => "zpopmin",
-            Some(Command::PopFirst { .. }) => "zpopmax",
-            _ => written,
-        };
-        self.names = Names { written, removed, dates };
+        let written =
+            match command {
+                Some(Command::SortedSet {
+                    command: SortedSetCommand::Add { rules, .. }, ..
+                }) if rules.increments => "zincr",
+                Some(Command::MultiPop { sorted: false, end: End::First, .. }) => "lpop",
+                Some(Command::MultiPop { sorted: false, .. }) => "rpop",
+                Some(Command::MultiPop { end: End::First, .. }) => "zpopmin",
+                Some(Command::MultiPop { .. }) => "zpopmax",
+                _ => written,
+            };
+        self.names = Names { written, removed, sets_ttl };
     }
 
-    pub(crate) fn note(&mut self, effect: &Effect<'_>) {
-        let Names { written, removed, dates } = self.names;
+    pub(crate) fn record(&mut self, effect: &Effect<'_>) {
+        let Names { written, removed, sets_ttl } = self.names;
         if let Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Removed { key, cause: Cause::Deleted } = effect.change
-            && !self.told_as.is_empty()
+            && !self.name_override.is_empty()
         {
-            self.told_as.iter().for_each(|name| self.add(effect.db, name, key));
+            self.name_override.iter().for_each(|name| self.add(effect.db, name, key));
             if let Change::Removed { .. } = effect.change {
                 self.add(effect.db, "del", key);
             }
@@ -116,8 +115,8 @@ impl Events {
         }
         let (key, name) = match effect.change {
             Change::Written { key, .. } | Change::Edited { key, .. } => (key, written),
-            Change::Redated { key, deadline_ms: Some(_) } => (key, "expire"),
-            Change::Redated { key, deadline_ms: None } => (key, "persist"),
+            Change::ExpirySet { key, expires_at_ms: Some(_) } => (key, "expire"),
+            Change::ExpirySet { key, expires_at_ms: None } => (key, "persist"),
             Change::Removed { key, cause: Cause::Deleted } => {
                 // A collection is removed with its last element.
                 if matches!(class_of(written), 'h' | 'l' | 's' | 'z') && !written.ends_with("store")
@@ -132,7 +131,7 @@ impl Events {
             Change::Flushed | Change::Swapped { .. } => return,
         };
         self.add(effect.db, name, key);
-        if dates && matches!(effect.change, Change::Written { .. }) {
+        if sets_ttl && matches!(effect.change, Change::Written { .. }) {
             self.add(effect.db, "expire", key);
         }
     }
@@ -140,7 +139,7 @@ impl Events {
     /// Queues an event, if its class is enabled.
     pub(crate) fn add(&mut self, db: u8, name: &'static str, key: &[u8]) {
         if !name.is_empty() && self.classes.has(class_of(name)) {
-            self.noted.push(Event { db, name, key: key.into() });
+            self.pending.push(Event { db, name, key: key.into() });
         }
     }
 }

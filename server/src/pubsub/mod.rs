@@ -24,12 +24,12 @@ use velodrome_protocol::resp::Encoder;
 
 pub(crate) use events::Events;
 pub(crate) use subscriptions::{
-    Subscriptions, Topics, answer, count_names, distinct_names, sum_subscribers,
+    Subscriptions, Topics, count_names, distinct_names, sum_subscribers, write_shard_reply,
 };
 
 /// A published message in transit to subscribers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Message {
+pub(crate) struct Publication {
     pub(crate) topic: Topic,
     #[serde(with = "velodrome_data::shared")]
     pub(crate) channel: Arc<[u8]>,
@@ -40,7 +40,7 @@ pub(crate) struct Message {
     pub(crate) is_foreign_event: bool,
 }
 
-impl Message {
+impl Publication {
     pub(crate) fn new(topic: Topic, channel: &[u8], text: &[u8]) -> Self {
         let (channel, text) = (channel.into(), text.into());
         Self { topic, channel, text, is_foreign_event: false }

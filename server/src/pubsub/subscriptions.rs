@@ -41,7 +41,9 @@ impl Topics {
     pub(crate) fn are_allowed(&self, user: &User) -> bool {
         let pattern = Topic::Pattern as usize;
         let mut topics = self.0.iter().enumerate();
-        topics.all(|(topic, names)| names.iter().all(|name| user.may_hear(name, topic == pattern)))
+        topics.all(|(topic, names)| {
+            names.iter().all(|name| user.allows_channel(name, topic == pattern))
+        })
     }
 
     /// The count in a SUBSCRIBE reply. Channels and patterns are counted together.
@@ -62,21 +64,21 @@ impl Subscriptions {
     }
 
     /// Whether these names can be added without the table exceeding `bytes_max`.
-    pub(crate) fn has_room(&self, names: Args<'_>, bytes_max: usize) -> bool {
+    pub(crate) fn has_capacity(&self, names: Args<'_>, bytes_max: usize) -> bool {
         let more: usize = names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         self.bytes + more <= bytes_max
     }
 
     pub(crate) fn add(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
-        let own = &mut topics.0[topic as usize];
-        if own.contains(name) {
+        let subscribed = &mut topics.0[topic as usize];
+        if subscribed.contains(name) {
             return;
         }
         let names = &mut self.names[topic as usize];
         let name = names.get_key_value(name).map_or_else(|| name.into(), |(name, _)| name.clone());
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         names.entry(name.clone()).or_default().push(conn);
-        own.insert(name);
+        subscribed.insert(name);
     }
 
     pub(crate) fn remove(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
@@ -131,7 +133,11 @@ pub(crate) fn count_names<'a>(fingerprints: impl Iterator<Item = &'a str>) -> [u
 }
 
 /// One shard's part of PUBSUB.
-pub(crate) fn answer(all: &Subscriptions, command: &PubSubCommand<'_>, out: &mut Encoder<'_>) {
+pub(crate) fn write_shard_reply(
+    all: &Subscriptions,
+    command: &PubSubCommand<'_>,
+    out: &mut Encoder<'_>,
+) {
     let (topic, pattern) = match command {
         PubSubCommand::NumSub { topic, channels } => {
             out.array(2 * channels.len());

@@ -3,19 +3,19 @@
 //! An answer leaves once the log and enough copies have what its request did, if the client or the node wants that.
 
 use smallvec::SmallVec;
-use velodrome_config::SyncChoice;
-use velodrome_data::Tail;
+use velodrome_config::FsyncPolicy;
+use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
-use crate::cluster::copies::Groups;
-use crate::cluster::held_back::{Recorded, Unfinished};
-use crate::durability::handover::Undurable;
+use crate::cluster::replication::Groups;
+use crate::cluster::uncommitted::{OpenTransaction, RecordedChange};
+use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
-use crate::mail::held::HeldAnswer;
-use crate::mail::parcel::{Request, Ticket, TransactionId};
+use crate::mail::batch::{Request, Ticket, TransactionId};
+use crate::mail::deferred::DeferredReply;
 use crate::shard::Shard;
 use crate::transaction::Stage;
 
@@ -30,7 +30,7 @@ const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
 
 /// The groups that a request has changed, each once.
-fn asked_groups(changes: &[Recorded]) -> Groups {
+fn asked_groups(changes: &[RecordedChange]) -> Groups {
     let asked = changes.iter().filter(|(.., is_asked)| *is_asked);
     let mut groups: Groups = asked.map(|(slot, ..)| group_of(*slot)).collect();
     groups.sort_unstable();
@@ -48,15 +48,15 @@ impl Shard {
         request: &Request,
         command: Option<&Command<'_>>,
         start: usize,
-        tail: Option<Tail>,
+        tail: Option<ZeroCopyValue>,
     ) {
-        if self.is_followed {
+        if self.records_changes {
             let doubtful = |shard: &Self| {
                 command.map(|command| shard.doubtful_groups(request, command)).unwrap_or_default()
             };
             return self.confirm(to, request, doubtful, start, tail);
         }
-        self.mail.outbox[usize::from(to)].push_answer(request.ticket, tail);
+        self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
     }
 
     /// Adds an answer to the parcel for `to`.
@@ -68,8 +68,8 @@ impl Shard {
         write: impl FnOnce(&mut Encoder<'_>),
     ) {
         let parcel = &mut self.mail.outbox[usize::from(to)];
-        write(&mut Encoder::new(&mut parcel.replies, proto));
-        parcel.push_answer(ticket, None);
+        write(&mut Encoder::new(&mut parcel.reply_bytes, proto));
+        parcel.push_reply(ticket, None);
     }
 
     /// Ends a request whose answer begins at `start` of the parcel to `to`: it leaves once the log and enough
@@ -80,13 +80,13 @@ impl Shard {
         request: &Request,
         doubtful: impl FnOnce(&Self) -> Groups,
         start: usize,
-        tail: Option<Tail>,
+        tail: Option<ZeroCopyValue>,
     ) {
         let (is_part, waits_for_rest) = self.set_aside();
         let mut groups = asked_groups(&self.engine.effects().recorded);
         self.follow();
         let only_reads = groups.is_empty() && !is_part;
-        if only_reads && self.copies.are_kept() {
+        if only_reads && self.replication.is_enabled() {
             groups = doubtful(self);
         }
         let level = match self.level_of(request) {
@@ -100,24 +100,30 @@ impl Shard {
         let logs = self.must_be_durable();
         let left = groups.len() as u32 + u32::from(logs) + u32::from(waits_for_rest);
         if left == 0 {
-            return self.mail.outbox[usize::from(to)].push_answer(request.ticket, tail);
+            return self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
         }
-        let replies = &mut self.mail.outbox[usize::from(to)].replies;
+        let replies = &mut self.mail.outbox[usize::from(to)].reply_bytes;
         let bytes = SmallVec::from_slice(&replies[start..]);
         replies.truncate(start);
         let doubt = if only_reads && !waits_for_rest { UNREAD } else { UNCERTAIN };
-        let answer = HeldAnswer { bytes, tail, left, doubt, ..self.held_answer(to, request) };
-        let number = self.held.hold(answer);
+        let answer = DeferredReply {
+            bytes,
+            tail,
+            pending_acks: left,
+            uncertain_error: doubt,
+            ..self.held_answer(to, request)
+        };
+        let number = self.deferred_replies.defer(answer);
         if logs {
             self.await_log(number);
         }
         if waits_for_rest
             && let Some((transaction, _)) = self.transactions.part
-            && let Some(unfinished) = self.copies.held_back.of(transaction)
+            && let Some(unfinished) = self.replication.uncommitted.of(transaction)
         {
-            unfinished.answers.push((number, level));
+            unfinished.replies.push((number, level));
         }
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         for &group in &groups {
             let asks =
                 only_reads && (request.caller.consistency.is_some() || !self.is_leased(group));
@@ -125,10 +131,11 @@ impl Shard {
                 // While the replicas owe an answer, their links do not count as a sign of life.
                 self.hear_copies(group);
             }
-            let waits = self.copies.asked(group).is_some_and(|replica| match asks {
-                true => replica.read(now_ms, number, level).is_ok(),
-                false => replica.confirm(now_ms, number, level).is_ok(),
-            });
+            let waits =
+                self.replication.replica_for_wait(group).is_some_and(|replica| match asks {
+                    true => replica.read(now_ms, number, level).is_ok(),
+                    false => replica.confirm(now_ms, number, level).is_ok(),
+                });
             if !waits {
                 self.confirmed(number, Outcome::Uncertain);
             }
@@ -140,36 +147,36 @@ impl Shard {
     fn set_aside(&mut self) -> (bool, bool) {
         let Some((transaction, goes_on)) = self.transactions.part else { return (false, false) };
         let consumers = self.engine.effects_mut();
-        if !self.copies.are_kept() || consumers.has_older {
+        if !self.replication.is_enabled() || consumers.has_older_nodes {
             return (false, false);
         }
         let groups = asked_groups(&consumers.recorded);
-        let is_part = self.copies.held_back.set_aside(transaction, &mut consumers.recorded);
+        let is_part = self.replication.uncommitted.buffer(transaction, &mut consumers.recorded);
         for group in groups {
             self.step(group, |replica, _, _| replica.hold_back(true));
         }
-        (is_part, !goes_on && self.copies.held_back.of(transaction).is_some())
+        (is_part, !goes_on && self.replication.uncommitted.of(transaction).is_some())
     }
 
     /// A transaction is over here: copies get all that it has changed, and its last answers wait for them.
     pub(crate) fn pass_on_together(&mut self, transaction: TransactionId) {
-        let Some(unfinished) = self.copies.held_back.take(transaction) else { return };
-        let Unfinished { changes, answers, is_torn, .. } = unfinished;
+        let Some(unfinished) = self.replication.uncommitted.take(transaction) else { return };
+        let OpenTransaction { changes, replies: answers, lost_primary: is_torn, .. } = unfinished;
         let groups = asked_groups(&changes);
         let recorded = &mut self.engine.effects_mut().recorded;
         recorded.splice(..0, changes);
         self.follow();
         for group in &groups {
-            let holds = self.copies.held_back.has_group(*group);
+            let holds = self.replication.uncommitted.has_group(*group);
             self.step(*group, |replica, _, _| replica.hold_back(holds));
         }
         for (number, level) in answers {
             for group in groups.iter().filter(|_| level != Level::One) {
-                let replica = self.copies.asked(*group);
+                let replica = self.replication.replica_for_wait(*group);
                 let waits =
-                    replica.is_some_and(|it| it.confirm(self.moment.now_ms, number, level).is_ok());
-                if let Some(answer) = self.held.get_mut(number) {
-                    answer.left += u32::from(waits);
+                    replica.is_some_and(|it| it.confirm(self.ctx.now_ms, number, level).is_ok());
+                if let Some(answer) = self.deferred_replies.get_mut(number) {
+                    answer.pending_acks += u32::from(waits);
                     answer.uncertain |= !waits;
                 }
             }
@@ -179,13 +186,24 @@ impl Shard {
     }
 
     /// An empty answer that waits for one confirmation.
-    fn held_answer(&self, to: u16, request: &Request) -> HeldAnswer {
+    fn held_answer(&self, to: u16, request: &Request) -> DeferredReply {
         let (ticket, proto) = (request.ticket, request.caller.proto);
         // Parts of an answer are counted by their transaction.
         let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
         let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
         let (left, uncertain, counts) = (1, false, false);
-        HeldAnswer { to, ticket, proto, bytes, tail, left, uncertain, doubt, counts, is_own }
+        DeferredReply {
+            to,
+            ticket,
+            proto,
+            bytes,
+            tail,
+            pending_acks: left,
+            uncertain,
+            uncertain_error: doubt,
+            counts_replicas: counts,
+            is_local: is_own,
+        }
     }
 
     /// WAIT: answers once `count` copies besides the primaries have all that this shard wrote, or with how
@@ -197,23 +215,23 @@ impl Shard {
         count: i64,
         timeout_ms: u64,
     ) {
-        let answer = HeldAnswer { counts: true, ..self.held_answer(to, request) };
-        let number = self.held.hold(answer);
+        let answer = DeferredReply { counts_replicas: true, ..self.held_answer(to, request) };
+        let number = self.deferred_replies.defer(answer);
         let count = usize::try_from(count).unwrap_or(0);
         let until_ms = match timeout_ms {
             0 => u64::MAX,
-            _ => self.moment.now_ms.saturating_add(timeout_ms),
+            _ => self.ctx.now_ms.saturating_add(timeout_ms),
         };
-        for group in 0..self.copies.replicas.len() as u16 {
-            let Some(replica) = &self.copies.replicas[usize::from(group)] else { continue };
+        for group in 0..self.replication.replicas.len() as u16 {
+            let Some(replica) = &self.replication.replicas[usize::from(group)] else { continue };
             // More copies than there are would never confirm.
             let count = count.min(replica.lags().count());
             if replica.is_primary() && replica.copies_in_step() < count {
-                let replica = self.copies.asked(group);
+                let replica = self.replication.replica_for_wait(group);
                 let waits =
                     replica.is_some_and(|it| it.wait_for_copies(number, count, until_ms).is_ok());
-                if let Some(held) = self.held.get_mut(number) {
-                    held.left += u32::from(waits);
+                if let Some(held) = self.deferred_replies.get_mut(number) {
+                    held.pending_acks += u32::from(waits);
                 }
             }
         }
@@ -223,52 +241,62 @@ impl Shard {
     /// Sends the answers that groups have decided. They are sorted first, because a client's answers cost least if they
     /// come together and in order.
     pub(crate) fn answer_decided(&mut self) {
-        if self.copies.decided.is_empty() {
+        if self.replication.outcomes.is_empty() {
             return;
         }
-        let mut decided = std::mem::take(&mut self.copies.decided);
+        let mut decided = std::mem::take(&mut self.replication.outcomes);
         decided.sort_unstable_by_key(|(number, _)| *number);
         decided.drain(..).for_each(|(number, outcome)| self.confirmed(number, outcome));
-        self.copies.decided = decided;
+        self.replication.outcomes = decided;
     }
 
     /// Someone for whom an answer waits may never confirm it. The client hears `doubt` instead.
     fn doubted(&mut self, number: u64, doubt: &'static str) {
-        if let Some(held) = self.held.get_mut(number) {
-            held.doubt = doubt;
+        if let Some(held) = self.deferred_replies.get_mut(number) {
+            held.uncertain_error = doubt;
         }
         self.confirmed(number, Outcome::Uncertain);
     }
 
     /// Someone for whom an answer waits has confirmed it, or never will.
     pub(crate) fn confirmed(&mut self, number: u64, outcome: Outcome) {
-        let Some(answer) = self.held.confirmed(number, outcome) else { return };
-        let HeldAnswer { to, ticket, proto, bytes, tail, uncertain, doubt, counts, .. } = answer;
+        let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
+        let DeferredReply {
+            to,
+            ticket,
+            proto,
+            bytes,
+            tail,
+            uncertain,
+            uncertain_error: doubt,
+            counts_replicas: counts,
+            ..
+        } = answer;
         if counts {
-            let count = self.copies.in_step() as i64;
+            let count = self.replication.replicas_in_sync() as i64;
             return self.answer(to, ticket, proto, |out| out.integer(count));
         }
         let parcel = &mut self.mail.outbox[usize::from(to)];
         if uncertain {
-            Encoder::new(&mut parcel.replies, proto).error(doubt);
-            return parcel.push_answer(ticket, None);
+            Encoder::new(&mut parcel.reply_bytes, proto).error(doubt);
+            return parcel.push_reply(ticket, None);
         }
-        parcel.replies.extend_from_slice(&bytes);
-        parcel.push_answer(ticket, tail);
+        parcel.reply_bytes.extend_from_slice(&bytes);
+        parcel.push_reply(ticket, tail);
     }
 
     /// Whether answers to writes wait for the log.
     pub(crate) fn awaits_log(&self) -> bool {
-        self.log.as_ref().is_some_and(|end| end.log.sync() == SyncChoice::Always)
+        self.aof.as_ref().is_some_and(|end| end.aof.sync() == FsyncPolicy::Always)
     }
 
     /// Counts what the command that has just run has changed. A turn ends early if that is a lot: a few
     /// bytes may change a long value, and the log gets all of it. Returns whether there was anything.
     pub(crate) fn count_changes(&mut self) -> bool {
-        let bytes = self.engine.effects().logged.as_ref().map_or(0, Records::len);
-        let Some(end) = &mut self.log else { return false };
+        let bytes = self.engine.effects().aof_records.as_ref().map_or(0, Records::len);
+        let Some(end) = &mut self.aof else { return false };
         let changed = bytes.saturating_sub(std::mem::replace(&mut end.counted_bytes, bytes));
-        self.flow.produced(changed);
+        self.budget.add_output(changed);
         changed > 0
     }
 
@@ -285,25 +313,25 @@ impl Shard {
 
     /// Confirms a held answer once everything so far is durable.
     pub(crate) fn await_log(&mut self, number: u64) {
-        if let Some(end) = &mut self.log {
+        if let Some(end) = &mut self.aof {
             // An empty buffer is handed over only if a transaction ends in it on several shards.
             let is_next = end.counted_bytes > 0 || self.transactions.stage == Stage::EndsTogether;
-            self.undurable.answers.push_back((end.handed + u64::from(is_next), number));
+            self.awaiting_fsync.replies.push_back((end.handed + u64::from(is_next), number));
         }
     }
 
     /// How many buffers answers need not wait for. After CONFIG SET they may wait for none.
     fn durable_buffers(&self) -> u64 {
-        match &self.log {
-            Some(end) if end.log.sync() == SyncChoice::Always => end.log.durable(self.id),
+        match &self.aof {
+            Some(end) if end.aof.sync() == FsyncPolicy::Always => end.aof.durable(self.id),
             _ => u64::MAX,
         }
     }
 
     /// Whether nobody knows if what answers wait for will ever be durable.
     fn waits_in_vain(&self) -> bool {
-        !self.undurable.answers.is_empty()
-            && self.log.as_ref().is_some_and(|end| end.log.is_stuck())
+        !self.awaiting_fsync.replies.is_empty()
+            && self.aof.as_ref().is_some_and(|end| end.aof.is_stuck())
     }
 
     /// Whether answers can be sent that have waited.
@@ -311,7 +339,7 @@ impl Shard {
         if self.waits_in_vain() {
             return true;
         }
-        let Undurable { answers, confirmations, .. } = &self.undurable;
+        let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
         let first = answers.front().map(|(buffer, _)| *buffer);
         let first = first.into_iter().chain(confirmations.front().map(|(buffer, ..)| *buffer));
         first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
@@ -321,7 +349,8 @@ impl Shard {
     pub(crate) fn answer_durable(&mut self) {
         let durable = self.durable_buffers();
         loop {
-            let Undurable { answers, confirmations, .. } = &mut self.undurable;
+            let AwaitingFsync { replies: answers, acks: confirmations, .. } =
+                &mut self.awaiting_fsync;
             if let Some((_, number)) = answers.pop_front_if(|(buffer, _)| *buffer <= durable) {
                 self.confirmed(number, Outcome::Confirmed);
             } else if let Some((_, to, mail)) =
@@ -333,7 +362,7 @@ impl Shard {
             }
         }
         if self.waits_in_vain() {
-            for (_, number) in std::mem::take(&mut self.undurable.answers) {
+            for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
                 self.doubted(number, MAY_NOT_LAST);
             }
         }

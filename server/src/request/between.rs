@@ -10,12 +10,12 @@
 //!
 //! The slots are held until the last round. Nothing is taken away before it has found room.
 
-use velodrome_data::{self as data, Carried, Mentions};
+use velodrome_data::{self as data, ItemTransfer, KeyCounts};
 use velodrome_protocol::command::{Command, End, Keys};
 use velodrome_protocol::resp::{Args, Encoded};
 
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::request::rounds::Next;
 use crate::shard::Shard;
 use crate::transaction::combine::{Combine, encoded};
@@ -38,7 +38,7 @@ impl Shard {
         };
         let places: Vec<Place> = keys.iter().map(|(key, _)| place(key)).collect();
         let fetch_once = |first: usize, planner: &mut Planner| {
-            let sources = Mentions::of(keys.iter().skip(first).map(|(key, _)| key));
+            let sources = KeyCounts::of(keys.iter().skip(first).map(|(key, _)| key));
             sources.distinct().iter().for_each(|(key, _)| planner.fetch(&place(key)));
         };
         match command {
@@ -47,22 +47,22 @@ impl Shard {
                 places[..stores].iter().for_each(|to| planner.touch(to.shard, to.slot));
                 fetch_once(stores, planner);
             }
-            Command::CountUnique { .. } => fetch_once(0, planner),
-            Command::RangeStore { .. } | Command::StorePlaces { .. } => {
+            Command::PfCountOrMerge { .. } => fetch_once(0, planner),
+            Command::RangeStore { .. } | Command::GeoSearchStore { .. } => {
                 planner.touch(places[0].shard, places[0].slot);
                 planner.fetch(&places[1]);
             }
-            Command::MoveElement { from, .. } => {
+            Command::ListMove { from, .. } => {
                 let index = if *from == End::First { b"0" } else { &b"-1"[..] };
                 planner.run_with(&places[0], b"LINDEX", &[index]);
                 planner.run(&places[1], b"LLEN");
             }
-            Command::MoveMember { member, .. } => {
+            Command::SetMove { member, .. } => {
                 planner.run(&places[0], b"SCARD");
                 planner.run_with(&places[0], b"SISMEMBER", &[member]);
                 planner.run(&places[1], b"SCARD");
             }
-            Command::PopFirst { sorted, .. } => {
+            Command::MultiPop { sorted, .. } => {
                 let len: &[u8] = if *sorted { b"ZCARD" } else { b"LLEN" };
                 places.iter().for_each(|place| planner.run(place, len));
             }
@@ -96,19 +96,19 @@ impl Shard {
         match command {
             Command::Merge(_)
             | Command::RangeStore { .. }
-            | Command::StorePlaces { .. }
-            | Command::CountUnique { .. } => {
+            | Command::GeoSearchStore { .. }
+            | Command::PfCountOrMerge { .. } => {
                 if let Some(error) = failed {
                     return Next::Answer(error.0.to_vec());
                 }
-                let mut sources: Vec<Option<Carried>> = answers.iter().map(|_| None).collect();
+                let mut sources: Vec<Option<ItemTransfer>> = answers.iter().map(|_| None).collect();
                 for (part, item) in fetched {
                     sources[part as usize] = Some(item);
                 }
-                if let Command::CountUnique { stores, .. } = command {
+                if let Command::PfCountOrMerge { stores, .. } = command {
                     let mut made = None;
                     let answer = encoded(proto, |out| {
-                        made = data::unique_fetched(sources, stores, &self.moment, out);
+                        made = data::hyperloglog_fetched(sources, stores, &self.ctx, out);
                     });
                     let Some(item) = made else { return Next::Answer(answer) };
                     planner.put(&places[0], item, &name);
@@ -118,18 +118,24 @@ impl Shard {
                 let mut made = None;
                 let answer = encoded(proto, |out| {
                     made = match &command {
-                        Command::RangeStore { range, .. } => {
-                            data::range_fetched(range, sources[0].as_ref(), seed, &self.moment, out)
-                        }
-                        Command::StorePlaces { search, distances, .. } => data::places_fetched(
-                            (search, *distances),
+                        Command::RangeStore { range, .. } => data::range_store_fetched(
+                            range,
                             sources[0].as_ref(),
                             seed,
-                            &self.moment,
+                            &self.ctx,
                             out,
                         ),
+                        Command::GeoSearchStore { search, distances, .. } => {
+                            data::geo_search_store_fetched(
+                                (search, *distances),
+                                sources[0].as_ref(),
+                                seed,
+                                &self.ctx,
+                                out,
+                            )
+                        }
                         Command::Merge(merge) => {
-                            data::merge_fetched(merge, &sources, seed, &self.moment, out)
+                            data::merge_fetched(merge, &sources, seed, &self.ctx, out)
                         }
                         _ => None,
                     };
@@ -142,7 +148,7 @@ impl Shard {
                 planner.reply(Combine::Number(count));
                 Next::Round(planner, None)
             }
-            Command::MoveElement { from, to, .. } => {
+            Command::ListMove { from, to, .. } => {
                 let element = match answers[0] {
                     error if error.is_error() => return Next::Answer(error.0.to_vec()),
                     found if found.0.starts_with(b"$-") || found.0.starts_with(b"_") => {
@@ -159,7 +165,7 @@ impl Shard {
                 between.taken = Some(vec![pop.to_vec()]);
                 Next::Round(planner, Some(Then::Between(Box::new(between))))
             }
-            Command::MoveMember { member, .. } => {
+            Command::SetMove { member, .. } => {
                 // What the target is matters only if there is a source.
                 let is_missing = !answers[0].is_error() && answers[0].integer() == 0;
                 if let Some(error) = failed.filter(|_| !is_missing) {
@@ -172,7 +178,7 @@ impl Shard {
                 between.taken = Some(vec![b"SREM".to_vec(), member.to_vec()]);
                 Next::Round(planner, Some(Then::Between(Box::new(between))))
             }
-            Command::PopFirst { end, count, sorted, wait_ms, .. } => {
+            Command::MultiPop { end, count, sorted, block_ms: wait_ms, .. } => {
                 let first = answers.iter().position(|it| it.is_error() || it.integer() > 0);
                 let Some(first) = first else {
                     return Next::Answer(encoded(proto, |out| out.null_array()));

@@ -4,13 +4,13 @@ use std::borrow::Cow;
 
 use velodrome_access::user::{Denied, User};
 use velodrome_data as data;
-use velodrome_protocol::command::{Command, Refused, Route, Spec, flags};
+use velodrome_protocol::command::{Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 
 use crate::admin;
-use crate::cluster::copies::Obstacle;
+use crate::cluster::replication::Unavailable;
 use crate::mail::argument_buffer::ArgumentRange;
-use crate::mail::parcel::{Caller, Request, SlotSet, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Request, SlotSet, Ticket, TransactionId};
 use crate::request::serve::MOVES;
 use crate::shard::Shard;
 use crate::transaction::evaluation::Evaluation;
@@ -44,7 +44,7 @@ impl Shard {
             }
         };
         if let Command::Select { db } = command {
-            match self.moment.database(db) {
+            match self.ctx.database(db) {
                 Some(db) => {
                     evaluation.caller.db = db;
                     out.ok();
@@ -59,19 +59,19 @@ impl Shard {
             Route::Keys(keys) => SlotSet::of(keys),
             Route::Slot(slot) => SlotSet::One(slot),
             Route::Connection if !matches!(command, Command::Publish { .. }) => {
-                if !admin::answers_scripts(self, &command, &mut out) {
+                if !admin::run_for_script(self, &command, &mut out) {
                     out.error(FORBIDDEN);
                 }
                 return true;
             }
             _ => return false,
         };
-        let is_own = slots.named().iter().all(|slot| self.routes.core(*slot) == self.id);
+        let is_own = slots.listed().iter().all(|slot| self.routes.core(*slot) == self.id);
         let may_run = is_own
             && !self.sorts_by_others(&command)
             && match holder {
                 // What others must hear of takes the way of a transaction's commands.
-                Some(_) => !self.is_followed && !caller.tracks && !caller.no_loop,
+                Some(_) => !self.records_changes && !caller.tracks && !caller.no_loop,
                 None => {
                     self.transactions.holds.admits(Who::Command, &slots)
                         && (!writes || self.may_write_alone(undo, &command, &caller))
@@ -83,24 +83,24 @@ impl Shard {
         if let Some(holder) = holder {
             self.transactions.holds.grow(holder, &slots);
         }
-        if self.copies.are_kept()
-            && let Err(obstacle) = self.may_call(caller, slots.named(), (spec, &command))
+        if self.replication.is_enabled()
+            && let Err(obstacle) = self.may_call(caller, slots.listed(), (spec, &command))
         {
             out.error(obstacle);
             return true;
         }
         if holder.is_none() {
-            evaluation.touched.extend_from_slice(slots.named());
+            evaluation.touched.extend_from_slice(slots.listed());
         }
         evaluation.has_written |= writes;
         self.metrics.calls.count(spec);
-        if self.config.keyspace_events.are_told() {
+        if self.config.keyspace_events.is_enabled() {
             self.engine.effects_mut().events.begin(spec, Some(&command));
         }
         let moment = self.moment_of(&caller);
         let tail = data::run(&mut self.engine, &command, None, caller.db, &moment, &mut out);
         if let Some(Some(tail)) = tail {
-            let at = reply.len() - usize::from(tail.after);
+            let at = reply.len() - usize::from(tail.trailing_len);
             reply.splice(at..at, tail.value.iter().copied());
         }
         true
@@ -114,14 +114,14 @@ impl Shard {
         }
         let room =
             self.engine.limits().memory_bytes_max.saturating_sub(self.engine.accounted_bytes());
-        let has_room = room > UNDO_ROOM_BYTES || !self.engine.policy().refuses();
+        let has_room = room > UNDO_ROOM_BYTES || !self.engine.policy().can_reject_writes();
         let moment = self.moment_of(caller);
         has_room && undo.keep(&self.engine, command, caller.db, &moment)
     }
 
     /// Whether a script that needs more than this shard cannot just go on, because others may hold what it needs.
     pub(super) fn must_be_undone(&self) -> bool {
-        self.routes.own().len() > 1 || self.copies.are_kept()
+        self.routes.local_shards().len() > 1 || self.replication.is_enabled()
     }
 
     fn may_call(
@@ -130,13 +130,13 @@ impl Shard {
         slots: &[u16],
         command: (&Spec, &Command<'_>),
     ) -> Result<(), &'static str> {
-        let transaction = TransactionId { shard: self.id, place: 0, serial: 0 };
-        let ticket = Ticket::Part { transaction, part: 0 };
+        let transaction = TransactionId { shard: self.id, table_index: 0, serial: 0 };
+        let ticket = Ticket::TransactionPart { transaction, part: 0 };
         let slot = slots.first().copied().unwrap_or_default();
         let request = Request { ticket, caller, slot, args: ArgumentRange::default() };
         self.may_run(&request, command).map_err(|obstacle| match obstacle {
-            Obstacle::Later => MOVES,
-            Obstacle::Because(text) => text,
+            Unavailable::Retry => MOVES,
+            Unavailable::Error(text) => text,
         })
     }
 }
@@ -160,7 +160,9 @@ fn callable<'a>(
     db: u8,
 ) -> Result<(&'static Spec, Command<'a>), Cow<'static, str>> {
     let spec = Spec::of(args).map_err(|refused| match refused {
-        Refused::WrongArity { .. } => "ERR Wrong number of args calling Redis command from script",
+        CommandError::WrongArity { .. } => {
+            "ERR Wrong number of args calling Redis command from script"
+        }
         _ => "ERR Unknown Redis command called from script",
     })?;
     if spec.flags.contains(flags::NOSCRIPT) {

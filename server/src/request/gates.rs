@@ -5,21 +5,21 @@
 //! transactions may hold their slots, and then [`Shard::may_run`] asks the copies.
 
 use smallvec::smallvec;
-use velodrome_access::Rate;
+use velodrome_access::RateLimit;
 use velodrome_access::audit::Denial;
 use velodrome_access::user::Denied;
 use velodrome_config::Consistency;
 use velodrome_data as data;
-use velodrome_protocol::command::{Command, Flags, Refused, Route, Spec, flags};
+use velodrome_protocol::command::{Command, CommandError, Flags, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 
-use crate::cluster::copies::{Copies, Groups, Obstacle};
-use crate::durability::handover::UNLOGGED;
-use crate::durability::log::Pace;
+use crate::cluster::replication::{Groups, Replication, Unavailable};
+use crate::durability::aof::Backpressure;
+use crate::durability::handover::AOF_WRITE_ERROR;
 use crate::limits::PUBLISHED_BYTES_MAX;
-use crate::mail::parcel::{Request, SlotSet, Ticket};
+use crate::mail::batch::{Request, SlotSet, Ticket};
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -30,7 +30,7 @@ pub(crate) enum Verdict {
     Queues,
     /// It is looked at again in a later turn.
     Waits,
-    Refused(Refused),
+    Refused(CommandError),
 }
 
 const NOAUTH: &str = "NOAUTH Authentication required.";
@@ -59,7 +59,7 @@ fn runs_within_multi(command: &Command<'_>) -> bool {
 }
 
 /// Commands for clients that cannot tell messages from replies.
-fn serves_listeners(command: Result<&Command<'_>, &Refused>) -> bool {
+fn serves_listeners(command: Result<&Command<'_>, &CommandError>) -> bool {
     let Ok(command) = command else { return false };
     matches!(
         command,
@@ -98,38 +98,38 @@ impl Shard {
         &mut self,
         session: &Session,
         spec: &'static Spec,
-        command: Result<&Command<'_>, &Refused>,
+        command: Result<&Command<'_>, &CommandError>,
         args: Args<'_>,
     ) -> Verdict {
         let queues = session.queued.is_some() && !command.is_ok_and(runs_within_multi);
         // EXEC counts as everything that was queued.
         let within = session.queued.as_ref().filter(|_| matches!(command, Ok(Command::Exec)));
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
-        let refused = |text| Verdict::Refused(Refused::Text(text));
+        let refused = |text| Verdict::Refused(CommandError::Static(text));
         if session.user.is_none() && !spec.flags.contains(flags::NO_AUTH) {
             refused(NOAUTH)
-        } else if self.facts.is_loading() && !does.contains(flags::LOADING) {
+        } else if self.node_state.is_loading() && !does.contains(flags::LOADING) {
             refused(LOADS)
         } else if let Some(denial) = self.denial(session, spec, args) {
             Verdict::Refused(denial)
-        } else if session.only_listens() && !serves_listeners(command) {
+        } else if session.in_subscriber_mode() && !serves_listeners(command) {
             let text = format!("ERR Can't execute '{}': {LISTENS}", spec.full_name);
-            Verdict::Refused(Refused::Quoting(text.into()))
-        } else if session.monitors && spec.touches_keys() {
+            Verdict::Refused(CommandError::Formatted(text.into()))
+        } else if session.is_monitor && spec.touches_keys() {
             refused(MONITORS)
         } else if self.starves()
             && (queues && !spec.flags.contains(flags::NO_MULTI) || does.contains(flags::DENYOOM))
         {
-            refused(data::NO_ROOM)
+            refused(data::OUT_OF_MEMORY)
         } else if self.pausing() && self.holds_back(spec, command.ok(), does)
-            || self.pace == Pace::Behind && does.contains(flags::WRITE)
-            || session.profile.throttle.as_ref().is_some_and(|it| !it.admits(self.moment.now_ms))
+            || self.aof_backpressure == Backpressure::Delay && does.contains(flags::WRITE)
+            || session.profile.throttle.as_ref().is_some_and(|it| !it.try_acquire(self.ctx.now_ms))
         {
             Verdict::Waits
         } else if let Some(excess) = self.excess(session, spec) {
             Verdict::Refused(excess)
-        } else if self.pace == Pace::Stuck && does.contains(flags::WRITE) {
-            refused(UNLOGGED)
+        } else if self.aof_backpressure == Backpressure::Reject && does.contains(flags::WRITE) {
+            refused(AOF_WRITE_ERROR)
         } else if queues {
             Verdict::Queues
         } else {
@@ -143,7 +143,7 @@ impl Shard {
     pub(crate) fn may_run_now(&self, session: &Session) -> bool {
         let waiting = !self.mail.outbox[usize::from(self.id)].is_empty()
             || self.has_undelivered()
-            || !self.detours.is_empty();
+            || !self.forwarding.is_empty();
         let overtakes = waiting && !session.replies.is_empty();
         self.transactions.holds.idle() && !overtakes
     }
@@ -153,27 +153,27 @@ impl Shard {
         self.engine.pause_expiry(self.pausing());
         self.restricted = self.pausing()
             || self.starves()
-            || self.sessions.shown.wanted
-            || self.pace != Pace::Open
-            || self.facts.is_loading()
-            || self.config.keyspace_events.are_told();
+            || self.sessions.monitor_buffer.is_enabled
+            || self.aof_backpressure != Backpressure::Admit
+            || self.node_state.is_loading()
+            || self.config.keyspace_events.is_enabled();
     }
 
     /// Whether others are told what a client's commands do to keys, or the shard must remember what it
     /// reads. Such commands run in [`Shard::run_admitted`], whoever sent them.
     pub(crate) fn is_observed(&self, session: &Session) -> bool {
-        self.config.keyspace_events.are_told() || session.tracking.is_some()
+        self.config.keyspace_events.is_enabled() || session.tracking.is_some()
     }
 
     /// Whether CLIENT PAUSE is in force.
     pub(crate) fn pausing(&self) -> bool {
-        self.sessions.pause.until_ms > self.moment.now_ms
+        self.sessions.pause.until_ms > self.ctx.now_ms
     }
 
     /// Whether the memory limit is below the node's minimum and nothing may be evicted. As in
     /// Redis, all writes are refused then.
     fn starves(&self) -> bool {
-        self.engine.policy().refuses() && self.is_below_least()
+        self.engine.policy().can_reject_writes() && self.is_below_least()
     }
 
     /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
@@ -193,8 +193,8 @@ impl Shard {
 
     /// Whether a command runs a script or function with the flag `no-writes`.
     fn has_no_writes(&mut self, command: &Command<'_>) -> bool {
-        matches!(command, Command::Evaluate { .. })
-            && self.script_of(command).is_ok_and(|script| script.only_reads)
+        matches!(command, Command::Eval { .. })
+            && self.script_of(command).is_ok_and(|script| script.read_only)
     }
 
     /// Whether a command on a key of this shard matters to others: it changes what the log or copies on other nodes
@@ -207,7 +207,7 @@ impl Shard {
         slot: u16,
         key: &[u8],
     ) -> bool {
-        self.is_followed
+        self.records_changes
             && (spec.flags.contains(flags::WRITE)
                 || session.consistency.is_some()
                 || !self.has_latest(slot, key))
@@ -220,8 +220,8 @@ impl Shard {
         session: &Session,
         spec: &'static Spec,
         args: Args<'_>,
-    ) -> Option<Refused> {
-        let user = session.user.as_ref().filter(|_| !session.is_free)?;
+    ) -> Option<CommandError> {
+        let user = session.user.as_ref().filter(|_| !session.is_unrestricted)?;
         let denied = user.check(spec, args, session.db).err()?;
         let number;
         let (reason, object) = match denied {
@@ -237,35 +237,35 @@ impl Shard {
         let (user, command) = (&user.name, spec.full_name);
         self.deny(session, &Denial { reason, context, object, user, command });
         Some(match denied {
-            Denied::Command => Refused::Quoting(
+            Denied::Command => CommandError::Formatted(
                 format!(
                     "NOPERM this user has no permissions to run the '{}' command",
                     spec.full_name
                 )
                 .into(),
             ),
-            Denied::Key(_) => Refused::Text(
+            Denied::Key(_) => CommandError::Static(
                 "NOPERM this user has no permissions to access one of the keys used as arguments",
             ),
-            Denied::Channel(_) => Refused::Text(
+            Denied::Channel(_) => CommandError::Static(
                 "NOPERM this user has no permissions to access one of the channels used as arguments",
             ),
-            Denied::Database(db) => Refused::Quoting(
+            Denied::Database(db) => CommandError::Formatted(
                 format!("NOPERM this user has no permissions to access database {db}").into(),
             ),
         })
     }
 
     /// Counts a request against its user's limit, and says so if it is one too many.
-    fn excess(&self, session: &Session, spec: &Spec) -> Option<Refused> {
+    fn excess(&self, session: &Session, spec: &Spec) -> Option<CommandError> {
         let user = session.user.as_ref()?;
-        let rate = user.rate.as_ref().filter(|_| Rate::concerns(spec))?;
-        (!rate.admits(self.moment.now_ms)).then(|| {
+        let rate = user.rate.as_ref().filter(|_| RateLimit::applies_to(spec))?;
+        (!rate.try_acquire(self.ctx.now_ms)).then(|| {
             let (name, per_s) = (&user.name, rate.per_s);
             let text = format!(
                 "LIMITED User '{name}' may send {per_s} requests a second; this one has not run, try again later"
             );
-            Refused::Quoting(text.into())
+            CommandError::Formatted(text.into())
         })
     }
 
@@ -280,7 +280,9 @@ impl Shard {
             | Command::Acl(_)
             | Command::Auth { .. }
             | Command::Hello(_) => !session.replies.is_empty(),
-            Command::Publish { .. } => self.facts.crossing_bytes.of(self.id) > PUBLISHED_BYTES_MAX,
+            Command::Publish { .. } => {
+                self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX
+            }
             _ => false,
         }
     }
@@ -291,8 +293,8 @@ impl Shard {
         &mut self,
         request: &Request,
         (spec, command): (&Spec, &Command<'_>),
-    ) -> Result<(), Obstacle> {
-        if !self.copies.are_kept() {
+    ) -> Result<(), Unavailable> {
+        if !self.replication.is_enabled() {
             return Ok(());
         }
         if let Route::Key(key) = command.route() {
@@ -312,7 +314,7 @@ impl Shard {
             let client = request.caller.client;
             let serves = |slot| {
                 // What the client has written before may still wait for the next primary.
-                !(is_whole && self.detours.delays(client, slot))
+                !(is_whole && self.forwarding.has_waiting(client, slot))
                     && (self.serves(slot) && is_sure(slot) || may_be_old && self.stands_in(slot))
             };
             let served = match command.route() {
@@ -321,7 +323,7 @@ impl Shard {
                 Route::Slot(slot) => serves(slot),
                 _ => true,
             };
-            return if served { Ok(()) } else { Err(Obstacle::Later) };
+            return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
         let level = self.level_of(request);
         if let Route::Key(_) = command.route() {
@@ -337,10 +339,10 @@ impl Shard {
         spec: &Spec,
         group: u16,
         level: Level,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), Unavailable> {
         self.may_change_group(group, level)?;
         match self.replicas_refuse(spec, group) {
-            true => Err(Obstacle::Because(data::NO_ROOM)),
+            true => Err(Unavailable::Error(data::OUT_OF_MEMORY)),
             false => Ok(()),
         }
     }
@@ -353,41 +355,43 @@ impl Shard {
     }
 
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
-    pub(crate) fn may_change_group(&mut self, group: u16, level: Level) -> Result<(), Obstacle> {
+    pub(crate) fn may_change_group(&mut self, group: u16, level: Level) -> Result<(), Unavailable> {
         let part = self.transactions.part.map(|(transaction, _)| transaction);
-        if let Some(decided) = part.and_then(|it| self.copies.held_back.may_change(it, group)) {
+        if let Some(decided) =
+            part.and_then(|it| self.replication.uncommitted.may_change(it, group))
+        {
             return decided;
         }
         let decided = self.may_begin_to_change(group, level);
         if let (Some(transaction), Err(obstacle)) = (part, decided) {
-            self.copies.held_back.refuse(transaction, group, obstacle);
+            self.replication.uncommitted.reject(transaction, group, obstacle);
         }
         decided
     }
 
-    fn may_begin_to_change(&mut self, group: u16, level: Level) -> Result<(), Obstacle> {
-        let now_ms = self.moment.now_ms;
-        let prepare = |copies: &Copies| {
-            let replica = copies.replicas[usize::from(group)].as_ref().ok_or(Obstacle::Later)?;
+    fn may_begin_to_change(&mut self, group: u16, level: Level) -> Result<(), Unavailable> {
+        let now_ms = self.ctx.now_ms;
+        let prepare = |copies: &Replication| {
+            let replica = copies.replicas[usize::from(group)].as_ref().ok_or(Unavailable::Retry)?;
             Ok(replica.prepare(now_ms, level))
         };
-        let mut prepared = prepare(&self.copies)?;
+        let mut prepared = prepare(&self.replication)?;
         if matches!(prepared, Err(Refusal::NoQuorum | Refusal::Isolated)) {
             self.hear_copies(group);
-            prepared = prepare(&self.copies)?;
+            prepared = prepare(&self.replication)?;
         }
         match prepared {
             Ok(_) => Ok(()),
-            Err(Refusal::NotPrimary | Refusal::Moving) => Err(Obstacle::Later),
+            Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),
             // The other copies have not answered the new primary yet.
             Err(Refusal::NoQuorum | Refusal::Isolated)
-                if now_ms < self.copies.took_over_ms + SILENCE_MS_MAX =>
+                if now_ms < self.replication.promoted_ms + SILENCE_MS_MAX =>
             {
-                Err(Obstacle::Later)
+                Err(Unavailable::Retry)
             }
-            Err(Refusal::NoQuorum) => Err(Obstacle::Because(NO_QUORUM)),
-            Err(Refusal::Isolated) => Err(Obstacle::Because(ISOLATED)),
-            Err(Refusal::Busy) => Err(Obstacle::Because(BUSY)),
+            Err(Refusal::NoQuorum) => Err(Unavailable::Error(NO_QUORUM)),
+            Err(Refusal::Isolated) => Err(Unavailable::Error(ISOLATED)),
+            Err(Refusal::Busy) => Err(Unavailable::Error(BUSY)),
         }
     }
 

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use velodrome_data::{self as data, Tail};
+use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_metrics::command_times::{Extent, HEAVY_VALUE_BYTES};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::limits::COMMANDS_PER_ROUND_MAX;
 use crate::request::several_shards::LEFT_OUT;
-use crate::session::outlet::{reply, reply_with_tail};
+use crate::session::output::{reply, reply_with_tail};
 use crate::session::wire::Wire;
-use crate::session::{Queued, Session};
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 
 /// A reply up to this length is never left out. It may have the only copy of a popped element.
@@ -30,9 +30,9 @@ struct ReplySize {
 }
 
 impl ReplySize {
-    fn add(&mut self, copied_bytes: usize, tail: Option<&Tail>) {
+    fn add(&mut self, copied_bytes: usize, tail: Option<&ZeroCopyValue>) {
         self.copied_bytes += copied_bytes;
-        if let Some(Tail { value, .. }) = tail
+        if let Some(ZeroCopyValue { value, .. }) = tail
             && !self.values.contains(&Arc::as_ptr(value).addr())
         {
             self.values.push(Arc::as_ptr(value).addr());
@@ -43,21 +43,23 @@ impl ReplySize {
 
 impl Shard {
     /// Whether a transaction can run at once, and its reply leave without waiting for replicas or the disk.
-    pub(super) fn may_exec_inline(&self, session: &Session, queued: &Queued) -> bool {
-        let is_plain =
-            !(queued.refused || queued.needs_coordinator || queued.touches_all || queued.evaluates);
+    pub(super) fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {
+        let is_plain = !(queued.has_error
+            || queued.needs_coordinator
+            || queued.touches_all
+            || queued.has_script);
         let is_short = queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES;
         let is_own = |slot| self.routes.core(slot) == self.id;
         is_plain
             && is_short
-            && !(self.restricted || self.copies.are_kept() || self.awaits_log())
+            && !(self.restricted || self.replication.is_enabled() || self.awaits_log())
             && session.tracking.is_none()
             && queued.slots().all(is_own)
             && session.watching.iter().all(|(shard, slot)| *shard == self.id && is_own(*slot))
             && self.may_run_now(session)
             // The user's rights may have changed since the commands were queued.
-            && (session.is_free || queued.requests().all(|it| session.may_run(Spec::of_sound(it), it)))
+            && (session.is_unrestricted || queued.requests().all(|it| session.may_run(Spec::lookup_valid(it), it)))
     }
 
     /// Runs the client's transaction unless a watched key has changed.
@@ -84,7 +86,7 @@ impl Shard {
         }
         session.watching.clear();
         let watch = &mut self.engine.effects_mut().watch;
-        let is_clean = watch.clean(session.id, self.moment.now_ms);
+        let is_clean = watch.clean(session.id, self.ctx.now_ms);
         watch.forget(session.id);
         is_clean
     }
@@ -97,7 +99,7 @@ impl Shard {
         size: &mut ReplySize,
         wire: &mut impl Wire,
     ) {
-        let spec = Spec::of_sound(args).expect("it was decoded when it was queued");
+        let spec = Spec::lookup_valid(args).expect("it was decoded when it was queued");
         let command = &spec.decode(args).expect("it was decoded when it was queued");
         self.metrics.calls.count(spec);
         let weight = self.metrics.command_times.weight_of(spec, args, 0);
@@ -131,7 +133,7 @@ impl Shard {
         }
         if let Some(timed) = timed {
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, Extent::Part, args, client, wire);
+            self.end_timing(timed, Extent::Partial, args, client, wire);
         }
     }
 }

@@ -15,7 +15,7 @@ use velodrome_protocol::resp::{Args, Encoder, Proto};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{Caller, Request, Scope};
+use crate::mail::batch::{Caller, Request, Scope};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
@@ -56,13 +56,13 @@ impl Shard {
         }
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
         (session.scattering, session.has_scattered) = (true, true);
-        self.metrics.crossed += 1;
+        self.metrics.cross_shard_commands += 1;
         self.attempt(KeyspaceCommand {
             conn: session.conn,
             place,
             caller: session.caller(),
             args: ArgumentBuffer::of(args),
-            until_ms: self.moment.now_ms + self.facts.patience_ms(),
+            until_ms: self.ctx.now_ms + self.node_state.retry_timeout_ms(),
         });
     }
 
@@ -96,11 +96,11 @@ impl Shard {
     /// What each shard that will run the command must be the primary of. Older releases cannot be asked.
     fn primaries_to_check(&self) -> Primaries {
         let can_check = |shard: &u16| {
-            let knows = |features: Features| features.include(Features::PRIMARY_CHECKS);
-            self.routes.is_own(*shard)
+            let knows = |features: Features| features.contains(Features::PRIMARY_CHECKS);
+            self.routes.is_local(*shard)
                 || self.reaches(*shard) && self.features_of(*shard).is_some_and(knows)
         };
-        let shards = self.routes.everywhere().iter().copied().filter(can_check);
+        let shards = self.routes.all_shards().iter().copied().filter(can_check);
         let mut primaries: Primaries = shards.map(|shard| (shard, Vec::new())).collect();
         for (group, state) in (0..).zip(self.routes.cluster.iter().flat_map(|it| &it.groups)) {
             let shard = self.routes.core(group * SLOTS_PER_GROUP as u16);
@@ -114,10 +114,10 @@ impl Shard {
     /// Answers whether this shard is the primary of exactly these groups, in these epochs.
     pub(super) fn check_primary(&mut self, from: u16, request: &Request, epochs: &[(u16, u32)]) {
         let proto = request.caller.proto;
-        if !self.copies.primary_epochs().eq(epochs.iter().copied()) {
+        if !self.replication.primary_epochs().eq(epochs.iter().copied()) {
             return self.answer(from, request.ticket, proto, |out| out.error(PRIMARY_CHANGED));
         }
-        let replies = &mut self.mail.outbox[usize::from(from)].replies;
+        let replies = &mut self.mail.outbox[usize::from(from)].reply_bytes;
         let start = replies.len();
         Encoder::new(replies, proto).ok();
         // A flush that finds nothing must still wait for an earlier one that too few replicas have.
@@ -146,13 +146,14 @@ impl Shard {
     /// Tries the failed commands again if all primaries can be reached, and refuses those that have waited too long.
     pub(crate) fn retry_keyspace_commands(&mut self) {
         for pending in std::mem::take(&mut self.transactions.keyspace_retries) {
-            if self.moment.now_ms >= pending.until_ms {
+            if self.ctx.now_ms >= pending.until_ms {
                 let KeyspaceCommand { conn, place, caller, args, .. } = pending;
                 let text = if writes(args.all()) { INCOMPLETE_WRITE } else { INCOMPLETE_READ };
                 let work = Scattered::known(encoded(caller.proto, |out| out.error(text)));
                 let id = self.transactions.gathers.next_id(self.id);
                 self.start_gather(Gather::new(id, conn, place, caller.proto, work));
-            } else if self.routes.primaries().all(|it| self.routes.is_own(it) || self.reaches(it)) {
+            } else if self.routes.primaries().all(|it| self.routes.is_local(it) || self.reaches(it))
+            {
                 self.attempt(pending);
             } else {
                 self.transactions.keyspace_retries.push(pending);
@@ -162,5 +163,5 @@ impl Shard {
 }
 
 fn writes(args: Args<'_>) -> bool {
-    Spec::of_sound(args).is_some_and(|spec| spec.flags.contains(flags::WRITE))
+    Spec::lookup_valid(args).is_some_and(|spec| spec.flags.contains(flags::WRITE))
 }

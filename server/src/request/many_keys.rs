@@ -10,8 +10,8 @@ use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::Encoder;
 
-use crate::limits::{KEYS_IN_ONE_PIECE_MAX, VALUES_IN_ONE_PIECE_BYTES_MAX};
-use crate::mail::parcel::Caller;
+use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
+use crate::mail::batch::Caller;
 use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step};
 use crate::transaction::planner::Planner;
@@ -29,28 +29,27 @@ impl Shard {
         keys: Keys<'_>,
         core: u16,
     ) -> bool {
-        let (packed_items, packed_raw_bytes) = self.engine.packed();
+        let (packed_items, packed_raw_bytes) = self.engine.compressed();
         if packed_items == 0 || !matches!(command, Command::MGet { .. }) {
             return false;
         }
         let (unpacked, all) = if core == self.id {
-            data::lengths(&mut self.engine, &keys, db, self.moment.now_ms)
+            data::value_lengths(&mut self.engine, &keys, db, self.ctx.now_ms)
         } else {
             // Assumes that the values on other shards are like this shard's.
             let len = keys.len() * (packed_raw_bytes / packed_items) as usize;
             (len, len)
         };
-        unpacked > VALUES_IN_ONE_PIECE_BYTES_MAX
-            && self.moment.result_limit.budget().check(all).is_ok()
+        unpacked > VALUE_BYTES_PER_OP_MAX && self.ctx.result_limit.budget().check(all).is_ok()
     }
 
     /// Whether the values of these own keys are too long for one piece. Read one by one, a large value is not copied.
     pub(super) fn are_long(&mut self, db: u8, keys: &Keys<'_>) -> bool {
         let Stats { live_bytes, items, .. } = self.engine.stats();
         let usual_bytes = (live_bytes / items.max(1)) as usize * keys.len();
-        (data::has_long_values(&self.engine) || usual_bytes > VALUES_IN_ONE_PIECE_BYTES_MAX)
-            && data::lengths(&mut self.engine, keys, db, self.moment.now_ms).1
-                > VALUES_IN_ONE_PIECE_BYTES_MAX
+        (data::has_long_values(&self.engine) || usual_bytes > VALUE_BYTES_PER_OP_MAX)
+            && data::value_lengths(&mut self.engine, keys, db, self.ctx.now_ms).1
+                > VALUE_BYTES_PER_OP_MAX
     }
 
     /// Adds the pieces for these keys and the step that combines them.
@@ -63,11 +62,11 @@ impl Shard {
     ) {
         let mut refusal = Vec::new();
         let mut out = Encoder::new(&mut refusal, caller.proto);
-        if data::refuse_pairs(&self.engine, command, &mut out) {
+        if data::reject_oversized_pairs(&self.engine, command, &mut out) {
             return planner.step(Step::Known(refusal));
         }
         let has_options = matches!(command, Command::MSetEx { .. } | Command::Lcs { .. });
-        if has_options || self.copies.are_kept() {
+        if has_options || self.replication.is_enabled() {
             return self.plan_each(caller, command, keys, planner);
         }
         let Some(shares) = self.deal(keys, planner) else {
@@ -95,7 +94,7 @@ impl Shard {
 
     /// Adds the slots of the keys, and returns the indices of each shard's keys. `None` if another node has one.
     fn deal(&self, keys: Keys<'_>, planner: &mut Planner) -> Option<Vec<Vec<u32>>> {
-        let shard_count = self.facts.shard_count();
+        let shard_count = self.node_state.shard_count();
         let (mut shares, mut sizes) = (vec![Vec::new(); shard_count], vec![(0, 0); shard_count]);
         for (index, (key, value)) in (0..).zip(keys.iter()) {
             let slot = velodrome_ring::slot(key);
@@ -128,7 +127,7 @@ impl Shard {
             Command::MGet { .. } => (b"MGET", Combine::Values((0..keys.len() as u32).collect())),
             Command::MSet { .. } => (b"SET", Combine::Ok),
             Command::MSetEx { expiry, .. } => {
-                let (word, time) = expiry.words();
+                let (word, time) = expiry.to_set_option();
                 number = time.map_or(number, |time| time.to_string());
                 options = [word.as_bytes(), number.as_bytes()];
                 (b"SET", Combine::Number(1))
@@ -182,7 +181,7 @@ fn pieces<'s>(keys: Keys<'s>, shares: &'s [Vec<u32>]) -> impl Iterator<Item = (u
         let mut rest = &indices[..];
         std::iter::from_fn(move || {
             let mut bytes = 0;
-            let fit = rest.iter().take(KEYS_IN_ONE_PIECE_MAX).take_while(|index| {
+            let fit = rest.iter().take(KEYS_PER_OP_MAX).take_while(|index| {
                 bytes += keys.value(**index as usize).map_or(0, <[u8]>::len);
                 bytes <= HEAVY_VALUE_BYTES
             });

@@ -4,16 +4,18 @@
 //! unless every watched key is unchanged on every shard.
 
 use velodrome_access::user::{Denied, User};
-use velodrome_protocol::command::{ClientCommand, Command, Hello, Refused, Route, Spec, flags};
+use velodrome_protocol::command::{
+    ClientCommand, Command, CommandError, Hello, Route, Spec, flags,
+};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::limits::{COMMANDS_PER_ROUND_MAX, KEYS_IN_ONE_PIECE_MAX};
+use crate::limits::{COMMANDS_PER_ROUND_MAX, KEYS_PER_OP_MAX};
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{Caller, Note, Scope};
+use crate::mail::batch::{Caller, Message, Scope};
 use crate::request::rounds::keys_of_rounds;
 use crate::request::several_shards::{SPREAD, concerns_keys, overtakes_nothing};
 use crate::session::Session;
-use crate::session::outlet::reply;
+use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step, encoded};
@@ -26,10 +28,12 @@ const EXEC_ALONE: &str = "ERR EXEC without MULTI";
 const DISCARD_ALONE: &str = "ERR DISCARD without MULTI";
 const LATE_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
-const NOT_IN_MULTI: Refused = Refused::Text("ERR Command not allowed inside a transaction");
+const NOT_IN_MULTI: CommandError =
+    CommandError::Static("ERR Command not allowed inside a transaction");
 const SPREAD_MULTI: &str = "CROSSSLOT A command of this transaction spans the keys of all nodes: run it \
                             without MULTI";
-const QUEUE_FULL: Refused = Refused::Text("ERR the transaction's queue is full; EXEC or DISCARD");
+const QUEUE_FULL: CommandError =
+    CommandError::Static("ERR the transaction's queue is full; EXEC or DISCARD");
 
 impl Shard {
     pub(crate) fn run_transaction(
@@ -93,7 +97,7 @@ impl Shard {
             Some(Route::Keys(keys)) => {
                 keys.iter().for_each(|(key, _)| queued.touch(velodrome_ring::slot(key)));
                 queued.touches_all |= command.is_some_and(|command| self.sorts_by_others(command));
-                queued.needs_coordinator |= keys.len() > KEYS_IN_ONE_PIECE_MAX;
+                queued.needs_coordinator |= keys.len() > KEYS_PER_OP_MAX;
             }
             Some(Route::Slot(slot)) => {
                 queued.touch(slot);
@@ -101,11 +105,11 @@ impl Shard {
             }
             Some(Route::AllShards) => {
                 queued.touches_all = true;
-                queued.spreads |= command.is_some_and(concerns_keys);
+                queued.spans_nodes |= command.is_some_and(concerns_keys);
             }
             Some(Route::Connection | Route::Transaction) | None => queued.needs_coordinator = true,
         }
-        queued.evaluates |= matches!(command, Some(Command::Evaluate { .. }));
+        queued.has_script |= matches!(command, Some(Command::Eval { .. }));
         queued.flags = queued.flags.and(spec.flags);
         reply(session, wire, |out| out.simple("QUEUED"));
     }
@@ -116,21 +120,22 @@ impl Shard {
             return self.exec_inline(session, wire);
         }
         let slots: Vec<u16> = queued.slots().map(|slot| self.routes.core(slot)).collect();
-        let spreads = queued.spreads && self.routes.everywhere().len() > self.routes.own().len();
+        let spreads =
+            queued.spans_nodes && self.routes.all_shards().len() > self.routes.local_shards().len();
         if spreads && session.scope == Scope::Cluster {
-            (session.queued, session.held) = (None, false);
+            (session.queued, session.is_delayed) = (None, false);
             self.unwatch(session);
             return self.answer_own(session, SPREAD_MULTI);
         }
-        if !queued.refused && !self.may_send(session, slots.into_iter()) {
-            if !session.held {
+        if !queued.has_error && !self.may_send(session, slots.into_iter()) {
+            if !session.is_delayed {
                 session.queued = None;
                 self.unwatch(session);
             }
             return;
         }
         let Some(queued) = session.queued.take() else { return };
-        if queued.refused {
+        if queued.has_error {
             self.unwatch(session);
             return self.fail(session, ABORTED, wire);
         }
@@ -145,9 +150,9 @@ impl Shard {
         session.watching.iter().for_each(|(core, slot)| planner.touch(*core, *slot));
         queued.slots().for_each(|slot| planner.touch(self.routes.core(slot), slot));
         if queued.touches_all {
-            (0..self.facts.shard_count() as u16).for_each(|shard| planner.touch_all(shard));
+            (0..self.node_state.shard_count() as u16).for_each(|shard| planner.touch_all(shard));
         }
-        if queued.evaluates {
+        if queued.has_script {
             let home = queued.slots().min().map_or(self.id, |slot| self.routes.core(slot));
             self.hold_node_of(home, &mut planner);
         }
@@ -155,7 +160,7 @@ impl Shard {
             planner.join(self.id);
         }
         let (caller, db, routes) = (session.caller(), session.db, self.routes.clone());
-        let user = session.user.clone().filter(|_| !session.is_free);
+        let user = session.user.clone().filter(|_| !session.is_unrestricted);
         let mut exec = Exec { queued, next: 0, unanswered: 0, caller, user, db, routes };
         let then = self.plan_more(&mut exec, &mut planner);
         let mut work = planner.finish();
@@ -195,7 +200,7 @@ impl Shard {
                     continue;
                 }
             };
-            if let Command::Evaluate { .. } = command {
+            if let Command::Eval { .. } = command {
                 if *next > first {
                     return None;
                 }
@@ -263,7 +268,7 @@ impl Shard {
             }
             _ => {
                 if let Command::Select { db } = command {
-                    caller.db = self.moment.database(*db).unwrap_or(caller.db);
+                    caller.db = self.ctx.database(*db).unwrap_or(caller.db);
                 }
                 if let Command::Hello(Hello { version: Some(proto), auth: None, .. }) = command {
                     caller.proto = *proto;
@@ -303,13 +308,17 @@ impl Shard {
         cores.sort_unstable();
         cores.dedup();
         for core in cores {
-            self.send(core, Note::Unwatch { watcher: session.id });
+            self.send(core, Message::Unwatch { watcher: session.id });
         }
     }
 }
 
 /// Decodes a queued command, unless its user has lost the right to run it since it was queued.
-fn decode_queued<'a>(args: Args<'a>, user: Option<&User>, db: u8) -> Result<Command<'a>, Refused> {
+fn decode_queued<'a>(
+    args: Args<'a>,
+    user: Option<&User>,
+    db: u8,
+) -> Result<Command<'a>, CommandError> {
     let spec = Spec::of(args)?;
     let reason = match user.map(|user| user.check(spec, args, db)) {
         None | Some(Ok(())) => return spec.decode(args),
@@ -322,5 +331,5 @@ fn decode_queued<'a>(args: Args<'a>, user: Option<&User>, db: u8) -> Result<Comm
         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
          command is no longer allowed for the following reason: no permission to {reason}"
     );
-    Err(Refused::Quoting(text.into()))
+    Err(CommandError::Formatted(text.into()))
 }

@@ -13,11 +13,11 @@
 //! All slots are held until the last round. An item is removed from its old key only after it is
 //! stored under the new one.
 
-use velodrome_data::{self as data, Carried, NO_KEY};
+use velodrome_data::{self as data, ItemTransfer, NO_KEY};
 use velodrome_protocol::command::{Command, Keys, StreamRead};
 use velodrome_protocol::resp::{Args, Encoded, Proto};
 
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step, encoded};
 use crate::transaction::gather::Gather;
@@ -41,11 +41,11 @@ pub(crate) fn keys_of_rounds<'a>(command: &Command<'a>) -> Option<Keys<'a>> {
         | Command::Rename { keys, .. }
         | Command::Copy { keys, .. }
         | Command::BitOp { keys, .. }
-        | Command::MoveElement { keys, .. }
-        | Command::MoveMember { keys, .. }
-        | Command::PopFirst { keys, .. }
-        | Command::CountUnique { keys, .. }
-        | Command::StorePlaces { keys, .. }
+        | Command::ListMove { keys, .. }
+        | Command::SetMove { keys, .. }
+        | Command::MultiPop { keys, .. }
+        | Command::PfCountOrMerge { keys, .. }
+        | Command::GeoSearchStore { keys, .. }
         | Command::Sort { keys, .. }
         | Command::RangeStore { keys, .. } => Some(*keys),
         Command::Merge(merge) => Some(merge.keys),
@@ -80,10 +80,10 @@ impl Shard {
             Place { shard: self.routes.core(slot), slot, caller, key: key.to_vec() }
         };
         let (to_db, renames, spares, reply) = match command {
-            Command::Rename { if_none: false, .. } => (caller.db, true, false, Combine::Ok),
-            Command::Rename { if_none: true, .. } => (caller.db, true, true, Combine::Number(1)),
+            Command::Rename { nx: false, .. } => (caller.db, true, false, Combine::Ok),
+            Command::Rename { nx: true, .. } => (caller.db, true, true, Combine::Number(1)),
             Command::Copy { db, replace, .. } => {
-                if let Some(refused) = data::refuse_copy(&keys, caller.db, *db, &self.moment) {
+                if let Some(refused) = data::copy_error(&keys, caller.db, *db, &self.ctx) {
                     planner.step(Step::Known(encoded(caller.proto, |out| out.error(refused))));
                     return None;
                 }
@@ -109,7 +109,7 @@ impl Shard {
             }
             _ => {
                 let existing = match command {
-                    Command::MSetEx { condition, .. } => data::existing(&keys, *condition),
+                    Command::MSetEx { condition, .. } => data::required_existing(&keys, *condition),
                     _ => None,
                 };
                 if let Some(existing) = existing {
@@ -148,7 +148,7 @@ impl Shard {
             None => vec![b"XREAD"],
         };
         options.extend(read.no_ack.then_some(&b"NOACK"[..]));
-        options.extend(read.tells_last.then_some(&b"TELLLAST"[..]));
+        options.extend(read.returns_last_ids.then_some(&b"TELLLAST"[..]));
         options.extend([b"COUNT", count.as_bytes(), b"STREAMS"]);
         for ((key, _), id) in read.keys().iter().zip(read.ids().iter()) {
             let slot = velodrome_ring::slot(key);
@@ -193,7 +193,7 @@ impl Shard {
         &self,
         then: Then,
         found: i64,
-        mut fetched: Vec<Carried>,
+        mut fetched: Vec<ItemTransfer>,
         proto: Proto,
         mut planner: Planner,
     ) -> Next {
@@ -220,11 +220,11 @@ impl Shard {
             Then::Between(_) | Then::Sort(_) | Then::Evaluate(_) => {
                 unreachable!("others deal with it")
             }
-            Then::Join { .. } if fetched.iter().any(Carried::is_collection) => {
+            Then::Join { .. } if fetched.iter().any(ItemTransfer::is_collection) => {
                 Next::Answer(encoded(proto, |out| out.error(data::WRONG_TYPE)))
             }
             Then::Join { op, count, to } => {
-                let len = match data::join(op, &fetched, count, &self.moment) {
+                let len = match data::combine(op, &fetched, count, &self.ctx) {
                     Some(made) => {
                         let len = made.value().len();
                         planner.put(&to, made, b"bitop");

@@ -4,21 +4,21 @@ use velodrome_access::audit::{is_audited, report};
 use velodrome_access::users::Edit;
 use velodrome_config::Consistency;
 use velodrome_control::Operation;
-use velodrome_data::{self as data, Moment};
+use velodrome_data::{self as data, ExecContext};
 use velodrome_engine::Key;
-use velodrome_protocol::command::{Command, Keys, Refused, Route, Spec, flags};
+use velodrome_protocol::command::{Command, CommandError, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ProtocolError};
 use velodrome_ring::group_of;
 use velodrome_ring::replication::Level;
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::KEYS_IN_ONE_PIECE_MAX;
+use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::argument_buffer::ArgumentRange;
-use crate::mail::parcel::{Caller, Request, Ticket};
-use crate::pubsub::Message;
+use crate::mail::batch::{Caller, Request, Ticket};
+use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
-use crate::session::outlet::{push, reply, reply_with_tail, settle};
+use crate::session::output::{flush_replies, push, reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
@@ -35,18 +35,18 @@ impl Shard {
         key: Option<&Located<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
-        let plain = (session.is_free || session.may_run(spec, args))
+        let plain = (session.is_unrestricted || session.may_run(spec, args))
             && session.queued.is_none()
             && session.topics.is_none()
             && session.tracking.is_none()
-            && !session.reads_copies
+            && !session.reads_replicas
             && !self.restricted;
         match spec {
             Some(spec) if plain => {
                 self.metrics.calls.count(spec);
                 match key {
                     // The shard that has the key decodes the request.
-                    Some(Located { slot, core, own: None, .. }) if spec.runs_at_its_key => {
+                    Some(Located { slot, core, local_key: None, .. }) if spec.routes_by_key => {
                         self.send_request(session, *core, *slot, spec, args);
                     }
                     _ => self.decode_and_run(session, spec, args, key, wire),
@@ -58,9 +58,9 @@ impl Shard {
                 }
             }
         }
-        if session.held || session.postponed == Postponed::This {
+        if session.is_delayed || session.postponed == Postponed::This {
             // Nobody serves its keys at the moment, or earlier work must be done first.
-            spec.iter().for_each(|spec| self.metrics.calls.take_back(spec));
+            spec.iter().for_each(|spec| self.metrics.calls.uncount(spec));
             return false;
         }
         if session.reply_mode != ReplyMode::On {
@@ -83,7 +83,7 @@ impl Shard {
         // stalls until all earlier stores, the previous value's included, have reached the cache.
         match &spec.decode(args) {
             Ok(command) => match key {
-                Some(located) if spec.runs_at_its_key => {
+                Some(located) if spec.routes_by_key => {
                     debug_assert_eq!(command.route(), Route::Key(located.bytes));
                     self.run_located(session, spec, command, args, located, wire);
                 }
@@ -104,7 +104,7 @@ impl Shard {
         let spec = match Spec::of(args) {
             Ok(spec) => spec,
             Err(refused) => {
-                self.reject(session, Spec::named(args), &refused, wire);
+                self.reject(session, Spec::lookup(args), &refused, wire);
                 return true;
             }
         };
@@ -114,7 +114,7 @@ impl Shard {
             // Errors in the arguments are answered when the command runs, like its other errors.
             Verdict::Queues => self.queue(session, spec, command.ok().as_ref(), args, wire),
             Verdict::Waits => {
-                session.held = true;
+                session.is_delayed = true;
                 return false;
             }
             Verdict::Refused(refused) => self.reject(session, Some(spec), &refused, wire),
@@ -128,13 +128,13 @@ impl Shard {
         &mut self,
         session: &mut Session,
         spec: &'static Spec,
-        command: Result<Command<'_>, Refused>,
+        command: Result<Command<'_>, CommandError>,
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
         self.metrics.calls.count(spec);
         // After READONLY, what is read may be old, and writes are as before.
-        let is_relaxed = session.reads_copies
+        let is_relaxed = session.reads_replicas
             && session.consistency.is_none()
             && spec.flags.contains(flags::READONLY);
         if is_relaxed {
@@ -147,7 +147,7 @@ impl Shard {
         if is_relaxed {
             session.consistency = None;
         }
-        let runs_later = session.held || session.postponed == Postponed::This;
+        let runs_later = session.is_delayed || session.postponed == Postponed::This;
         if let Some(tracking) = &mut session.tracking
             && session.queued.is_none()
             && !(runs_later || spec.full_name.starts_with("client|"))
@@ -155,7 +155,9 @@ impl Shard {
             tracking.caching = false;
         }
         // Monitors see EXEC after the commands that it runs.
-        if self.sessions.shown.wanted && !runs_later && !(session.scattering && spec.name == "exec")
+        if self.sessions.monitor_buffer.is_enabled
+            && !runs_later
+            && !(session.scattering && spec.name == "exec")
         {
             self.show(session, spec, args);
         }
@@ -176,10 +178,10 @@ impl Shard {
             let user = session.user.as_ref().map_or("", |user| &user.name);
             report(spec, user, &session.profile.peer);
         }
-        if let Some(wait_ms) = command.wait_ms() {
+        if let Some(wait_ms) = command.block_ms() {
             return self.begin_to_wait(session, command, args, wait_ms);
         }
-        if let Command::Evaluate { .. } = command {
+        if let Command::Eval { .. } = command {
             return self.place_script(session, spec, command, args, wire);
         }
         match command.route() {
@@ -211,8 +213,8 @@ impl Shard {
     /// What the HTTP thread asks about the node, for the dashboard above all, is none of the users' commands.
     fn forget_upkeep(&mut self, session: &Session, spec: &Spec) {
         // Commands that run later are taken back anyway.
-        if session.profile.is_http && !session.held && session.postponed != Postponed::This {
-            self.metrics.calls.take_back(spec);
+        if session.profile.is_http && !session.is_delayed && session.postponed != Postponed::This {
+            self.metrics.calls.uncount(spec);
         }
     }
 
@@ -225,14 +227,14 @@ impl Shard {
         keys: Keys<'_>,
         wire: &mut impl Wire,
     ) {
-        let few = keys.len() <= KEYS_IN_ONE_PIECE_MAX;
+        let few = keys.len() <= KEYS_PER_OP_MAX;
         let only = self.only_shard_for(command, keys);
         match only.filter(|core| few && !self.unpacks_much(session.db, command, keys, *core)) {
             Some(core)
                 if core == self.id
                     && self.may_run_now(session)
                     && !self.is_observed(session)
-                    && !(self.is_followed
+                    && !(self.records_changes
                         && keys.iter().any(|(key, _)| {
                             self.concerns_others(session, spec, velodrome_ring::slot(key), key)
                         })) =>
@@ -285,14 +287,16 @@ impl Shard {
         }
         if let Command::Publish { topic, channel, text } = *command {
             let ticket = self.reserve_reply(session);
-            return self.send_message(self.id, ticket, &Message::new(topic, channel, text));
+            return self.send_message(self.id, ticket, &Publication::new(topic, channel, text));
         }
         if *command == Command::Save
-            && let Some(snapshots) = self.facts.snapshots.clone()
+            && let Some(snapshots) = self.node_state.snapshots.clone()
         {
             let ticket = self.reserve_reply(session);
-            if snapshots.ask_for(self.id, ticket).is_err() {
-                self.answer(self.id, ticket, session.proto, |out| out.error(admin::SAVES));
+            if snapshots.request_with_reply(self.id, ticket).is_err() {
+                self.answer(self.id, ticket, session.proto, |out| {
+                    out.error(admin::SAVE_IN_PROGRESS)
+                });
             }
             return;
         }
@@ -301,7 +305,7 @@ impl Shard {
         let mut out = velodrome_protocol::resp::Encoder::new(&mut bytes, session.proto);
         let after = admin::connection(self, session, command, &mut out);
         if let Some(spec) = session.last_command {
-            self.metrics.calls.answered(spec, &bytes);
+            self.metrics.calls.record_reply(spec, &bytes);
         }
         let confirms = matches!(command, Command::Subscribe { .. } | Command::Unsubscribe { .. })
             && !bytes.starts_with(b"-");
@@ -311,7 +315,7 @@ impl Shard {
         } else if !bytes.is_empty() {
             reply(session, wire, |out| out.encoded(&bytes));
         }
-        bytes.shrink_to(crate::limits::PARCEL_CAPACITY_KEPT_BYTES);
+        bytes.shrink_to(crate::limits::BATCH_CAPACITY_KEPT_BYTES);
         self.scratch = bytes;
         // The next command of a pipeline must see a change of users.
         if self.follow_users(wire) {
@@ -322,9 +326,9 @@ impl Shard {
             After::Unwatch => self.unwatch(session),
             After::Close => {
                 session.closing = true;
-                settle(session, wire);
+                flush_replies(session, wire);
             }
-            After::Shutdown(shutdown) => self.shutdown_wanted = Some(shutdown),
+            After::Shutdown(shutdown) => self.shutdown_requested = Some(shutdown),
         }
     }
 
@@ -334,10 +338,10 @@ impl Shard {
         &mut self,
         session: &mut Session,
         spec: Option<&'static Spec>,
-        refused: &Refused,
+        refused: &CommandError,
         wire: &mut impl Wire,
     ) {
-        if *refused == Refused::CrossProtocol {
+        if *refused == CommandError::CrossProtocol {
             return self.hang_up(session, wire);
         }
         let mut text = refused.to_string();
@@ -347,7 +351,7 @@ impl Shard {
             session.queued = None;
             self.unwatch(session);
         } else if let Some(queued) = &mut session.queued {
-            queued.refused = true;
+            queued.has_error = true;
         }
         self.metrics.calls.rejected(spec, &text);
         reply(session, wire, |out| out.error(&text));
@@ -355,9 +359,9 @@ impl Shard {
 
     /// Answers the current command, whose arguments make no sense.
     #[cold]
-    fn misread(&mut self, session: &mut Session, refused: &Refused, wire: &mut impl Wire) {
+    fn misread(&mut self, session: &mut Session, refused: &CommandError, wire: &mut impl Wire) {
         match refused {
-            Refused::CrossProtocol => self.hang_up(session, wire),
+            CommandError::CrossProtocol => self.hang_up(session, wire),
             _ => self.fail(session, &refused.to_string(), wire),
         }
     }
@@ -375,7 +379,7 @@ impl Shard {
             let start = out.written_len();
             out.error(text);
             if let Some(spec) = spec {
-                calls.answered(spec, out.written_from(start));
+                calls.record_reply(spec, out.written_from(start));
             }
         });
     }
@@ -390,13 +394,13 @@ impl Shard {
         self.metrics.calls.rejected(None, "ERR Protocol error");
         reply(session, wire, |out| out.protocol_error(*error));
         session.closing = true;
-        settle(session, wire);
+        flush_replies(session, wire);
     }
 
     /// The time and the settings for a caller's command.
     #[inline]
-    pub(crate) fn moment_of(&self, caller: &Caller) -> Moment {
-        Moment { no_touch: caller.no_touch, ..self.moment }
+    pub(crate) fn moment_of(&self, caller: &Caller) -> ExecContext {
+        ExecContext { no_touch: caller.no_touch, ..self.ctx }
     }
 
     /// Runs a command on a key here, or sends it to the shard that has the key.
@@ -410,7 +414,7 @@ impl Shard {
         located: &Located<'_>,
         wire: &mut impl Wire,
     ) {
-        let Some(key) = located.own.as_ref().filter(|_| self.may_run_now(session)) else {
+        let Some(key) = located.local_key.as_ref().filter(|_| self.may_run_now(session)) else {
             return self.send_request(session, located.core, located.slot, spec, args);
         };
         // The key was hashed before a SELECT in the same batch ran.
@@ -440,7 +444,7 @@ impl Shard {
     ) {
         let level = session.consistency.unwrap_or(self.config.consistency);
         let is_enough = !self.awaits_log()
-            && (!self.copies.are_kept()
+            && (!self.replication.is_enabled()
                 || level == Consistency::One
                     && self.may_write_group(spec, group_of(key.slot), Level::One).is_ok());
         if is_enough {
@@ -455,8 +459,9 @@ impl Shard {
     /// A request of an own client that this shard runs as if another one had sent it.
     pub(super) fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
-        let (ticket, caller) = (Ticket::Reply { conn: session.conn, place }, session.caller());
-        self.mail.unanswered += 1;
+        let (ticket, caller) =
+            (Ticket::Reply { conn: session.conn, reply_index: place }, session.caller());
+        self.mail.outstanding += 1;
         Request { ticket, caller, slot, args: ArgumentRange::default() }
     }
 

@@ -18,9 +18,9 @@ use velodrome_protocol::command::Scan;
 use velodrome_protocol::resp::{Args, Elements, Encoded, Encoder, Proto, Reply};
 use velodrome_ring::slot;
 
-use crate::limits::DETOUR_MS_MAX;
+use crate::limits::RETRY_WAIT_MS_MAX;
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{Caller, Request, Scope};
+use crate::mail::batch::{Caller, Request, Scope};
 use crate::request::several_shards::LEFT_OUT;
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
@@ -41,7 +41,7 @@ impl Shard {
             caller: session.caller(),
             args: ArgumentBuffer::of(args),
             count: scan.count,
-            until_ms: self.moment.now_ms + DETOUR_MS_MAX,
+            until_ms: self.ctx.now_ms + RETRY_WAIT_MS_MAX,
             next: Some(Cursor(scan.cursor & ((1 << CURSOR_BITS) - 1))),
             runs: Vec::new(),
             found: 0,
@@ -65,7 +65,7 @@ impl Shard {
             let lacking = count.saturating_sub(found as u64).max(1);
             let words = self.words_for(run, &scanning.args, lacking);
             // Whoever cannot be reached at the moment is awaited here.
-            let is_there = self.routes.is_own(run.shard) || self.reaches(run.shard);
+            let is_there = self.routes.is_local(run.shard) || self.reaches(run.shard);
             let shard = if is_there { run.shard } else { self.id };
             planner.piece_on(shard, caller, words.iter().map(Vec::as_slice));
         }
@@ -85,7 +85,7 @@ impl Shard {
         // If an option is given twice, the last one counts.
         words.extend([b"COUNT".to_vec(), count.to_string().into_bytes()]);
         let features = self.features_of(run.shard);
-        if features.is_none_or(|features| features.include(Features::SLOTWISE)) {
+        if features.is_none_or(|features| features.contains(Features::SCAN_SLOT)) {
             words.extend([b"SLOT".to_vec(), run.from.slot().to_string().into_bytes()]);
         }
         words
@@ -95,7 +95,7 @@ impl Shard {
     pub(super) fn runs_from(&self, from: Option<Cursor>, scope: Scope, width: usize) -> Vec<Run> {
         let is_seen = |shard| match scope {
             Scope::Cluster => true,
-            Scope::Node => self.routes.is_own(shard),
+            Scope::Node => self.routes.is_local(shard),
             Scope::Core => shard == self.id,
         };
         let (mut runs, mut next) = (Vec::new(), from);
@@ -131,7 +131,7 @@ impl Shard {
         let failed = parts.iter().find(|part| Encoded(part).is_error());
         if let Some(error) = failed {
             // A node has died. Its keys are served again soon.
-            if error.starts_with(b"-TRYAGAIN") && self.moment.now_ms < scanning.until_ms {
+            if error.starts_with(b"-TRYAGAIN") && self.ctx.now_ms < scanning.until_ms {
                 return self.scan_again(gather, *scanning);
             }
             gather.reply.bytes = error.to_vec();

@@ -13,16 +13,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use velodrome_access::user::User;
-use velodrome_protocol::command::{Command, Program, Spec, flags};
+use velodrome_protocol::command::{Command, ScriptRef, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 use velodrome_scripts::{Event, Script};
 
-use crate::limits::{PARCEL_CAPACITY_KEPT_BYTES, SCRIPT_MS_MAX};
+use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, SCRIPT_MS_MAX};
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{Caller, Request, Scope, SlotSet, Ticket, TransactionId};
-use crate::mail::routes::NOWHERE;
+use crate::mail::batch::{Caller, Request, Scope, SlotSet, Ticket, TransactionId};
+use crate::mail::routes::NO_ADDRESS;
 use crate::request::calls::may_call;
-use crate::session::outlet::reply;
+use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{Postponed, Session};
 use crate::shard::Shard;
@@ -77,31 +77,31 @@ impl Shard {
         let slot = first_slot(command);
         let home = slot.map_or(self.id, |slot| self.routes.core(slot));
         // Other shards know neither what the client may do nor what it reads.
-        if !session.is_free || session.tracking.is_some() {
+        if !session.is_unrestricted || session.tracking.is_some() {
             let id = self.transactions.gathers.next_id(self.id);
             let mut planner = Planner::new(id);
             self.hold_node_of(home, &mut planner);
             if !self.may_send(session, planner.shards()) {
                 return self.transactions.gathers.give_back(id);
             }
-            let user = session.user.clone().filter(|_| !session.is_free);
+            let user = session.user.clone().filter(|_| !session.is_unrestricted);
             let (request, caller) = (ArgumentBuffer::of(args), session.caller());
             let then = Some(Then::Evaluate(Box::new(Wanted { request, caller, user })));
             return self.start(session, id, Scattered { then, ..planner.finish() });
         }
         if self.declares_several_nodes(command) {
             let text = encoded(session.proto, |out| out.error(ELSEWHERE));
-            self.metrics.calls.answered(spec, &text);
+            self.metrics.calls.record_reply(spec, &text);
             return reply(session, wire, |out| out.encoded(&text));
         }
         let slot = slot.unwrap_or_default();
         let is_here = home == self.id && self.may_run_now(session);
-        if is_here && !self.is_followed {
+        if is_here && !self.records_changes {
             let mut text = std::mem::take(&mut self.scratch);
             let ended = self.evaluate_alone(command, session.caller(), &mut text);
             if let Alone::Ended = ended {
-                self.metrics.calls.answered(spec, &text);
-                self.flow.produced(text.len());
+                self.metrics.calls.record_reply(spec, &text);
+                self.budget.add_output(text.len());
                 reply(session, wire, |out| out.encoded(&text));
                 return self.keep_scratch(text);
             }
@@ -126,36 +126,36 @@ impl Shard {
 
     /// Whether a script's declared keys have primaries on different nodes. No shard would ever admit it.
     fn declares_several_nodes(&self, command: &Command<'_>) -> bool {
-        let Command::Evaluate { keys, .. } = command else { return false };
+        let Command::Eval { keys, .. } = command else { return false };
         if keys.len() < 2 || self.routes.cluster.is_none() {
             return false;
         }
         let primaries = keys.iter().map(|(key, _)| self.routes.core(velodrome_ring::slot(key)));
-        let mut primaries = primaries.filter(|shard| *shard != NOWHERE);
+        let mut primaries = primaries.filter(|shard| *shard != NO_ADDRESS);
         let Some(first) = primaries.next() else { return false };
-        primaries.any(|other| !self.routes.are_neighbours(first, other))
+        primaries.any(|other| !self.routes.on_same_node(first, other))
     }
 
     /// Whether this is a script that declares keys of several shards, all of which belong to this node.
     #[inline]
     pub(super) fn spans_own_shards(&self, command: &Command<'_>) -> bool {
-        let Command::Evaluate { keys, .. } = command else { return false };
+        let Command::Eval { keys, .. } = command else { return false };
         let shards = || keys.iter().map(|(key, _)| self.routes.core(velodrome_ring::slot(key)));
-        shards().all(|shard| self.routes.is_own(shard)) && shards().any(|shard| shard != self.id)
+        shards().all(|shard| self.routes.is_local(shard)) && shards().any(|shard| shard != self.id)
     }
 
     fn keep_scratch(&mut self, mut bytes: Vec<u8>) {
-        bytes.shrink_to(PARCEL_CAPACITY_KEPT_BYTES);
+        bytes.shrink_to(BATCH_CAPACITY_KEPT_BYTES);
         self.scratch = bytes;
     }
 
     /// Plans to hold what a script may need on the node that has this shard.
     pub(crate) fn hold_node_of(&self, home: u16, planner: &mut Planner) {
-        if self.routes.is_own(home) {
-            return self.routes.own().iter().for_each(|shard| planner.grow(*shard));
+        if self.routes.is_local(home) {
+            return self.routes.local_shards().iter().for_each(|shard| planner.grow(*shard));
         }
-        let shards = self.routes.everywhere().iter();
-        let neighbours = shards.filter(|shard| self.routes.are_neighbours(home, **shard));
+        let shards = self.routes.all_shards().iter();
+        let neighbours = shards.filter(|shard| self.routes.on_same_node(home, **shard));
         neighbours.for_each(|shard| planner.touch_all(*shard));
     }
 
@@ -173,12 +173,12 @@ impl Shard {
         let has_ended = matches!(ended, Alone::Ended);
         if has_ended {
             let parcel = &mut self.mail.outbox[usize::from(from)];
-            let start = parcel.replies.len();
-            parcel.replies.extend_from_slice(&text);
+            let start = parcel.reply_bytes.len();
+            parcel.reply_bytes.extend_from_slice(&text);
             if is_whole {
-                self.metrics.calls.answered(spec, &text);
+                self.metrics.calls.record_reply(spec, &text);
             }
-            self.flow.produced(text.len());
+            self.budget.add_output(text.len());
             self.finish(from, request, Some(command), start, None);
         } else if is_whole {
             self.go_on_together(from, request, args, ended);
@@ -203,7 +203,7 @@ impl Shard {
         let mut out = Encoder::new(reply, caller.proto);
         let script = self.script_of(command);
         if let Ok(script) = &script
-            && self.scripts.begins_together(&script.name)
+            && self.scripts.starts_multi_shard(&script.name)
         {
             return Alone::Undone;
         }
@@ -219,13 +219,13 @@ impl Shard {
         let stop = self.go_on_evaluating(&mut evaluation, None, None, &mut out);
         let undoes = self.must_be_undone();
         if stop != Stop::Ended && undoes {
-            self.scripts.has_needed_others(&name);
+            self.scripts.mark_multi_shard(&name);
         }
         match stop {
             Stop::Ended => Alone::Ended,
             _ if !evaluation.has_written => Alone::Undone,
             _ if undoes => {
-                if !evaluation.undo.put_back(&mut self.engine, |_| true, self.moment.now_ms) {
+                if !evaluation.undo.put_back(&mut self.engine, |_| true, self.ctx.now_ms) {
                     tracing::error!(script = &name[..], "cannot roll back a script: out of memory");
                 }
                 Alone::Undone
@@ -259,7 +259,7 @@ impl Shard {
         let then = Some(Then::Evaluate(Box::new(wanted)));
         let work = Scattered { then, asker: Some((from, *request)), ..planner.finish() };
         let mut gather = gather_of(id, request, work);
-        if self.log.is_some() && gather.work.members.len() > 1 {
+        if self.aof.is_some() && gather.work.members.len() > 1 {
             gather.shares = gather.work.members.len() as u16;
         }
         self.start_gather(gather);
@@ -273,7 +273,7 @@ impl Shard {
         touched.dedup();
         let slots = SlotSet::Growing(touched);
         self.transactions.holds.take(id, &slots);
-        if self.log.is_some() {
+        if self.aof.is_some() {
             self.transactions.unfinished.push(id);
         }
         let members = vec![Member { shard: self.id, slots, batch: Default::default() }];
@@ -310,13 +310,13 @@ impl Shard {
 
     /// The script that a client wants to run, or the error that it gets.
     pub(super) fn script_of(&mut self, command: &Command<'_>) -> Result<Script, String> {
-        let Command::Evaluate { program, only_reads, .. } = command else {
+        let Command::Eval { script: program, read_only: only_reads, .. } = command else {
             unreachable!("{command:?} is no script")
         };
         let script = match *program {
-            Program::Text(text) => self.scripts.with_text(text, &self.facts.scripts)?,
-            Program::Sha1(sha1) => self.scripts.with_sha1(sha1, &self.facts)?,
-            Program::Function(name) => self.scripts.with_name(name, &self.facts)?,
+            ScriptRef::Text(text) => self.scripts.by_source(text, &self.node_state.scripts)?,
+            ScriptRef::Sha1(sha1) => self.scripts.by_sha1(sha1, &self.node_state)?,
+            ScriptRef::Function(name) => self.scripts.by_name(name, &self.node_state)?,
         };
         if *only_reads && script.declares_writes { Err(WRITES.to_owned()) } else { Ok(script) }
     }
@@ -328,19 +328,19 @@ impl Shard {
         caller: Caller,
         user: Option<Arc<User>>,
     ) -> Result<Evaluation, String> {
-        let Command::Evaluate { keys, args, only_reads, .. } = command else {
+        let Command::Eval { keys, args, read_only: only_reads, .. } = command else {
             unreachable!("{command:?} is no script")
         };
         let machine = self.scripts.machine.as_mut().expect("it has just found the script");
         Ok(Evaluation {
-            run: machine.begin(script, keys.iter().map(|(key, _)| key), args.iter())?,
+            run: machine.start(script, keys.iter().map(|(key, _)| key), args.iter())?,
             caller,
             user,
-            only_reads: *only_reads || script.only_reads,
+            only_reads: *only_reads || script.read_only,
             has_written: false,
             is_killed: false,
             request: ArgumentBuffer::default(),
-            began_ms: self.moment.now_ms,
+            began_ms: self.ctx.now_ms,
             touched: Vec::new(),
             undo: Undo::default(),
             awaits: Awaits::Time,
@@ -364,9 +364,7 @@ impl Shard {
                 format!("ERR Error running script: Script killed by user with {command} KILL...");
             Encoder::new(&mut gather.reply.bytes, gather.proto).error(&text);
             Stop::Ended
-        } else if !evaluation.has_written
-            && self.moment.now_ms > evaluation.began_ms + SCRIPT_MS_MAX
-        {
+        } else if !evaluation.has_written && self.ctx.now_ms > evaluation.began_ms + SCRIPT_MS_MAX {
             Encoder::new(&mut gather.reply.bytes, gather.proto).error(TOO_LONG);
             Stop::Ended
         } else if evaluation.awaits == Awaits::Plan {
@@ -381,7 +379,7 @@ impl Shard {
             Stop::Ended => {
                 if gather.work.asker.is_some() {
                     // The shard that has the client only knows that it has sent the request away.
-                    let (args, now_ms) = (evaluation.request.all(), self.moment.now_ms);
+                    let (args, now_ms) = (evaluation.request.all(), self.ctx.now_ms);
                     let took_ns = (now_ms - evaluation.began_ms) * 1_000_000;
                     let spec = Spec::of(args).expect("decoded before");
                     self.enter_if_slow(spec, took_ns, args, ("", ""));
@@ -415,7 +413,7 @@ impl Shard {
             Caller { proto: evaluation.run.proto(), scope: Scope::Node, ..evaluation.caller };
         let command = Command::decode(args).expect("decoded before");
         evaluation.has_written |=
-            Spec::of_sound(args).is_some_and(|it| it.flags.contains(flags::WRITE));
+            Spec::lookup_valid(args).is_some_and(|it| it.flags.contains(flags::WRITE));
         let then = self.plan_command(&mut caller, &command, args, planner);
         let takes_part = |shard| gather.work.members.iter().any(|member| member.shard == shard);
         if planner.shards().all(takes_part) {
@@ -439,27 +437,27 @@ impl Shard {
             out.error("ERR The Lua interpreter has stopped");
             return Stop::Ended;
         };
-        let mut event = machine.go_on(&mut evaluation.run, reply, out);
+        let mut event = machine.resume(&mut evaluation.run, reply, out);
         let (mut answer, mut rests) = (Vec::new(), 0);
         let stop = loop {
             match event {
-                Event::Ends => break Stop::Ended,
-                Event::Rests if rests == RESTS_MAX => break Stop::Rests,
-                Event::Rests => {
+                Event::Finished => break Stop::Ended,
+                Event::Yield if rests == RESTS_MAX => break Stop::Rests,
+                Event::Yield => {
                     rests += 1;
                     // The turn has been long enough.
-                    self.flow.end_share();
-                    event = machine.go_on(&mut evaluation.run, None, out);
+                    self.budget.end_slice();
+                    event = machine.resume(&mut evaluation.run, None, out);
                     continue;
                 }
-                Event::Calls | Event::Asks => answer.clear(),
+                Event::Call | Event::AclCheck => answer.clear(),
             }
-            if event == Event::Asks {
+            if event == Event::AclCheck {
                 may_call(evaluation, &mut answer);
             } else if !self.call_command(evaluation, holder, &mut answer) {
                 break Stop::Calls;
             }
-            event = machine.go_on(&mut evaluation.run, Some(&answer), out);
+            event = machine.resume(&mut evaluation.run, Some(&answer), out);
         };
         self.scripts.machine = Some(machine);
         stop
@@ -467,13 +465,13 @@ impl Shard {
 
     /// Whether this shard has all keys that a script names.
     fn has_all_keys(&self, command: &Command<'_>) -> bool {
-        let Command::Evaluate { keys, .. } = command else { return false };
+        let Command::Eval { keys, .. } = command else { return false };
         keys.iter().all(|(key, _)| self.routes.core(velodrome_ring::slot(key)) == self.id)
     }
 
     /// What runs on this shard for a while: its name, the request, and for how many milliseconds.
     pub(crate) fn running_script(&mut self) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let running = self.transactions.gathers.evaluations().min_by_key(|it| it.began_ms)?;
         let name = running.run.script().name.clone();
         Some((name, ArgumentBuffer::of(running.request.all()), now_ms - running.began_ms))
@@ -495,12 +493,12 @@ impl Shard {
 
 /// The slot of the first key that a script names.
 fn first_slot(command: &Command<'_>) -> Option<u16> {
-    let Command::Evaluate { keys, .. } = command else { return None };
+    let Command::Eval { keys, .. } = command else { return None };
     keys.iter().next().map(|(key, _)| velodrome_ring::slot(key))
 }
 
 fn gather_of(id: TransactionId, request: &Request, work: Scattered) -> Gather {
-    let Ticket::Reply { conn, place } = request.ticket else {
+    let Ticket::Reply { conn, reply_index: place } = request.ticket else {
         unreachable!("a part of a transaction does not become one")
     };
     Gather::new(id, conn, place, request.caller.proto, work)
@@ -508,19 +506,19 @@ fn gather_of(id: TransactionId, request: &Request, work: Scattered) -> Gather {
 
 #[cfg(test)]
 mod tests {
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn an_endless_script_ends_after_a_minute_unless_it_has_written() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         conversation.check(&[("EVAL \"while true do end\" 0", ""), ("@ 59000", "")]);
-        assert_eq!(conversation.listen(), "");
+        assert_eq!(conversation.poll(), "");
         conversation.check(&[("@ 2000", "")]);
         assert!(
-            conversation.listen().starts_with("-ERR Error running script: it has run for a minute")
+            conversation.poll().starts_with("-ERR Error running script: it has run for a minute")
         );
         let writes = "EVAL \"redis.call('set', 'k', 1) while true do end\" 0";
         conversation.check(&[(writes, ""), ("@ 100000", "")]);
-        assert_eq!(conversation.listen(), "");
+        assert_eq!(conversation.poll(), "");
     }
 }

@@ -7,12 +7,12 @@ use velodrome_protocol::resp::Args;
 
 use crate::admin;
 use crate::mail::argument_buffer::ArgumentRange;
-use crate::mail::parcel::{Crossing, Scope, Ticket};
-use crate::mail::routes::NOWHERE;
+use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
+use crate::mail::routes::NO_ADDRESS;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::detours::UNSERVED;
-use crate::shard::upkeep::value_len_of;
+use crate::shard::forwarding::UNSERVED;
+use crate::shard::maintenance::value_len_of;
 
 impl Shard {
     /// The shard that has all these keys, if there is one.
@@ -35,7 +35,7 @@ impl Shard {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        if !self.routes.is_own(core) {
+        if !self.routes.is_local(core) {
             return self.send_abroad(session, core, slot, spec, args);
         }
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, core, false);
@@ -43,11 +43,12 @@ impl Shard {
         let attached = if heavy { self.attach(core, args) } else { None };
         let parcel = &mut self.mail.outbox[usize::from(core)];
         let args = attached.unwrap_or_else(|| parcel.args.push_received(args));
-        let request = Crossing { spec: Some(spec), place, args, slot, heavy };
+        let request =
+            ForwardedRequest { spec: Some(spec), reply_index: place, args, slot, is_large: heavy };
         parcel.push_request(session.conn, session.caller(), request);
-        self.mail.unanswered += 1;
-        self.metrics.sent_away = true;
-        self.flow.asked();
+        self.mail.outstanding += 1;
+        self.metrics.runs_elsewhere = true;
+        self.budget.record_forwarded();
     }
 
     /// Sends a command to a shard of another node.
@@ -63,7 +64,7 @@ impl Shard {
         if spec.flags.contains(flags::READONLY)
             && self.may_read_copies(session)
             && let Some(copy) = self.copy_of(slot)
-            && (!self.reaches(to) || self.reads_nearby() && self.routes.is_own(copy))
+            && (!self.reaches(to) || self.reads_nearby() && self.routes.is_local(copy))
         {
             session.waits_until_ms = None;
             let level = session.consistency.replace(Consistency::One);
@@ -72,7 +73,7 @@ impl Shard {
             return;
         }
         if session.scope != Scope::Cluster
-            && to != NOWHERE
+            && to != NO_ADDRESS
             && let Some(text) = admin::moved(self, session, slot)
         {
             return self.answer_own(session, &text);
@@ -83,17 +84,18 @@ impl Shard {
         if let Some(refusal) = self.refusal_by_release(to, args) {
             return self.answer_own(session, &refusal);
         }
-        self.metrics.sent_away = true;
+        self.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
         let parcel = &mut self.mail.outbox[usize::from(to)];
         let before = parcel.args.len_bytes();
         let args = parcel.args.push_received(args);
-        let heavy = writes && parcel.args.len_bytes() - before >= self.links.piece_bytes;
+        let heavy = writes && parcel.args.len_bytes() - before >= self.links.chunk_bytes;
         if heavy {
             session.postponed = Postponed::Next;
         }
-        let request = Crossing { spec: Some(spec), place, args, slot, heavy };
+        let request =
+            ForwardedRequest { spec: Some(spec), reply_index: place, args, slot, is_large: heavy };
         parcel.push_request(session.conn, session.caller(), request);
     }
 
@@ -114,14 +116,14 @@ impl Shard {
         session: &mut Session,
         mut shards: impl Iterator<Item = u16>,
     ) -> bool {
-        if shards.all(|shard| self.routes.is_own(shard) || self.reaches(shard)) {
+        if shards.all(|shard| self.routes.is_local(shard) || self.reaches(shard)) {
             session.waits_until_ms = None;
             return true;
         }
-        let now_ms = self.moment.now_ms;
-        let until_ms = now_ms + self.facts.patience_ms();
+        let now_ms = self.ctx.now_ms;
+        let until_ms = now_ms + self.node_state.retry_timeout_ms();
         if *session.waits_until_ms.get_or_insert(until_ms) > now_ms {
-            session.held = true;
+            session.is_delayed = true;
         } else {
             session.waits_until_ms = None;
             self.answer_own(session, UNSERVED);
@@ -132,9 +134,9 @@ impl Shard {
     /// Reserves the place of a reply that comes later.
     pub(crate) fn reserve_reply(&mut self, session: &mut Session) -> Ticket {
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
-        self.mail.unanswered += 1;
-        self.metrics.sent_away = true;
-        Ticket::Reply { conn: session.conn, place }
+        self.mail.outstanding += 1;
+        self.metrics.runs_elsewhere = true;
+        Ticket::Reply { conn: session.conn, reply_index: place }
     }
 
     /// Answers the current request with an error, after all earlier ones.
@@ -150,7 +152,7 @@ impl Shard {
         let collected = self.engine.offered()?;
         let bytes = collected.memory_bytes();
         let range = self.mail.outbox[usize::from(core)].attach(args, collected)?;
-        self.facts.crossing_bytes.add(self.id, bytes);
+        self.node_state.cross_shard_bytes.add(self.id, bytes);
         Some(range)
     }
 }

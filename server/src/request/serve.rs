@@ -1,18 +1,18 @@
 //! Requests on the shard that has their keys, whoever has sent them.
 
-use velodrome_data::{self as data, Tail};
+use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_metrics::calls::Calls;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::cluster::copies::Obstacle;
-use crate::limits::PIECE_BYTES;
+use crate::cluster::replication::Unavailable;
+use crate::limits::CHUNK_BYTES;
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{Caller, Request, SlotSet, Ticket};
+use crate::mail::batch::{Caller, Request, SlotSet, Ticket};
 use crate::request::batches::CROWDED;
 use crate::request::gates::slots_of;
-use crate::shard::flow::Flow;
+use crate::shard::budget::TurnBudget;
 use crate::shard::{Engine, Shard};
 use crate::tracking::Reader;
 use crate::transaction::holds::{WaitersFull, Who};
@@ -33,7 +33,7 @@ const WATCHED_MUCH: &str = "ERR too many watched keys for client-memory-max; EXE
 /// What it takes to run a command on data.
 pub(super) struct Executor<'s> {
     engine: &'s mut Engine,
-    flow: &'s mut Flow,
+    flow: &'s mut TurnBudget,
     calls: &'s mut Calls,
     /// The command under which an error is counted.
     counted: Option<&'static Spec>,
@@ -49,10 +49,10 @@ impl Executor<'_> {
     ) -> R {
         let start = out.written_len();
         let ran = command(self.engine, out);
-        self.flow.produced(out.written_len() - start);
-        self.flow.coded(self.engine.coding_ns());
+        self.flow.add_output(out.written_len() - start);
+        self.flow.record_codec_time(self.engine.codec_ns());
         if let Some(spec) = self.counted {
-            self.calls.answered(spec, out.written_from(start));
+            self.calls.record_reply(spec, out.written_from(start));
         }
         ran
     }
@@ -61,7 +61,7 @@ impl Executor<'_> {
 impl Shard {
     #[inline(always)]
     pub(super) fn executor(&mut self, counted: Option<&'static Spec>) -> Executor<'_> {
-        let Self { engine, flow, metrics, .. } = self;
+        let Self { engine, budget: flow, metrics, .. } = self;
         Executor { engine, flow, calls: &mut metrics.calls, counted }
     }
 
@@ -78,7 +78,7 @@ impl Shard {
         if !holds.idle()
             && let Some(slots) = slots_of(command, request.slot)
             && !holds.admits(Who::Command, &slots)
-            && !holds.admits_beside(&slots, Work::filter, |filter| filter.spares(spec, command))
+            && !holds.admits_beside(&slots, Work::filter, |filter| filter.allows(spec, command))
         {
             return self.request_waits(from, request, spec, args, slots);
         }
@@ -124,16 +124,16 @@ impl Shard {
         let caller = request.caller;
         match self.may_run(request, (spec, command)) {
             Ok(()) => {}
-            Err(Obstacle::Later)
+            Err(Unavailable::Retry)
                 if matches!(request.ticket, Ticket::Reply { .. })
                     || matches!(command, Command::Scan(_)) =>
             {
                 return self.detour(from, request, spec, args);
             }
-            Err(Obstacle::Later) => return self.answer_error(from, request, spec, MOVES),
-            Err(Obstacle::Because(text)) => return self.answer_error(from, request, spec, text),
+            Err(Unavailable::Retry) => return self.answer_error(from, request, spec, MOVES),
+            Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
-        if let Command::Evaluate { .. } = command {
+        if let Command::Eval { .. } = command {
             self.evaluate(from, request, (spec, command), args);
             return;
         }
@@ -143,7 +143,7 @@ impl Shard {
                 if all { out.ok() } else { out.error(WATCHED_MUCH) }
             });
         }
-        if self.config.keyspace_events.are_told() || caller.tracks || caller.no_loop {
+        if self.config.keyspace_events.is_enabled() || caller.tracks || caller.no_loop {
             return self.run_observed(from, request, (spec, command), key);
         }
         self.run_now(from, request, (spec, command), key);
@@ -185,15 +185,16 @@ impl Shard {
         let caller = request.caller;
         let moment = self.moment_of(&caller);
         let parcel = &mut self.mail.outbox[usize::from(from)];
-        let start = parcel.replies.len();
-        let mut out = Encoder::new(&mut parcel.replies, caller.proto);
+        let start = parcel.reply_bytes.len();
+        let mut out = Encoder::new(&mut parcel.reply_bytes, caller.proto);
         // Errors of a part are counted once, with the whole reply.
         let counted = matches!(request.ticket, Ticket::Reply { .. }).then_some(spec);
-        let (engine, flow, calls) = (&mut self.engine, &mut self.flow, &mut self.metrics.calls);
+        let (engine, flow, calls) = (&mut self.engine, &mut self.budget, &mut self.metrics.calls);
         let ran = Executor { engine, flow, calls, counted }
             .run(&mut out, |engine, out| data::run(engine, command, key, caller.db, &moment, out));
         let Some(tail) = ran else { return self.run_on_shard(from, request, command) };
-        if (tail.is_some() || out.written_len() - start >= PIECE_BYTES) && !self.routes.is_own(from)
+        if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
+            && !self.routes.is_local(from)
         {
             return self.finish_long_remote(from, request, (spec, command), start, tail);
         }
@@ -209,14 +210,14 @@ impl Shard {
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         start: usize,
-        tail: Option<Tail>,
+        tail: Option<ZeroCopyValue>,
     ) {
-        self.flow.produced(tail.as_ref().map_or(0, |tail| tail.value.len()));
+        self.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
         // The parts of a transaction have their own limit, and one ticket may stand for several of them.
         let is_whole = matches!(request.ticket, Ticket::Reply { .. });
         if is_whole && self.is_flood(self.links.lanes_bytes) && spec.flags.contains(flags::READONLY)
         {
-            self.mail.outbox[usize::from(from)].replies.truncate(start);
+            self.mail.outbox[usize::from(from)].reply_bytes.truncate(start);
             return self.answer_error(from, request, spec, LINK_FLOODED);
         }
         self.finish(from, request, Some(command), start, tail);
@@ -225,8 +226,8 @@ impl Shard {
     /// Starts to watch a key for a client; false if that is impossible.
     fn begin_to_watch(&mut self, caller: &Caller, slot: u16, bytes: &[u8]) -> bool {
         let key = self.engine.hasher().key(caller.db, slot, bytes);
-        let item = self.engine.peek(&key, self.moment.now_ms);
-        let found = item.map(|item| item.deadline_ms);
+        let item = self.engine.peek(&key, self.ctx.now_ms);
+        let found = item.map(|item| item.expires_at_ms);
         let bytes_max = self.table_bytes_max();
         let watch = &mut self.engine.effects_mut().watch;
         watch.watch(caller.client, (caller.db, slot, bytes), found, bytes_max)

@@ -7,21 +7,23 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use velodrome_data::{self as data, Carried, Event, Listener as _, Tail};
+use velodrome_data::{self as data, CommandEffects as _, Event, ItemTransfer, ZeroCopyValue};
 use velodrome_protocol::command::{
     ClientCommand, Command, Keys, MemcachedCommand, ScriptCommand, flags,
 };
-use velodrome_protocol::memcached::Form;
+use velodrome_protocol::memcached::ReplyFormat;
 use velodrome_protocol::resp::{Args, Encoded, Encoder, Proto, Reply};
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::KEYS_IN_ONE_PIECE_MAX;
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::batch::{
+    BatchOp, Caller, LockRequest, Message, Scope, SlotSet, TransactionBatch, TransactionId,
+};
 use crate::mail::key_filter::KeyFilter;
-use crate::mail::parcel::{Batch, Caller, Enter, Note, Piece, Scope, SlotSet, TransactionId};
 use crate::request::batches::CROWDED;
-use crate::session::outlet::settle;
-use crate::session::replies::Ready;
+use crate::session::output::flush_replies;
+use crate::session::replies::ReadyReply;
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
@@ -56,7 +58,7 @@ impl Shard {
         let work = self
             .refusal_of_work(&work)
             .map_or(work, |text| Scattered::known(encoded(session.proto, |out| out.error(&text))));
-        self.metrics.crossed +=
+        self.metrics.cross_shard_commands +=
             u64::from(work.members.iter().any(|member| member.shard != self.id));
         let mut gather = Gather::new(id, session.conn, place, session.proto, work);
         let writes = match &gather.work.exec {
@@ -69,7 +71,7 @@ impl Shard {
 
     /// The error for a command or transaction that one of its nodes is too old for.
     pub(super) fn refusal_of_work(&self, work: &Scattered) -> Option<String> {
-        let mut remote = work.members.iter().filter(|member| !self.routes.is_own(member.shard));
+        let mut remote = work.members.iter().filter(|member| !self.routes.is_local(member.shard));
         remote.find_map(|member| {
             let mut queued = work.exec.iter().flat_map(|exec| exec.queued.requests());
             self.refusal_of_batch(member)
@@ -78,10 +80,10 @@ impl Shard {
     }
 
     fn refusal_of_batch(&self, Member { shard, batch, .. }: &Member) -> Option<String> {
-        if self.routes.is_own(*shard) {
+        if self.routes.is_local(*shard) {
             return None;
         }
-        let mut commands = batch.pieces.iter().filter(|piece| piece.deed.runs());
+        let mut commands = batch.ops.iter().filter(|piece| piece.kind.is_command());
         commands.find_map(|it| self.refusal_by_release(*shard, batch.args.get(it.request.args)))
     }
 
@@ -101,7 +103,7 @@ impl Shard {
 
     /// How many shards the log must have together, so that a crash does not leave a part of the command.
     pub(super) fn shares_for(&self, writes: bool, work: &Scattered) -> u16 {
-        let several = self.log.is_some() && writes && !work.loose && work.members.len() > 1;
+        let several = self.aof.is_some() && writes && !work.loose && work.members.len() > 1;
         if several { work.members.len() as u16 } else { 0 }
     }
 
@@ -118,12 +120,14 @@ impl Shard {
         // If another round follows, all shards must be entered before any runs its batch. If there is nothing to
         // run, `end` lets all of them leave.
         let runs = last && !keep && gather.work.part_count > 0;
-        let batch = runs.then(|| Batch { shares, ..std::mem::take(&mut member.batch) });
+        let batch = runs
+            .then(|| TransactionBatch { aof_shards: shares, ..std::mem::take(&mut member.batch) });
         let slots = member.slots.clone();
         let shard = member.shard;
         let filter = gather.work.filter.clone();
-        let enter = Enter { transaction: id, slots, watcher, batch, keep, filter };
-        self.send(shard, Note::Enter(enter));
+        let enter =
+            LockRequest { transaction: id, slots, watcher, batch, keep_locks: keep, filter };
+        self.send(shard, Message::Lock(enter));
     }
 
     /// A shard has granted the slots, or found that a watched key has changed.
@@ -161,9 +165,9 @@ impl Shard {
     ) {
         let Some(mut gather) = self.transactions.gathers.lend(id) else { return };
         for member in &gather.work.members[..entered] {
-            self.send(member.shard, Note::Leave { transaction: id, shares: 0 });
+            self.send(member.shard, Message::Unlock { transaction: id, aof_shards: 0 });
         }
-        (gather.keeps, gather.work.exec, gather.reply) = (false, None, Ready::default());
+        (gather.keeps, gather.work.exec, gather.reply) = (false, None, ReadyReply::default());
         gather.work.then = None;
         write(&mut Encoder::new(&mut gather.reply.bytes, gather.proto));
         self.end(gather, wire);
@@ -176,18 +180,23 @@ impl Shard {
         let keep = gather.goes_on();
         gather.keeps = keep;
         let shares = gather.shares;
-        let batches: Vec<(u16, Batch)> = gather
+        let batches: Vec<(u16, TransactionBatch)> = gather
             .work
             .members
             .iter_mut()
-            .map(|member| (member.shard, Batch { shares, ..std::mem::take(&mut member.batch) }))
+            .map(|member| {
+                (
+                    member.shard,
+                    TransactionBatch { aof_shards: shares, ..std::mem::take(&mut member.batch) },
+                )
+            })
             .collect();
         let loose = gather.work.loose;
         let last = batches.len().saturating_sub(1);
         for (at, (shard, batch)) in batches.into_iter().enumerate() {
             // The last shard got its batch with the request to enter.
             if loose || keep || at != last {
-                self.send(shard, Note::Run { transaction: id, batch, keep });
+                self.send(shard, Message::Run { transaction: id, batch, keep_locks: keep });
             }
         }
     }
@@ -198,15 +207,14 @@ impl Shard {
         id: TransactionId,
         parts: Range<u32>,
         bytes: &[u8],
-        tail: Option<Tail>,
+        tail: Option<ZeroCopyValue>,
         wire: &mut impl Wire,
     ) {
         let gather = self.transactions.gathers.get(id).filter(|gather| gather.awaits(parts.start));
         let Some(gather) = gather else { return };
         let held = gather.held_bytes();
-        let fits = tail
-            .as_ref()
-            .is_none_or(|tail| gather.keep_value(tail, self.moment.result_limit).is_ok());
+        let fits =
+            tail.as_ref().is_none_or(|tail| gather.keep_value(tail, self.ctx.result_limit).is_ok());
         let complete = if fits && self.may_gather(held, bytes.len(), wire) {
             self.transactions.gathers.fill(id, parts, bytes, tail)
         } else {
@@ -235,12 +243,13 @@ impl Shard {
         &mut self,
         id: TransactionId,
         part: u32,
-        item: Option<Carried>,
+        item: Option<ItemTransfer>,
         wire: &mut impl Wire,
     ) {
         let Some(gather) = self.transactions.gathers.get(id) else { return };
         let mut answer = Vec::new();
-        match gather.keep(item.as_ref().map_or(0, Carried::copied_len), self.moment.result_limit) {
+        match gather.keep(item.as_ref().map_or(0, ItemTransfer::copied_len), self.ctx.result_limit)
+        {
             Ok(()) => gather.fetched.extend(item.map(|item| (part, item))),
             Err(over) => over.write(&mut Encoder::new(&mut answer, gather.proto)),
         }
@@ -250,11 +259,11 @@ impl Shard {
     /// Continues commands whose current round needed no other shard, as far as this turn's time
     /// allows.
     pub(crate) fn go_on(&mut self, wire: &mut impl Wire) {
-        while !self.flow.late()
+        while !self.budget.slice_expired()
             && let Some(id) = self.transactions.rounds_over.pop_front()
         {
             self.round_over(id, wire);
-            self.flow.look(wire.now_ns());
+            self.budget.check_time(wire.now_ns());
         }
     }
 
@@ -286,7 +295,7 @@ impl Shard {
                 if gather.closes
                     && let Some(error) = gather.error().map(<[u8]>::to_vec)
                 {
-                    gather.reply = Ready { bytes: error, ..Ready::default() };
+                    gather.reply = ReadyReply { bytes: error, ..ReadyReply::default() };
                 }
                 self.reply_of_steps(&mut gather);
                 None
@@ -320,7 +329,7 @@ impl Shard {
         let exec = gather.work.exec.as_ref();
         let exec = exec.filter(|exec| exec.queued.flags.contains(flags::WRITE));
         let writer = gather.work.writer.or(exec.map(|exec| exec.caller));
-        writer.filter(|_| self.awaits_log() || self.copies.are_kept())
+        writer.filter(|_| self.awaits_log() || self.replication.is_enabled())
     }
 
     /// A round that changes nothing, whose answers wait until what the transaction has changed is durable, and copies have it.
@@ -344,13 +353,13 @@ impl Shard {
         // Only now is it known what a script calls.
         for member in &mut members {
             let Some(text) = self.refusal_of_batch(member) else { continue };
-            for Piece { request, .. } in std::mem::take(&mut member.batch.pieces) {
+            for BatchOp { request, .. } in std::mem::take(&mut member.batch.ops) {
                 self.answer(self.id, request.ticket, request.caller.proto, |out| out.error(&text));
             }
         }
         // Copies get everything at the end, so that must be a round in which all shards answer.
         let closes_later =
-            !gather.closes && self.copies.are_kept() && self.writer(&gather).is_some();
+            !gather.closes && self.replication.is_enabled() && self.writer(&gather).is_some();
         let (id, keep, shares) = (gather.id, gather.goes_on() || closes_later, gather.shares);
         let shards: Vec<u16> = gather.work.members.iter().map(|member| member.shard).collect();
         gather.keeps = keep || part_count == 0;
@@ -360,11 +369,16 @@ impl Shard {
         }
         for shard in shards {
             let member = members.iter_mut().find(|member| member.shard == shard);
-            let batch = member.map(|member| Batch { shares, ..std::mem::take(&mut member.batch) });
+            let batch = member.map(|member| TransactionBatch {
+                aof_shards: shares,
+                ..std::mem::take(&mut member.batch)
+            });
             match batch {
-                Some(batch) => self.send(shard, Note::Run { transaction: id, batch, keep }),
+                Some(batch) => {
+                    self.send(shard, Message::Run { transaction: id, batch, keep_locks: keep })
+                }
                 None if keep => {}
-                None => self.send(shard, Note::Leave { transaction: id, shares }),
+                None => self.send(shard, Message::Unlock { transaction: id, aof_shards: shares }),
             }
         }
     }
@@ -429,7 +443,7 @@ impl Shard {
         gather: &mut Gather,
         (first, count): (u32, u32),
         how: &Combine,
-        form: Form,
+        form: ReplyFormat,
     ) {
         let mut bytes = std::mem::take(&mut gather.reply.bytes);
         let parts = gather.parts(first, count);
@@ -445,7 +459,7 @@ impl Shard {
             }
             (None, _) => {
                 self.engine.effects_mut().counts().add(Event::Flush);
-                form.tell("OK", "", &mut bytes);
+                form.encode_ok("OK", "", &mut bytes);
             }
         }
         gather.reply.bytes = bytes;
@@ -455,7 +469,7 @@ impl Shard {
     fn count_queued(&mut self, gather: &mut Gather, start: usize) {
         if let Some(spec) = gather.work.exec.as_mut().and_then(Exec::next_answered) {
             self.metrics.calls.count(spec);
-            self.metrics.calls.answered(spec, &gather.reply.bytes[start..]);
+            self.metrics.calls.record_reply(spec, &gather.reply.bytes[start..]);
         }
     }
 
@@ -477,7 +491,7 @@ impl Shard {
         let Gather { id, conn, place, work, keeps, shares, mut reply, .. } = gather;
         if let Some((from, request)) = work.asker {
             for member in work.members.iter().filter(|_| keeps) {
-                self.send(member.shard, Note::Leave { transaction: id, shares });
+                self.send(member.shard, Message::Unlock { transaction: id, aof_shards: shares });
             }
             // The shard that has sent the request has the client.
             return self.answer(from, request.ticket, request.caller.proto, |out| {
@@ -491,10 +505,10 @@ impl Shard {
         let watcher = work.watcher.or(begun_in_vain);
         for member in &work.members {
             if keeps && !work.loose {
-                self.send(member.shard, Note::Leave { transaction: id, shares });
+                self.send(member.shard, Message::Unlock { transaction: id, aof_shards: shares });
             }
             if let Some(watcher) = watcher {
-                self.send(member.shard, Note::Unwatch { watcher });
+                self.send(member.shard, Message::Unwatch { watcher });
             }
         }
         let Some(mut session) = session else { return };
@@ -502,16 +516,16 @@ impl Shard {
             self.put_session(session);
             return self.read_on(conn, wire);
         }
-        if let Some(exec) = work.exec.filter(|_| self.sessions.shown.wanted) {
+        if let Some(exec) = work.exec.filter(|_| self.sessions.monitor_buffer.is_enabled) {
             self.show_exec(&session, &exec.queued, exec.db);
         }
         session.scattering = false;
         self.end_gathering(&mut session, wire);
         if let Some(spec) = session.last_command {
-            self.metrics.calls.answered(spec, &reply.bytes);
+            self.metrics.calls.record_reply(spec, &reply.bytes);
         }
         session.replies.fill(place, reply);
-        settle(&mut session, wire);
+        flush_replies(&mut session, wire);
         self.put_session(session);
         self.wake(conn);
     }
@@ -538,7 +552,7 @@ impl Shard {
         }
         work.then = then;
         // Copies get a transaction's changes late, so nothing else may change its slots before.
-        if keys.len() > KEYS_IN_ONE_PIECE_MAX && !self.copies.are_kept() {
+        if keys.len() > KEYS_PER_OP_MAX && !self.replication.is_enabled() {
             work.filter = KeyFilter::of(command).map(Arc::new);
         }
         self.start(session, id, work);
@@ -550,7 +564,7 @@ impl Shard {
         let holds = |member: &&Member| member.slots != SlotSet::Many(Vec::new());
         let shards = || work.members.iter().filter(holds).map(|member| member.shard);
         let Some(first) = shards().next() else { return false };
-        !shards().all(|shard| self.routes.are_neighbours(first, shard))
+        !shards().all(|shard| self.routes.on_same_node(first, shard))
     }
 
     /// Splits a command that concerns every shard.
@@ -567,7 +581,7 @@ impl Shard {
             return self.begin_keyspace_command(session, args);
         }
         if let Command::Info { sections } = command {
-            admin::heed_info(session, *sections);
+            admin::observe_info(session, *sections);
         }
         let id = self.transactions.gathers.next_id(self.id);
         let mut planner = Planner::new(id);
@@ -612,7 +626,7 @@ impl Shard {
         let proto =
             if let Proto::Memcached(_) = caller.proto { Proto::Resp2 } else { caller.proto };
         let caller = Caller { proto, ..caller };
-        let reached = |shard: &&u16| self.routes.is_own(**shard) || self.reaches(**shard);
+        let reached = |shard: &&u16| self.routes.is_local(**shard) || self.reaches(**shard);
         let mut count = 0;
         for &shard in self.within(scope).iter().filter(reached) {
             planner.touch_all(shard);

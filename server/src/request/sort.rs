@@ -6,12 +6,12 @@
 //!
 //! Only the elements tell which keys these are, so all slots of the node are held.
 
-use velodrome_data::{self as data, Lookup, Sorting};
+use velodrome_data::{self as data, Lookup, SortState};
 use velodrome_protocol::command::{Command, Keys, Sort};
 use velodrome_protocol::resp::{Args, Encoded};
 
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::request::rounds::Next;
 use crate::shard::Shard;
 use crate::transaction::combine::{Combine, Step, encoded};
@@ -25,14 +25,14 @@ impl Shard {
     /// The shard that has all keys of a command, if there is one.
     pub(crate) fn only_shard_for(&self, command: &Command<'_>, keys: Keys<'_>) -> Option<u16> {
         let only = self.only_shard_of(keys)?;
-        let is_whole = self.routes.everywhere().len() == 1 || !self.sorts_by_others(command);
+        let is_whole = self.routes.all_shards().len() == 1 || !self.sorts_by_others(command);
         is_whole.then_some(only)
     }
 
     /// Whether a command reads keys that it does not name, and that other shards may have.
     pub(crate) fn sorts_by_others(&self, command: &Command<'_>) -> bool {
         let Command::Sort { keys, sort } = command else { return false };
-        data::sorts_by_others(sort, velodrome_ring::slot(keys.key(keys.len() - 1)))
+        data::sort_reads_other_slots(sort, velodrome_ring::slot(keys.key(keys.len() - 1)))
     }
 
     pub(super) fn plan_sort(
@@ -43,11 +43,11 @@ impl Shard {
         planner: &mut Planner,
     ) -> Option<Then> {
         if self.sorts_by_others(command) {
-            if self.routes.everywhere().len() > self.routes.own().len() {
+            if self.routes.all_shards().len() > self.routes.local_shards().len() {
                 planner.step(Step::Known(encoded(caller.proto, |out| out.error(SPREAD))));
                 return None;
             }
-            self.routes.own().iter().for_each(|shard| planner.touch_all(*shard));
+            self.routes.local_shards().iter().for_each(|shard| planner.touch_all(*shard));
         }
         let places: Vec<Place> =
             keys.iter().map(|(key, _)| self.place_of(caller, key.to_vec())).collect();
@@ -88,7 +88,7 @@ impl Shard {
             Some(sorting) => sorting,
             None => {
                 let seed = self.engine.collection_seed();
-                Sorting::of_fetched(&sort_of(&arranging), fetched.as_ref(), seed, &self.moment)?
+                SortState::from_fetched(&sort_of(&arranging), fetched.as_ref(), seed, &self.ctx)?
             }
         };
         let (lookups, mut planner) = (sorting.advance()?, Planner::new(gather.id));
@@ -106,12 +106,12 @@ impl Shard {
         Ok(Next::Round(planner, Some(Then::Sort(Box::new(arranging)))))
     }
 
-    fn end_sort(&self, sorting: &Sorting, arranging: &Arranging, mut planner: Planner) -> Next {
+    fn end_sort(&self, sorting: &SortState, arranging: &Arranging, mut planner: Planner) -> Next {
         let target = &arranging.places[0];
         if !sort_of(arranging).stores {
             return Next::Answer(encoded(target.caller.proto, |out| sorting.write(out)));
         }
-        let (list, len) = sorting.to_list(&self.moment);
+        let (list, len) = sorting.to_list(&self.ctx);
         match len {
             0 => planner.run(target, b"DEL"),
             _ => planner.put(target, list, b"sort"),

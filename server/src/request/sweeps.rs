@@ -8,8 +8,8 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::admin;
 use crate::limits::{SCAN_STEP_ITEMS_MAX, SWEEP_STEPS_PER_TURN_MAX};
-use crate::mail::parcel::{Request, Scope};
-use crate::pubsub::Message;
+use crate::mail::batch::{Request, Scope};
+use crate::pubsub::Publication;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::sweep::{Found, Sweep};
@@ -30,7 +30,7 @@ impl Shard {
         match command {
             Command::Scan(scan) => self.scan(from, request, scan),
             Command::Publish { topic, channel, text } => {
-                self.send_message(from, request.ticket, &Message::new(*topic, channel, text));
+                self.send_message(from, request.ticket, &Publication::new(*topic, channel, text));
             }
             Command::Wait { replicas, timeout_ms } => {
                 self.wait_for_copies(from, request, *replicas, *timeout_ms);
@@ -38,8 +38,8 @@ impl Shard {
             _ => {
                 let caller = request.caller;
                 let mut parcel = std::mem::take(&mut self.mail.outbox[usize::from(from)]);
-                let start = parcel.replies.len();
-                let mut out = Encoder::new(&mut parcel.replies, caller.proto);
+                let start = parcel.reply_bytes.len();
+                let mut out = Encoder::new(&mut parcel.reply_bytes, caller.proto);
                 admin::on_every_shard(self, &caller, command, &mut out);
                 let written = std::mem::replace(&mut self.mail.outbox[usize::from(from)], parcel);
                 assert!(written.is_empty(), "an answer must not create other parcels");
@@ -51,8 +51,8 @@ impl Shard {
     /// The shards whose keys a client sees.
     pub(crate) fn within(&self, scope: Scope) -> &[u16] {
         match scope {
-            Scope::Cluster => self.routes.everywhere(),
-            Scope::Node => self.routes.own(),
+            Scope::Cluster => self.routes.all_shards(),
+            Scope::Node => self.routes.local_shards(),
             Scope::Core => std::slice::from_ref(&self.id),
         }
     }
@@ -67,18 +67,18 @@ impl Shard {
     /// kept until they end.
     pub(crate) fn sweep(&mut self, wire: &impl Wire) {
         for _ in 0..SWEEP_STEPS_PER_TURN_MAX {
-            if self.flow.late() {
+            if self.budget.slice_expired() {
                 return;
             }
             let Some(mut sweep) = self.transactions.sweeps.pop_front() else { return };
-            let (db, now_ms) = (sweep.request.caller.db, self.moment.now_ms);
+            let (db, now_ms) = (sweep.request.caller.db, self.ctx.now_ms);
             if let Some(cursor) = sweep.cursor {
                 let found = &mut sweep.found;
                 let mut visit =
                     |key: &[u8], item: &Item<'_>, bytes: u64| found.visit(key, item, bytes);
                 sweep.cursor =
                     self.engine.scan(db, cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
-                self.flow.look(wire.now_ns());
+                self.budget.check_time(wire.now_ns());
             }
             let fits = sweep.found.held_bytes() <= self.keys_bytes_max();
             if sweep.cursor.is_some() && fits {

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
-use velodrome_metrics::activity::Favourites;
+use velodrome_metrics::activity::HeavyHitters;
 
 use crate::session::Session;
 
@@ -64,16 +64,16 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         activity.per_s.input_bytes,
         activity.per_s.output_bytes,
         profile.throttle.as_ref().map_or(0, |rate| rate.per_s.get()),
-        list(&activity.commands),
-        list(&activity.keys),
+        format_shares(&activity.commands),
+        format_shares(&activity.keys),
     );
 }
 
 /// Names with their percentages: `get:80,set:20`.
-fn list(favourites: &Favourites) -> String {
+fn format_shares(top: &HeavyHitters) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'=').add(b'%');
     let entry = |(name, percent)| format!("{}:{percent}", percent_encode(name, ESCAPED));
-    favourites.shares().into_iter().map(entry).collect::<Vec<_>>().join(",")
+    top.shares().into_iter().map(entry).collect::<Vec<_>>().join(",")
 }
 
 /// The name of a connection's user; empty before authentication.
@@ -90,10 +90,10 @@ pub(crate) fn redirect(session: &Session) -> i64 {
 fn flags(session: &Session) -> String {
     let tracking = session.tracking.as_deref();
     let letters = [
-        ('O', session.monitors),
+        ('O', session.is_monitor),
         ('P', session.topics.is_some()),
         ('x', session.queued.is_some()),
-        ('b', session.held || session.blocked.is_some()),
+        ('b', session.is_delayed || session.blocked.is_some()),
         ('c', session.closing),
         ('U', session.profile.local.starts_with('/')),
         ('e', session.profile.no_evict),

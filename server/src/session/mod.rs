@@ -5,7 +5,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod description;
-pub(crate) mod outlet;
+pub(crate) mod output;
 pub(crate) mod parser;
 pub(crate) mod received;
 pub(crate) mod replies;
@@ -13,12 +13,12 @@ pub(crate) mod wire;
 
 use std::sync::Arc;
 
-use velodrome_access::Rate;
+use velodrome_access::RateLimit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
-use velodrome_metrics::command_times::Timed;
-use velodrome_metrics::waits::Leftover;
+use velodrome_metrics::command_times::TimingSample;
+use velodrome_metrics::waits::Backlog;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Flags, Spec};
 use velodrome_protocol::memcached::Framing;
@@ -26,7 +26,7 @@ use velodrome_protocol::resp::{Args, Proto};
 
 use crate::limits::{REPLIES_WAITING_MAX, STUCK_MS_MIN};
 use crate::mail::argument_buffer::{ArgumentBuffer, ArgumentRange};
-use crate::mail::parcel::{Caller, Scope};
+use crate::mail::batch::{Caller, Scope};
 use crate::pubsub::Topics;
 use crate::session::blocked::Blocked;
 use crate::session::parser::Parser;
@@ -71,7 +71,7 @@ pub(crate) enum Postponed {
 
 /// The commands queued between MULTI and EXEC.
 #[derive(Debug, Default)]
-pub(crate) struct Queued {
+pub(crate) struct MultiQueue {
     pub(crate) args: ArgumentBuffer,
     pub(crate) commands: Vec<ArgumentRange>,
     /// The slots that they touch, in their order. A slot may occur several times.
@@ -81,16 +81,16 @@ pub(crate) struct Queued {
     /// Some command touches all slots.
     pub(crate) touches_all: bool,
     /// Some command touches the keys of all nodes.
-    pub(crate) spreads: bool,
+    pub(crate) spans_nodes: bool,
     /// Some command is a script.
-    pub(crate) evaluates: bool,
+    pub(crate) has_script: bool,
     /// The combined flags of all commands.
     pub(crate) flags: Flags,
     /// A command was rejected while queueing, so EXEC will abort.
-    pub(crate) refused: bool,
+    pub(crate) has_error: bool,
 }
 
-impl Queued {
+impl MultiQueue {
     /// Records that a command touches a slot.
     pub(crate) fn touch(&mut self, slot: u16) {
         if self.slots.last() != Some(&slot) {
@@ -148,19 +148,19 @@ pub(crate) struct Profile {
     pub(crate) has_tracked: bool,
     pub(crate) activity: Activity,
     /// CLIENT THROTTLE.
-    pub(crate) throttle: Option<Rate>,
+    pub(crate) throttle: Option<RateLimit>,
     /// Output that the peer had not read at the last tick.
     pub(crate) unread_bytes: usize,
     /// The multi-shard command in progress.
-    pub(crate) gathering: Option<Gathering>,
+    pub(crate) multi_shard_timing: Option<MultiShardTiming>,
     /// Commands that this monitor missed because it did not read.
-    pub(crate) not_shown: usize,
+    pub(crate) monitor_dropped: usize,
 }
 
 /// Timing of a multi-shard command that has not replied yet.
 #[derive(Debug)]
-pub(crate) struct Gathering {
-    pub(crate) timed: Timed,
+pub(crate) struct MultiShardTiming {
+    pub(crate) timed: TimingSample,
     pub(crate) queued_ns: u64,
     /// For the slow log; empty for commands on keys, whose parts are logged individually.
     pub(crate) args: ArgumentBuffer,
@@ -176,7 +176,7 @@ pub(crate) struct Session {
     /// turn.
     pub(crate) pending: Received,
     /// When the pending bytes started waiting.
-    pub(crate) leftover: Leftover,
+    pub(crate) leftover: Backlog,
     /// The last turn in which any of its requests ran.
     pub(crate) served_turn: u64,
     /// Its position among this turn's inputs.
@@ -187,14 +187,14 @@ pub(crate) struct Session {
     /// `None` until the client has authenticated.
     pub(crate) user: Option<Arc<User>>,
     /// The user has all permissions and no rate limit, so its requests need no check.
-    pub(crate) is_free: bool,
+    pub(crate) is_unrestricted: bool,
     pub(crate) no_touch: bool,
     /// CLIENT CONSISTENCY.
     pub(crate) consistency: Option<Consistency>,
     /// READONLY: a replica may serve reads if the primary is down.
-    pub(crate) reads_copies: bool,
+    pub(crate) reads_replicas: bool,
     /// CLIENT COST.
-    pub(crate) curious: bool,
+    pub(crate) reports_cost: bool,
     /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
@@ -207,12 +207,12 @@ pub(crate) struct Session {
     /// The peer does not read its replies.
     pub(crate) output_stalled: bool,
     /// The warning about its unread replies has been logged.
-    pub(crate) told_unread: bool,
+    pub(crate) warned_unread: bool,
     /// The client runs MONITOR.
-    pub(crate) monitors: bool,
+    pub(crate) is_monitor: bool,
     /// Its next command is delayed by CLIENT PAUSE or THROTTLE, or because its keys are currently
     /// not served.
-    pub(crate) held: bool,
+    pub(crate) is_delayed: bool,
     pub(crate) postponed: Postponed,
     /// The deadline for the next command's keys to be served.
     pub(crate) waits_until_ms: Option<u64>,
@@ -221,7 +221,7 @@ pub(crate) struct Session {
     /// Reading from the socket is paused.
     pub(crate) paused: bool,
     /// Reading is paused until another connection's large request is done.
-    pub(crate) awaits_room: bool,
+    pub(crate) awaits_memory: bool,
     /// The pending bytes are an incomplete request.
     pub(crate) awaits_bytes: bool,
     /// Its memory usage, as last counted by the shard.
@@ -235,7 +235,7 @@ pub(crate) struct Session {
     pub(crate) sent_total: u64,
     /// The current command or, between commands, the last one.
     pub(crate) last_command: Option<&'static Spec>,
-    pub(crate) queued: Option<Box<Queued>>,
+    pub(crate) queued: Option<Box<MultiQueue>>,
     /// Its subscriptions; `None` if it has none.
     pub(crate) topics: Option<Box<Topics>>,
     /// CLIENT TRACKING
@@ -257,32 +257,32 @@ impl Session {
             id,
             parser,
             pending: Received::default(),
-            leftover: Leftover::default(),
+            leftover: Backlog::default(),
             served_turn: 0,
             input: None,
             replies: ReplyQueue::default(),
             proto,
             db: 0,
             user: None,
-            is_free: false,
+            is_unrestricted: false,
             no_touch: false,
             consistency: None,
-            reads_copies: false,
-            curious: false,
+            reads_replicas: false,
+            reports_cost: false,
             scope: Scope::Cluster,
             reply_mode: ReplyMode::On,
             blocked: None,
             scattering: false,
             has_scattered: false,
             output_stalled: false,
-            told_unread: false,
-            monitors: false,
-            held: false,
+            warned_unread: false,
+            is_monitor: false,
+            is_delayed: false,
             postponed: Postponed::None,
             waits_until_ms: None,
             closing: false,
             paused: false,
-            awaits_room: false,
+            awaits_memory: false,
             awaits_bytes: false,
             counted_bytes: 0,
             in_backlog: false,
@@ -300,12 +300,13 @@ impl Session {
 
     /// Gives the connection a user's permissions; `None` revokes them all.
     pub(crate) fn log_in(&mut self, user: Option<Arc<User>>) {
-        self.is_free = user.as_ref().is_some_and(|it| it.may_everything() && !self.is_limited(it));
+        self.is_unrestricted =
+            user.as_ref().is_some_and(|it| it.is_unrestricted() && !self.is_limited(it));
         self.user = user;
     }
 
     /// Sets or removes the connection's rate limit.
-    pub(crate) fn throttle(&mut self, rate: Option<Rate>) {
+    pub(crate) fn throttle(&mut self, rate: Option<RateLimit>) {
         self.profile.throttle = rate;
         self.log_in(self.user.clone());
     }
@@ -335,10 +336,10 @@ impl Session {
 
     /// Sets the reply format and `noreply` for the current memcached request.
     #[inline]
-    pub(crate) fn answer_as(&mut self, framing: &Framing) {
+    pub(crate) fn set_reply_framing(&mut self, framing: &Framing) {
         if let Proto::Memcached(form) = &mut self.proto {
-            *form = framing.form;
-            self.reply_mode = if framing.silent { ReplyMode::Skipping } else { ReplyMode::On };
+            *form = framing.format;
+            self.reply_mode = if framing.noreply { ReplyMode::Skipping } else { ReplyMode::On };
         }
     }
 
@@ -346,7 +347,7 @@ impl Session {
     pub(crate) fn stalled(&self) -> bool {
         self.scattering
             || self.output_stalled
-            || self.held
+            || self.is_delayed
             || self.postponed != Postponed::None && !self.replies.is_empty()
             || self.closing
             || self.replies.len() >= REPLIES_WAITING_MAX
@@ -361,7 +362,7 @@ impl Session {
 
     /// Whether the peer owes the rest of a request or transaction, and has sent nothing for too
     /// long although the shard reads from it.
-    pub(crate) fn is_silent(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_stuck_mid_request(&self, now_ms: u64) -> bool {
         let waits_for_us = self.paused || self.in_backlog || self.stalled();
         let owes = !self.pending.is_empty() || self.queued.is_some();
         !waits_for_us && owes && now_ms >= self.active_ms + STUCK_MS_MIN
@@ -369,17 +370,17 @@ impl Session {
 
     /// Whether only subscription commands are allowed, because a RESP2 client could not distinguish
     /// a message from a reply.
-    pub(crate) fn only_listens(&self) -> bool {
+    pub(crate) fn in_subscriber_mode(&self) -> bool {
         self.topics.is_some() && self.proto == Proto::Resp2
     }
 
     /// The client state that accompanies its requests to other shards.
     pub(crate) fn caller(&self) -> Caller {
-        let Self { id: client, proto, db, no_touch, consistency, scope, curious, .. } = *self;
+        let Self { id: client, proto, db, no_touch, consistency, scope, reports_cost, .. } = *self;
         let tracking = self.tracking.as_deref();
         let tracks = tracking.is_some_and(Tracking::tracks_reads);
         let no_loop = tracking.is_some_and(|tracking| tracking.no_loop);
-        Caller { client, proto, db, no_touch, consistency, scope, curious, tracks, no_loop }
+        Caller { client, proto, db, no_touch, consistency, scope, reports_cost, tracks, no_loop }
     }
 
     /// RESET: restores everything that the client may have changed, except its user.
@@ -388,8 +389,8 @@ impl Session {
         self.db = 0;
         self.no_touch = false;
         self.consistency = None;
-        self.reads_copies = false;
-        self.curious = false;
+        self.reads_replicas = false;
+        self.reports_cost = false;
         self.reply_mode = ReplyMode::On;
         self.queued = None;
         self.profile.name.clear();

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use velodrome_engine::{Collected, Refused};
+use velodrome_engine::{EngineError, LargeRequest};
 use velodrome_net::Chunk;
 
 #[derive(Debug)]
@@ -16,9 +16,9 @@ pub(crate) enum Received {
     Chunk(Chunk),
     /// Copied to the session, after the rest of an earlier turn. The first `start` bytes have been
     /// executed.
-    Joined { bytes: Vec<u8>, start: usize },
+    Buffered { bytes: Vec<u8>, start: usize },
     /// A request with a large value, and the bytes after it.
-    Collected(Box<Collecting>),
+    Large(Box<LargeRequestBuffer>),
 }
 
 /// A request that is assembled in the memory where its value will be stored.
@@ -26,19 +26,19 @@ pub(crate) enum Received {
 /// With values of 0.5 to 2 MiB and 50 % writes, receiving in place and a bounded amount per turn
 /// cuts a request from 650 to 440 µs, and the longest turn from 2.8 to 0.6 ms.
 #[derive(Debug)]
-pub(crate) struct Collecting {
-    request: Collected,
-    behind: Vec<u8>,
+pub(crate) struct LargeRequestBuffer {
+    request: LargeRequest,
+    trailing: Vec<u8>,
     /// The buffer has been grown beyond what the value needs.
     widened: bool,
 }
 
 /// Extra capacity for short arguments after the value. If they fit, the value need not be moved.
-const SHORT_END_BYTES: usize = 4096;
+const TRAILING_ARGS_BYTES: usize = 4096;
 
 impl Default for Received {
     fn default() -> Self {
-        Self::Joined { bytes: Vec::new(), start: 0 }
+        Self::Buffered { bytes: Vec::new(), start: 0 }
     }
 }
 
@@ -48,8 +48,8 @@ impl Received {
     pub(crate) fn as_slice(&self) -> &[u8] {
         match self {
             Self::Chunk(chunk) => chunk,
-            Self::Joined { bytes, start } => &bytes[*start..],
-            Self::Collected(collecting) => collecting.request.as_bytes(),
+            Self::Buffered { bytes, start } => &bytes[*start..],
+            Self::Large(large) => large.request.as_bytes(),
         }
     }
 
@@ -60,77 +60,77 @@ impl Received {
 
     /// The total number of bytes.
     pub(crate) fn len(&self) -> usize {
-        self.as_slice().len() + self.behind().len()
+        self.as_slice().len() + self.trailing().len()
     }
 
     /// Memory retained between turns.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self {
             Self::Chunk(_) => 0,
-            Self::Joined { bytes, .. } => bytes.capacity(),
-            Self::Collected(collecting) => {
-                collecting.request.memory_bytes() + collecting.behind.capacity()
-            }
+            Self::Buffered { bytes, .. } => bytes.capacity(),
+            Self::Large(large) => large.request.memory_bytes() + large.trailing.capacity(),
         }
     }
 
     /// The large request being assembled, if any.
-    pub(crate) fn collected(&self) -> Option<&Collected> {
+    pub(crate) fn large_request(&self) -> Option<&LargeRequest> {
         match self {
-            Self::Collected(collecting) => Some(&collecting.request),
+            Self::Large(large) => Some(&large.request),
             _ => None,
         }
     }
 
     /// Takes the large request, so that it can be freed.
-    pub(crate) fn into_collected(self) -> Option<Collected> {
+    pub(crate) fn into_large_request(self) -> Option<LargeRequest> {
         match self {
-            Self::Collected(collecting) => Some(collecting.request),
+            Self::Large(large) => Some(large.request),
             _ => None,
         }
     }
 
     /// Whether there are bytes outside the contiguous ones.
-    pub(crate) fn has_more_behind(&self) -> bool {
-        !self.behind().is_empty()
+    pub(crate) fn has_trailing(&self) -> bool {
+        !self.trailing().is_empty()
     }
 
-    fn behind(&self) -> &[u8] {
+    fn trailing(&self) -> &[u8] {
         match self {
-            Self::Collected(collecting) => &collecting.behind,
+            Self::Large(large) => &large.trailing,
             _ => &[],
         }
     }
 
     /// Appends received bytes.
-    pub(crate) fn join(&mut self, bytes: &[u8]) {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
         match self {
             Self::Chunk(first) => {
                 let mut joined = Vec::with_capacity(first.len() + bytes.len());
                 joined.extend_from_slice(first);
                 joined.extend_from_slice(bytes);
-                *self = Self::Joined { bytes: joined, start: 0 };
+                *self = Self::Buffered { bytes: joined, start: 0 };
             }
-            Self::Joined { bytes: joined, .. } => joined.extend_from_slice(bytes),
-            Self::Collected(collecting) => {
-                let Collecting { request, behind, .. } = &mut **collecting;
-                let taken = if behind.is_empty() { request.extend(bytes) } else { 0 };
-                behind.extend_from_slice(&bytes[taken..]);
+            Self::Buffered { bytes: joined, .. } => joined.extend_from_slice(bytes),
+            Self::Large(large) => {
+                let LargeRequestBuffer { request, trailing, .. } = &mut **large;
+                let taken = if trailing.is_empty() { request.extend(bytes) } else { 0 };
+                trailing.extend_from_slice(&bytes[taken..]);
             }
         }
     }
 
     /// Removes the first `done` bytes and copies the rest out of the driver's buffer. Also returns
     /// the large request if it has been executed.
-    pub(crate) fn into_rest(self, done: usize) -> (Self, Option<Collected>) {
+    pub(crate) fn into_rest(self, done: usize) -> (Self, Option<LargeRequest>) {
         match self {
-            Self::Chunk(chunk) => (Self::Joined { bytes: chunk[done..].to_vec(), start: 0 }, None),
-            Self::Joined { bytes, start } => (joined_rest(bytes, start + done), None),
-            Self::Collected(collecting) if done == 0 => (Self::Collected(collecting), None),
-            Self::Collected(collecting) => {
-                let Collecting { request, mut behind, .. } = *collecting;
-                behind.splice(..0, request.as_bytes()[done..].iter().copied());
-                (joined_rest(behind, 0), Some(request))
+            Self::Chunk(chunk) => {
+                (Self::Buffered { bytes: chunk[done..].to_vec(), start: 0 }, None)
+            }
+            Self::Buffered { bytes, start } => (buffered_rest(bytes, start + done), None),
+            Self::Large(large) if done == 0 => (Self::Large(large), None),
+            Self::Large(large) => {
+                let LargeRequestBuffer { request, mut trailing, .. } = *large;
+                trailing.splice(..0, request.as_bytes()[done..].iter().copied());
+                (buffered_rest(trailing, 0), Some(request))
             }
         }
     }
@@ -145,17 +145,20 @@ impl Received {
         &mut self,
         argument: Option<Range<usize>>,
         inline_len_max: usize,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, EngineError> {
         match self {
-            Self::Collected(collecting) => collecting.go_on(argument),
-            Self::Joined { bytes, start } => {
+            Self::Large(large) => large.grow(argument),
+            Self::Buffered { bytes, start } => {
                 bytes.drain(..std::mem::take(start));
                 if let Some(value) = argument.filter(|it| it.len() > inline_len_max) {
-                    let mut request = Collected::new(value)?;
+                    let mut request = LargeRequest::new(value)?;
                     let taken = request.extend(bytes);
-                    let behind = bytes.split_off(taken);
-                    *self =
-                        Self::Collected(Box::new(Collecting { request, behind, widened: false }));
+                    let trailing = bytes.split_off(taken);
+                    *self = Self::Large(Box::new(LargeRequestBuffer {
+                        request,
+                        trailing,
+                        widened: false,
+                    }));
                 }
                 Ok(false)
             }
@@ -169,30 +172,30 @@ impl Received {
 /// memory.
 ///
 /// Moving them on every turn would slow `redis-cli --pipe` from 2.5 to 0.3 million SETs per second.
-fn joined_rest(mut bytes: Vec<u8>, start: usize) -> Received {
+fn buffered_rest(mut bytes: Vec<u8>, start: usize) -> Received {
     let left = bytes.len() - start;
     if left == 0 {
         return Received::default();
     }
     if start < left {
-        return Received::Joined { bytes, start };
+        return Received::Buffered { bytes, start };
     }
     bytes.drain(..start);
-    Received::Joined { bytes, start: 0 }
+    Received::Buffered { bytes, start: 0 }
 }
 
-impl Collecting {
+impl LargeRequestBuffer {
     /// Enlarges the buffer of a request whose value is not its last argument.
-    fn go_on(&mut self, argument: Option<Range<usize>>) -> Result<bool, Refused> {
-        if self.behind.is_empty() {
+    fn grow(&mut self, argument: Option<Range<usize>>) -> Result<bool, EngineError> {
+        if self.trailing.is_empty() {
             return Ok(false);
         }
         let len = self.request.as_bytes().len();
-        let more = if self.widened { self.behind.len() } else { SHORT_END_BYTES };
-        self.request.widen((len + more).max(argument.map_or(0, |it| it.end)))?;
+        let more = if self.widened { self.trailing.len() } else { TRAILING_ARGS_BYTES };
+        self.request.reserve((len + more).max(argument.map_or(0, |it| it.end)))?;
         self.widened = true;
-        let taken = self.request.extend(&self.behind);
-        self.behind.drain(..taken);
+        let taken = self.request.extend(&self.trailing);
+        self.trailing.drain(..taken);
         Ok(true)
     }
 }
@@ -205,7 +208,7 @@ mod tests {
 
     /// All bytes in order.
     fn all(received: &Received) -> Vec<u8> {
-        [received.as_slice(), received.behind()].concat()
+        [received.as_slice(), received.trailing()].concat()
     }
 
     fn numbered(len: usize) -> Vec<u8> {
@@ -219,19 +222,19 @@ mod tests {
             let mut received = Received::Chunk(Chunk::copied(&bytes[..first]));
             received = received.into_rest(0).0;
             received.await_more(Some(5..5 + value_len), INLINE_LEN_MAX).expect("memory");
-            assert_eq!(received.collected().is_some(), value_len > INLINE_LEN_MAX);
+            assert_eq!(received.large_request().is_some(), value_len > INLINE_LEN_MAX);
             for part in bytes[first..].chunks(step) {
-                received.join(part);
+                received.append(part);
             }
             assert_eq!(all(&received), bytes);
             assert_eq!(received.len(), bytes.len());
             for _ in 0..2 {
-                let hidden = received.has_more_behind();
+                let hidden = received.has_trailing();
                 let moved = received.await_more(None, INLINE_LEN_MAX).expect("memory");
                 assert_eq!((moved, all(&received) == bytes), (hidden, true));
             }
-            assert!(!received.has_more_behind());
-            received.join(b"more");
+            assert!(!received.has_trailing());
+            received.append(b"more");
             let (rest, _) = received.into_rest(150);
             assert_eq!(all(&rest), [&bytes[150..], b"more"].concat());
         }
@@ -240,14 +243,14 @@ mod tests {
     #[test]
     fn trailing_bytes_follow_a_large_request() {
         let bytes = numbered(10_000);
-        let mut received = Received::Joined { bytes: bytes[..50].to_vec(), start: 0 };
+        let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
         assert!(!received.await_more(Some(20..5000), INLINE_LEN_MAX).expect("memory"));
-        received.join(&bytes[50..]);
-        let in_row = received.as_slice().len();
-        assert!((5002..10_000).contains(&in_row), "{in_row}");
-        let (rest, collected) = received.into_rest(5002);
-        assert_eq!(collected.expect("it is done").as_bytes(), &bytes[..in_row]);
+        received.append(&bytes[50..]);
+        let contiguous = received.as_slice().len();
+        assert!((5002..10_000).contains(&contiguous), "{contiguous}");
+        let (rest, large_request) = received.into_rest(5002);
+        assert_eq!(large_request.expect("it is done").as_bytes(), &bytes[..contiguous]);
         assert_eq!(all(&rest), &bytes[5002..]);
-        assert!(matches!(rest, Received::Joined { .. }));
+        assert!(matches!(rest, Received::Buffered { .. }));
     }
 }

@@ -16,22 +16,22 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use velodrome_data::Tail;
+use velodrome_data::ZeroCopyValue;
 
 use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
 
 /// A reply that was complete before it could be sent.
 #[derive(Debug, Default)]
-pub(crate) struct Ready {
+pub(crate) struct ReadyReply {
     /// The encoded reply without its large values.
     pub(crate) bytes: Vec<u8>,
     /// Large values, each with the offset in `bytes` at which its reply ends.
-    pub(crate) values: Vec<(usize, Tail)>,
+    pub(crate) values: Vec<(usize, ZeroCopyValue)>,
 }
 
-impl Ready {
+impl ReadyReply {
     /// Appends encoded bytes and the large value that belongs into them, if any.
-    pub(crate) fn extend(&mut self, bytes: &[u8], tail: Option<Tail>) {
+    pub(crate) fn extend(&mut self, bytes: &[u8], tail: Option<ZeroCopyValue>) {
         self.bytes.extend_from_slice(bytes);
         self.values.extend(tail.map(|tail| (self.bytes.len(), tail)));
     }
@@ -41,7 +41,8 @@ impl Ready {
         let mut bytes = self.bytes.split_off(start);
         let first = self.values.partition_point(|(end, _)| *end <= start);
         // Back to front, so that the remaining offsets stay valid.
-        for (end, Tail { value, after }) in self.values.drain(first..).rev() {
+        for (end, ZeroCopyValue { value, trailing_len: after }) in self.values.drain(first..).rev()
+        {
             let at = end - start - usize::from(after);
             bytes.splice(at..at, value.iter().copied());
         }
@@ -50,20 +51,20 @@ impl Ready {
 }
 
 #[derive(Debug)]
-enum Place {
+enum Entry {
     /// The reply has not arrived; if `silent`, the client does not want it. `from` is the shard that
     /// will send it.
     Waiting { silent: bool, from: u16, writes: bool },
     /// The reply is the next `len` bytes of the shared buffer.
-    Behind { len: usize, tail: Option<Tail> },
+    Buffered { len: usize, tail: Option<ZeroCopyValue> },
     /// The reply arrived out of order.
-    Early(Ready),
+    Early(ReadyReply),
 }
 
 /// The outstanding replies of one connection, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyQueue {
-    places: VecDeque<Place>,
+    entries: VecDeque<Entry>,
     /// The index of the front entry; indexes wrap around.
     front: u32,
     /// The bytes of the `Buffered` entries, oldest first. Those before `shared_start` have been
@@ -78,11 +79,11 @@ impl ReplyQueue {
     /// Whether the next reply can be sent directly.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.entries.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        self.entries.len()
     }
 
     pub(crate) fn ready_bytes(&self) -> usize {
@@ -91,22 +92,26 @@ impl ReplyQueue {
 
     /// Reserves an entry for a later reply from shard `from`, and returns its index.
     pub(crate) fn reserve(&mut self, silent: bool, from: u16, writes: bool) -> u32 {
-        let number = self.front.wrapping_add(self.places.len() as u32);
-        self.places.push_back(Place::Waiting { silent, from, writes });
-        number
+        let index = self.front.wrapping_add(self.entries.len() as u32);
+        self.entries.push_back(Entry::Waiting { silent, from, writes });
+        index
     }
 
     /// Fails every entry that is waiting for one of the `lost` shards. `error_reply` is passed
     /// whether the request may have changed data. Returns whether there was any such entry.
-    pub(crate) fn abandon(&mut self, lost: &Range<u16>, answer: impl Fn(bool) -> Vec<u8>) -> bool {
+    pub(crate) fn abandon(
+        &mut self,
+        lost: &Range<u16>,
+        error_reply: impl Fn(bool) -> Vec<u8>,
+    ) -> bool {
         let mut any = false;
-        for place in &mut self.places {
-            if let Place::Waiting { silent, from, writes } = *place
+        for entry in &mut self.entries {
+            if let Entry::Waiting { silent, from, writes } = *entry
                 && lost.contains(&from)
             {
-                let bytes = if silent { Vec::new() } else { answer(writes) };
+                let bytes = if silent { Vec::new() } else { error_reply(writes) };
                 self.ready_bytes += bytes.len();
-                *place = Place::Early(Ready { bytes, values: Vec::new() });
+                *entry = Entry::Early(ReadyReply { bytes, values: Vec::new() });
                 any = true;
             }
         }
@@ -115,46 +120,46 @@ impl ReplyQueue {
 
     /// The buffer for a reply that is ready but must wait; call `push` after writing to it.
     #[inline]
-    pub(crate) fn behind(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.shared
     }
 
     /// Adds an entry for the reply that was written to the shared buffer from `start` on.
     #[inline]
-    pub(crate) fn push(&mut self, start: usize, tail: Option<Tail>) {
-        assert!(!self.places.is_empty(), "a reply with nothing before it is sent directly");
+    pub(crate) fn push(&mut self, start: usize, tail: Option<ZeroCopyValue>) {
+        assert!(!self.entries.is_empty(), "a reply with nothing before it is sent directly");
         let len = self.shared.len() - start;
         self.ready_bytes += len;
-        self.places.push_back(Place::Behind { len, tail });
+        self.entries.push_back(Entry::Buffered { len, tail });
     }
 
     /// Fills a reserved entry, and returns whether replies can now be sent. Ignores an entry that
     /// no longer exists.
-    pub(crate) fn fill(&mut self, number: u32, mut ready: Ready) -> bool {
-        let at = number.wrapping_sub(self.front) as usize;
-        let Some(place @ Place::Waiting { .. }) = self.places.get_mut(at) else { return false };
-        if matches!(place, Place::Waiting { silent: true, .. }) {
-            ready = Ready::default();
+    pub(crate) fn fill(&mut self, index: u32, mut ready: ReadyReply) -> bool {
+        let at = index.wrapping_sub(self.front) as usize;
+        let Some(entry @ Entry::Waiting { .. }) = self.entries.get_mut(at) else { return false };
+        if matches!(entry, Entry::Waiting { silent: true, .. }) {
+            ready = ReadyReply::default();
         }
         self.ready_bytes += ready.bytes.len();
-        *place = Place::Early(ready);
+        *entry = Entry::Early(ready);
         at == 0
     }
 
     /// Fast path: writes the buffered replies at the front to `out`, up to the first large value,
     /// and then `bytes` if entry `index` is next. Returns whether `bytes` was written.
     #[inline]
-    pub(crate) fn leave(&mut self, number: u32, bytes: &[u8], out: &mut Vec<u8>) -> bool {
-        if matches!(self.places.front(), Some(Place::Behind { tail: None, .. })) {
+    pub(crate) fn write_in_order(&mut self, index: u32, bytes: &[u8], out: &mut Vec<u8>) -> bool {
+        if matches!(self.entries.front(), Some(Entry::Buffered { tail: None, .. })) {
             let mut len = 0;
-            while let Some(Place::Behind { len: next, tail: None }) = self.places.front() {
+            while let Some(Entry::Buffered { len: next, tail: None }) = self.entries.front() {
                 len += *next;
-                self.places.pop_front();
+                self.entries.pop_front();
                 self.front = self.front.wrapping_add(1);
             }
-            self.leave_shared(len, |bytes| out.extend_from_slice(bytes));
+            self.consume_shared(len, |bytes| out.extend_from_slice(bytes));
         }
-        if !self.is_front(number) {
+        if !self.is_front(index) {
             return false;
         }
         self.drop_front();
@@ -163,21 +168,21 @@ impl ReplyQueue {
     }
 
     /// Whether this entry is next, and the client wants its reply.
-    pub(crate) fn is_front(&self, number: u32) -> bool {
-        number == self.front
-            && matches!(self.places.front(), Some(Place::Waiting { silent: false, .. }))
+    pub(crate) fn is_front(&self, index: u32) -> bool {
+        index == self.front
+            && matches!(self.entries.front(), Some(Entry::Waiting { silent: false, .. }))
     }
 
     /// Removes the front entry, whose reply was written directly to the output.
     pub(crate) fn drop_front(&mut self) {
-        assert!(matches!(self.places.pop_front(), Some(Place::Waiting { .. })), "the front waits");
+        assert!(matches!(self.entries.pop_front(), Some(Entry::Waiting { .. })), "the front waits");
         self.front = self.front.wrapping_add(1);
     }
 
     /// Takes the next reply if it arrived out of order.
-    pub(crate) fn pop_early(&mut self) -> Option<Ready> {
-        let early = |place: &mut Place| matches!(place, Place::Early(_));
-        let Some(Place::Early(ready)) = self.places.pop_front_if(early) else { return None };
+    pub(crate) fn pop_early(&mut self) -> Option<ReadyReply> {
+        let early = |entry: &mut Entry| matches!(entry, Entry::Early(_));
+        let Some(Entry::Early(ready)) = self.entries.pop_front_if(early) else { return None };
         self.front = self.front.wrapping_add(1);
         self.ready_bytes -= ready.bytes.len();
         Some(ready)
@@ -185,28 +190,28 @@ impl ReplyQueue {
 
     /// Passes the bytes of the next `Buffered` entries to `emit`, up to the first large value.
     /// Returns false if there are none.
-    pub(crate) fn pop_behind(&mut self, leave: impl FnOnce(&[u8], Option<Tail>)) -> bool {
-        if !matches!(self.places.front(), Some(Place::Behind { .. })) {
+    pub(crate) fn pop_buffered(&mut self, emit: impl FnOnce(&[u8], Option<ZeroCopyValue>)) -> bool {
+        if !matches!(self.entries.front(), Some(Entry::Buffered { .. })) {
             return false;
         }
         let (mut len, mut value) = (0, None);
         while value.is_none()
-            && let Some(Place::Behind { len: next, tail }) = self.places.front_mut()
+            && let Some(Entry::Buffered { len: next, tail }) = self.entries.front_mut()
         {
             len += *next;
             value = tail.take();
-            self.places.pop_front();
+            self.entries.pop_front();
             self.front = self.front.wrapping_add(1);
         }
-        self.leave_shared(len, |bytes| leave(bytes, value));
+        self.consume_shared(len, |bytes| emit(bytes, value));
         true
     }
 
     /// Removes the next `len` bytes from the shared buffer.
-    fn leave_shared(&mut self, len: usize, leave: impl FnOnce(&[u8])) {
+    fn consume_shared(&mut self, len: usize, emit: impl FnOnce(&[u8])) {
         self.ready_bytes -= len;
         let end = self.shared_start + len;
-        leave(&self.shared[self.shared_start..end]);
+        emit(&self.shared[self.shared_start..end]);
         self.shared_start = end;
         self.reclaim();
     }
@@ -230,13 +235,13 @@ impl ReplyQueue {
 mod tests {
     use super::*;
 
-    fn ready(text: &str) -> Ready {
-        Ready { bytes: text.into(), values: Vec::new() }
+    fn ready(text: &str) -> ReadyReply {
+        ReadyReply { bytes: text.into(), values: Vec::new() }
     }
 
     fn push(queue: &mut ReplyQueue, text: &str) {
-        let start = queue.behind().len();
-        queue.behind().extend_from_slice(text.as_bytes());
+        let start = queue.buffer().len();
+        queue.buffer().extend_from_slice(text.as_bytes());
         queue.push(start, None);
     }
 
@@ -245,7 +250,7 @@ mod tests {
         loop {
             if let Some(ready) = queue.pop_early() {
                 all.extend(ready.bytes);
-            } else if !queue.pop_behind(|bytes, _| all.extend_from_slice(bytes)) {
+            } else if !queue.pop_buffered(|bytes, _| all.extend_from_slice(bytes)) {
                 return String::from_utf8(all).unwrap();
             }
         }
@@ -271,10 +276,10 @@ mod tests {
         let (first, mut out) = (queue.reserve(false, 0, false), Vec::new());
         push(&mut queue, "b");
         let (third, fourth) = (queue.reserve(false, 0, false), queue.reserve(true, 0, false));
-        assert!(!queue.leave(third, b"c", &mut out) && out.is_empty());
-        assert!(queue.leave(first, b"a", &mut out) && out == b"a");
-        assert!(queue.leave(third, b"c", &mut out) && out == b"abc");
-        assert!(!queue.leave(fourth, b"d", &mut out) && out == b"abc", "it is silent");
+        assert!(!queue.write_in_order(third, b"c", &mut out) && out.is_empty());
+        assert!(queue.write_in_order(first, b"a", &mut out) && out == b"a");
+        assert!(queue.write_in_order(third, b"c", &mut out) && out == b"abc");
+        assert!(!queue.write_in_order(fourth, b"d", &mut out) && out == b"abc", "it is silent");
         assert!(queue.ready_bytes() == 0 && queue.len() == 1);
     }
 
@@ -314,18 +319,18 @@ mod tests {
     #[test]
     fn shared_buffer_stays_bounded_if_queue_never_empties() {
         let mut queue = ReplyQueue::default();
-        let (mut heard, mut expected) = (String::new(), String::new());
+        let (mut received, mut expected) = (String::new(), String::new());
         queue.reserve(false, 0, false);
         push(&mut queue, "0 ");
-        for number in 1..4 * REPLIES_CAPACITY_KEPT_BYTES {
+        for index in 1..4 * REPLIES_CAPACITY_KEPT_BYTES {
             queue.reserve(false, 0, false);
-            push(&mut queue, &format!("{number} "));
+            push(&mut queue, &format!("{index} "));
             queue.drop_front();
-            heard.push_str(&drain(&mut queue));
-            expected.push_str(&format!("{} ", number - 1));
+            received.push_str(&drain(&mut queue));
+            expected.push_str(&format!("{} ", index - 1));
             let kept = queue.ready_bytes() + queue.ready_bytes().max(REPLIES_CAPACITY_KEPT_BYTES);
             assert!(queue.shared.len() <= kept, "{} bytes", queue.shared.len());
         }
-        assert_eq!(heard, expected);
+        assert_eq!(received, expected);
     }
 }

@@ -26,9 +26,9 @@ pub(crate) trait Wire {
     /// Requests one [`Event::Timer`].
     fn set_timer(&mut self, in_ms: u64, token: u64);
     /// Wakes another shard if it sleeps.
-    fn wake(&mut self, sibling: &Waker);
+    fn wake(&mut self, waker: &Waker);
     /// Chooses whether to receive small amounts at a time or everything available.
-    fn receive_narrowly(&mut self, narrowly: bool);
+    fn throttle_receives(&mut self, throttled: bool);
     /// The buffer for replies to this connection; `None` if it is closed.
     fn output(&mut self, conn: ConnId) -> Option<&mut Vec<u8>>;
     /// Sends a large value from where it is stored, after everything appended so far.
@@ -36,9 +36,9 @@ pub(crate) trait Wire {
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
     /// Delays sending, because more output will follow soon.
-    fn hold(&mut self, conn: ConnId);
+    fn cork(&mut self, conn: ConnId);
     /// Sends corked output.
-    fn release(&mut self, conn: ConnId);
+    fn uncork(&mut self, conn: ConnId);
     /// Bytes that the peer has not read yet.
     fn unsent_bytes(&self, conn: ConnId) -> usize;
     /// The part of `unsent_bytes` that was copied to this peer's buffer rather than shared with
@@ -103,12 +103,12 @@ impl Wire for Driver {
         Driver::set_timer(self, at_ns, token);
     }
 
-    fn wake(&mut self, sibling: &Waker) {
-        Driver::wake(self, sibling);
+    fn wake(&mut self, waker: &Waker) {
+        Driver::wake(self, waker);
     }
 
-    fn receive_narrowly(&mut self, narrowly: bool) {
-        Driver::receive_narrowly(self, narrowly);
+    fn throttle_receives(&mut self, throttled: bool) {
+        Driver::throttle_receives(self, throttled);
     }
 
     #[inline]
@@ -124,12 +124,12 @@ impl Wire for Driver {
         Driver::send_bytes(self, conn, bytes);
     }
 
-    fn hold(&mut self, conn: ConnId) {
-        Driver::hold(self, conn);
+    fn cork(&mut self, conn: ConnId) {
+        Driver::cork(self, conn);
     }
 
-    fn release(&mut self, conn: ConnId) {
-        Driver::release(self, conn);
+    fn uncork(&mut self, conn: ConnId) {
+        Driver::uncork(self, conn);
     }
 
     #[inline]

@@ -54,16 +54,16 @@ pub(crate) struct Allowance {
     /// Unexecuted requests; beyond this, reading from the connection stops.
     pub(crate) unparsed_bytes: usize,
     /// Memory is low, so replies expected from other shards count as well.
-    pub(crate) short: bool,
+    pub(crate) is_tight: bool,
 }
 
 impl Allowance {
     /// How many request bytes this client may have buffered. A blocked client is read from as long
     /// as there is memory: its EOF comes after everything it has sent, and must be seen before it
     /// is given an element.
-    pub(crate) fn input_of(&self, session: &Session) -> usize {
+    pub(crate) fn input_bytes_max(&self, session: &Session) -> usize {
         let is_parked = session.blocked.as_ref().is_some_and(|blocked| blocked.is_parked);
-        if is_parked && !self.short { self.unsent_bytes } else { self.unparsed_bytes }
+        if is_parked && !self.is_tight { self.unsent_bytes } else { self.unparsed_bytes }
     }
 }
 
@@ -77,40 +77,44 @@ impl Shard {
     /// Sets the node-wide client memory limit, and with it the limit on one command's result.
     pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
         self.sessions.memory.node_bytes_max = bytes;
-        let memory_bytes = self.facts.memory_bytes_max.load(Ordering::Relaxed);
-        self.moment.result_limit = ResultLimit::of_node(memory_bytes, bytes);
+        let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+        self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
     }
 
     /// This shard's part of the limit.
     fn client_bytes_max(&self) -> u64 {
-        self.sessions.memory.node_bytes_max / self.facts.shard_count() as u64
+        self.sessions.memory.node_bytes_max / self.node_state.shard_count() as u64
     }
 
     /// The memory that this shard's clients currently use.
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
-        let crossing = self.facts.crossing_bytes.of(self.id);
+        let cross_shard_bytes = self.node_state.cross_shard_bytes.of(self.id);
         let pinned = self.engine.pinned_bytes() as usize;
-        let kept = self.transactions.gathers.held_bytes()
+        let table_bytes = self.transactions.gathers.held_bytes()
             + self.engine.effects().watch.memory_bytes()
             + self.engine.effects().readers.memory_bytes()
             + self.pubsub.subscriptions.memory_bytes()
             + self.links.lanes_bytes;
-        self.sessions.memory.sessions_bytes + kept + wire.all_buffered_bytes() + crossing + pinned
+        self.sessions.memory.sessions_bytes
+            + table_bytes
+            + wire.all_buffered_bytes()
+            + cross_shard_bytes
+            + pinned
     }
 
     /// How much each connection may currently buffer.
     pub(crate) fn allowance(&self, wire: &impl Wire) -> Allowance {
         let bytes_max = self.client_bytes_max();
-        let short = self.client_bytes(wire) as u64 > bytes_max / 2;
-        if !short {
+        let is_tight = self.client_bytes(wire) as u64 > bytes_max / 2;
+        if !is_tight {
             let unsent_bytes = self.unread_bytes_max();
-            return Allowance { unsent_bytes, unparsed_bytes: INPUT_STALL_BYTES, short };
+            return Allowance { unsent_bytes, unparsed_bytes: INPUT_STALL_BYTES, is_tight };
         }
         let share = (bytes_max / CLIENT_SHARES) as usize / self.sessions.count.max(1);
         Allowance {
             unsent_bytes: share.min(OUTPUT_STALL_BYTES),
             unparsed_bytes: share.min(INPUT_STALL_BYTES),
-            short,
+            is_tight,
         }
     }
 
@@ -143,23 +147,23 @@ impl Shard {
 
     /// Whether a partly assembled reply of `current_len` bytes may grow by `more`. A small one
     /// always may, a large one only while there is memory for it.
-    pub(crate) fn may_gather(&self, held: usize, more: usize, wire: &impl Wire) -> bool {
-        held + more <= GATHERED_BYTES_ALWAYS
+    pub(crate) fn may_gather(&self, current_len: usize, more: usize, wire: &impl Wire) -> bool {
+        current_len + more <= GATHERED_BYTES_ALWAYS
             || (self.client_bytes(wire) + more) as u64 <= self.client_bytes_max()
-            || held + more <= self.allowance(wire).unsent_bytes
+            || current_len + more <= self.allowance(wire).unsent_bytes
     }
 
     /// Whether this many unsent reply bytes are too many to add another large reply.
     pub(crate) fn is_flood(&self, unsent_bytes: usize) -> bool {
-        self.moment.result_limit.budget().check(unsent_bytes / UNSENT_RESULTS_MAX).is_err()
+        self.ctx.result_limit.budget().check(unsent_bytes / UNSENT_RESULTS_MAX).is_err()
     }
 
     /// Disconnects a client that has fallen too far behind the replies from other shards, which
     /// reply to every request in flight however large the result. Large values from this node are
     /// sent without copying.
-    pub(crate) fn close_if_flooded(&self, session: &Session, is_own: bool, wire: &mut impl Wire) {
+    pub(crate) fn close_if_flooded(&self, session: &Session, is_local: bool, wire: &mut impl Wire) {
         let conn = session.conn;
-        let unsent = if is_own { wire.buffered_bytes(conn) } else { wire.unsent_bytes(conn) };
+        let unsent = if is_local { wire.buffered_bytes(conn) } else { wire.unsent_bytes(conn) };
         let bytes = unsent + session.replies.ready_bytes();
         if self.is_flood(bytes) {
             tracing::warn!(
@@ -186,12 +190,13 @@ impl Shard {
 
     /// Resumes reading from a connection once it is back within its allowance.
     pub(crate) fn read_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let allowance = self.allowance(wire);
         let Some(session) = self.session(conn) else { return };
         if session.paused
-            && !session.awaits_room
-            && (session.awaits_bytes || session.pending.len() <= allowance.input_of(session) / 2)
+            && !session.awaits_memory
+            && (session.awaits_bytes
+                || session.pending.len() <= allowance.input_bytes_max(session) / 2)
         {
             session.paused = false;
             session.active_ms = now_ms;
@@ -202,16 +207,16 @@ impl Shard {
     /// Handles more bytes of an incomplete request, of which `received` bytes had already arrived.
     /// If clients are over the memory limit, one large request continues and the others are paused.
     pub(crate) fn received_long(&mut self, conn: ConnId, received: usize, wire: &mut impl Wire) {
-        let room = self.client_bytes(wire) as u64 <= self.client_bytes_max();
-        if room || received <= self.allowance(wire).unparsed_bytes {
+        let has_memory = self.client_bytes(wire) as u64 <= self.client_bytes_max();
+        if has_memory || received <= self.allowance(wire).unparsed_bytes {
             return;
         }
-        let since_ms = self.moment.now_ms;
+        let since_ms = self.ctx.now_ms;
         if self.sessions.memory.admitted.get_or_insert(Admitted { conn, since_ms }).conn == conn {
             return;
         }
         let Some(session) = self.session(conn) else { return };
-        session.awaits_room = true;
+        session.awaits_memory = true;
         if !session.paused {
             session.paused = true;
             wire.pause(conn);
@@ -224,18 +229,18 @@ impl Shard {
         if self.client_bytes(wire) as u64 <= self.client_bytes_max() {
             self.sessions.memory.admitted = None;
             let waiting: Vec<ConnId> =
-                self.sessions().filter(|it| it.awaits_room).map(|it| it.conn).collect();
+                self.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
             return waiting.into_iter().for_each(|conn| self.let_on(conn, wire));
         }
         let Some(Admitted { conn, since_ms }) = self.sessions.memory.admitted else {
             return self.admit_next(wire);
         };
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let Some(session) = self.session(conn).filter(|it| it.awaits_bytes) else {
             return self.admit_next(wire);
         };
-        let slow = session.is_silent(now_ms) || now_ms >= since_ms + ADMITTED_MS_MAX;
-        if slow && self.sessions().any(|it| it.awaits_room) {
+        let slow = session.is_stuck_mid_request(now_ms) || now_ms >= since_ms + ADMITTED_MS_MAX;
+        if slow && self.sessions().any(|it| it.awaits_memory) {
             tracing::warn!(
                 "closed a client that sends too slowly while client-memory-max is reached"
             );
@@ -252,26 +257,30 @@ impl Shard {
 
     /// Admits the large request that has received the most bytes.
     fn admit_next(&mut self, wire: &mut impl Wire) {
-        let waiting = self.sessions().filter(|it| it.awaits_room);
+        let waiting = self.sessions().filter(|it| it.awaits_memory);
         let next = waiting.max_by_key(|session| session.pending.len()).map(|session| session.conn);
         self.sessions.memory.admitted =
-            next.map(|conn| Admitted { conn, since_ms: self.moment.now_ms });
+            next.map(|conn| Admitted { conn, since_ms: self.ctx.now_ms });
         next.into_iter().for_each(|conn| self.let_on(conn, wire));
     }
 
     fn let_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if let Some(session) = self.session(conn) {
-            session.awaits_room = false;
+            session.awaits_memory = false;
         }
         self.read_on(conn, wire);
     }
 
     /// Bytes by which the admitted request may exceed the limit while it makes progress.
     fn admitted_bytes(&self) -> usize {
-        let now_ms = self.moment.now_ms;
-        let held = |it: Admitted| self.sessions().find(|session| session.conn == it.conn);
-        let admitted =
-            self.sessions.memory.admitted.and_then(held).filter(|it| !it.is_silent(now_ms));
+        let now_ms = self.ctx.now_ms;
+        let find_session = |it: Admitted| self.sessions().find(|session| session.conn == it.conn);
+        let admitted = self
+            .sessions
+            .memory
+            .admitted
+            .and_then(find_session)
+            .filter(|it| !it.is_stuck_mid_request(now_ms));
         admitted.map_or(0, |session| session.pending.memory_bytes())
     }
 
@@ -279,7 +288,7 @@ impl Shard {
     /// stuck connections that use the most.
     pub(crate) fn shed(&mut self, wire: &mut impl Wire) {
         let allowance = self.allowance(wire);
-        if !allowance.short {
+        if !allowance.is_tight {
             return;
         }
         self.sessions().for_each(|session| wire.trim(session.conn));
@@ -288,13 +297,13 @@ impl Shard {
         if excess == 0 {
             return;
         }
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let stuck = |session: &&Session| {
             let stuck = session.slow_since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN);
-            stuck || session.is_silent(now_ms)
+            stuck || session.is_stuck_mid_request(now_ms)
         };
         let pinned = self.engine.pinned_bytes() as usize;
-        let held = |session: &Session| {
+        let memory_of = |session: &Session| {
             // A value sent directly from storage takes extra memory only once its key has been
             // overwritten.
             let copied = wire.buffered_bytes(session.conn);
@@ -304,7 +313,7 @@ impl Shard {
         let mut slow: Vec<(usize, ConnId)> = self
             .sessions()
             .filter(stuck)
-            .map(|session| (held(session), session.conn))
+            .map(|session| (memory_of(session), session.conn))
             .filter(|(bytes, _)| *bytes > allowance.unparsed_bytes)
             .collect();
         slow.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));

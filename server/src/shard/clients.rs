@@ -8,17 +8,17 @@ use socket2::{SockAddr, SockRef};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
 
-use crate::limits::NEAR_CONNECTIONS_MORE_MAX;
-use crate::mail::entrance::{Entrance, Serves};
-use crate::mail::parcel::Scope;
-use crate::session::outlet::settle;
+use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
+use crate::mail::batch::Scope;
+use crate::mail::listener_kind::{ListenerKind, Service};
+use crate::session::output::flush_replies;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;
 use crate::shard::client_memory::ClientMemory;
-use crate::shard::facts::Facts;
-use crate::shard::monitors::Shown;
+use crate::shard::monitors::MonitorBuffer;
+use crate::shard::node_state::NodeState;
 
 /// The clients of one shard and their counters.
 #[derive(Debug, Default)]
@@ -26,12 +26,12 @@ pub(crate) struct Sessions {
     /// CLIENT PAUSE.
     pub(crate) pause: ClientPause,
     /// Accepted sockets waiting to be registered with the driver.
-    pub(crate) arrivals: Vec<(OwnedFd, Entrance)>,
+    pub(crate) pending_sockets: Vec<(OwnedFd, ListenerKind)>,
     /// Indexed by connection index.
-    pub(crate) places: Vec<Option<Box<Session>>>,
+    pub(crate) by_conn: Vec<Option<Box<Session>>>,
     pub(crate) count: usize,
     /// When the next blocking command times out; `u64::MAX` if none does.
-    pub(crate) wait_due_ms: u64,
+    pub(crate) next_block_timeout_ms: u64,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: VecDeque<ConnId>,
     /// Connections that CLIENT KILL closes at the end of the turn.
@@ -45,9 +45,9 @@ pub(crate) struct Sessions {
     pub(crate) rejected: u64,
     pub(crate) memory: ClientMemory,
     /// Until this time, receives are throttled because large requests are being assembled.
-    pub(crate) collects_until_ms: u64,
+    pub(crate) large_request_until_ms: u64,
     /// Commands recorded for MONITOR clients.
-    pub(crate) shown: Shown,
+    pub(crate) monitor_buffer: MonitorBuffer,
 }
 
 /// CLIENT PAUSE: when it ends, and whether it allows reads.
@@ -60,16 +60,16 @@ pub(crate) struct ClientPause {
 impl Shard {
     /// Creates the session for a new connection.
     pub(crate) fn open(&mut self, conn: ConnId, mut profile: Profile, scope: Scope) {
-        profile.connected_ms = self.moment.now_ms;
-        profile.activity = Activity::new(self.moment.now_ms);
+        profile.connected_ms = self.ctx.now_ms;
+        profile.activity = Activity::new(self.ctx.now_ms);
         let user = self.first_user(&profile);
-        let mut session = Session::new(conn, self.facts.next_client_id(self.id), profile);
+        let mut session = Session::new(conn, self.node_state.next_client_id(self.id), profile);
         session.log_in(user);
         session.scope = scope;
-        if self.sessions.places.len() <= conn.index() {
-            self.sessions.places.resize_with(conn.index() + 1, || None);
+        if self.sessions.by_conn.len() <= conn.index() {
+            self.sessions.by_conn.resize_with(conn.index() + 1, || None);
         }
-        let before = self.sessions.places[conn.index()].replace(Box::new(session));
+        let before = self.sessions.by_conn[conn.index()].replace(Box::new(session));
         assert!(before.is_none(), "the driver reused the index of an open connection");
         self.sessions.count += 1;
         self.sessions.accepted += 1;
@@ -93,8 +93,8 @@ impl Shard {
 
     /// Frees received bytes. A large buffer is freed incrementally.
     pub(crate) fn let_go(&mut self, received: Received) {
-        if let Some(collected) = received.into_collected() {
-            self.engine.let_go(collected);
+        if let Some(large_request) = received.into_large_request() {
+            self.engine.release_large(large_request);
         }
     }
 
@@ -104,7 +104,7 @@ impl Shard {
         for conn in conns {
             if let Some(mut session) = self.take_session(conn) {
                 session.closing = true;
-                settle(&mut session, wire);
+                flush_replies(&mut session, wire);
                 self.put_session(session);
                 self.give_up_wait(conn, wire);
             }
@@ -112,24 +112,24 @@ impl Shard {
     }
 
     pub(crate) fn sessions(&self) -> impl Iterator<Item = &Session> {
-        self.sessions.places.iter().flatten().map(Box::as_ref)
+        self.sessions.by_conn.iter().flatten().map(Box::as_ref)
     }
 
     pub(crate) fn take_session(&mut self, conn: ConnId) -> Option<Box<Session>> {
-        let place = self.sessions.places.get_mut(conn.index())?;
-        if place.as_ref()?.conn != conn {
+        let entry = self.sessions.by_conn.get_mut(conn.index())?;
+        if entry.as_ref()?.conn != conn {
             return None;
         }
-        place.take()
+        entry.take()
     }
 
     pub(crate) fn put_session(&mut self, session: Box<Session>) {
         let index = session.conn.index();
-        self.sessions.places[index] = Some(session);
+        self.sessions.by_conn[index] = Some(session);
     }
 
     pub(crate) fn session(&mut self, conn: ConnId) -> Option<&mut Session> {
-        let session = self.sessions.places.get_mut(conn.index())?.as_mut()?;
+        let session = self.sessions.by_conn.get_mut(conn.index())?.as_mut()?;
         (session.conn == conn).then_some(session)
     }
 }
@@ -137,15 +137,24 @@ impl Shard {
 /// Chooses the shard for a new connection, normally the one with the fewest. Shards that busy-poll
 /// the network card should not poll each other's queues, so the shard on the CPU that receives the
 /// connection's packets is preferred unless it has far more connections.
-pub(crate) fn shard_for(facts: &Facts, receiving_cpu: impl FnOnce() -> Option<usize>) -> u16 {
-    let count = |shard: &u16| facts.connections.of(*shard);
-    let least = (0..facts.shard_count() as u16).min_by_key(count).expect("a node has shards");
-    if facts.polling_cpus.is_empty() {
-        return least;
+pub(crate) fn shard_for(
+    node_state: &NodeState,
+    receiving_cpu: impl FnOnce() -> Option<usize>,
+) -> u16 {
+    let count = |shard: &u16| node_state.connections.of(*shard);
+    let least_loaded =
+        (0..node_state.shard_count() as u16).min_by_key(count).expect("a node has shards");
+    if node_state.polling_cpus.is_empty() {
+        return least_loaded;
     }
-    let near = receiving_cpu().and_then(|cpu| facts.polling_cpus.iter().position(|it| *it == cpu));
-    let count_max = count(&least) + count(&least) / 4 + NEAR_CONNECTIONS_MORE_MAX;
-    near.map(|shard| shard as u16).filter(|shard| count(shard) < count_max).unwrap_or(least)
+    let same_cpu =
+        receiving_cpu().and_then(|cpu| node_state.polling_cpus.iter().position(|it| *it == cpu));
+    let count_max =
+        count(&least_loaded) + count(&least_loaded) / 4 + CPU_AFFINITY_SLACK_CONNECTIONS;
+    same_cpu
+        .map(|shard| shard as u16)
+        .filter(|shard| count(shard) < count_max)
+        .unwrap_or(least_loaded)
 }
 
 /// The CPU on which the kernel has received the last packet of a socket.
@@ -154,30 +163,31 @@ pub(crate) fn receiving_cpu(socket: &OwnedFd) -> Option<usize> {
 }
 
 /// Sends the "too many connections" error. The caller closes the socket.
-pub(crate) fn turn_away(socket: &OwnedFd, entrance: Entrance) {
-    let text: &[u8] = match entrance.serves {
+pub(crate) fn send_max_clients_error(socket: &OwnedFd, listener: ListenerKind) {
+    let text: &[u8] = match listener.service {
         // A TLS client cannot read a plaintext error.
-        _ if entrance.is_encrypted => return,
-        Serves::Redis(_) => b"-ERR max number of clients reached\r\n",
-        Serves::Memcached => b"ERROR Too many open connections\r\n",
+        _ if listener.is_encrypted => return,
+        Service::Redis(_) => b"-ERR max number of clients reached\r\n",
+        Service::Memcached => b"ERROR Too many open connections\r\n",
     };
     // The client may already be gone.
     let _ = send(socket, text, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
 }
 
 /// Builds a client's description from its socket.
-pub(crate) fn profile(socket: &OwnedFd, entrance: Entrance) -> Profile {
+pub(crate) fn profile(socket: &OwnedFd, listener: ListenerKind) -> Profile {
     let socket = SockRef::from(socket);
     let local = socket.local_addr().ok();
     let unix = local.as_ref().is_some_and(SockAddr::is_unix);
     let path = local.as_ref().and_then(SockAddr::as_pathname).map(|path| path.display());
     let local_text = match path {
         Some(path) => format!("{path}:0"),
-        None => text(local.as_ref()),
+        None => format_address(local.as_ref()),
     };
-    let peer = if unix { local_text.clone() } else { text(socket.peer_addr().ok().as_ref()) };
-    let is_memcached = entrance.serves == Serves::Memcached;
-    let is_encrypted = entrance.is_encrypted;
+    let peer =
+        if unix { local_text.clone() } else { format_address(socket.peer_addr().ok().as_ref()) };
+    let is_memcached = listener.service == Service::Memcached;
+    let is_encrypted = listener.is_encrypted;
     Profile { peer, local: local_text, is_memcached, is_encrypted, ..Profile::default() }
 }
 
@@ -187,7 +197,7 @@ pub(crate) fn profile_of_http() -> Profile {
     Profile { peer, local, is_http: true, ..Profile::default() }
 }
 
-fn text(address: Option<&SockAddr>) -> String {
+fn format_address(address: Option<&SockAddr>) -> String {
     address.and_then(SockAddr::as_socket).map_or("?:0".into(), |address| address.to_string())
 }
 
@@ -196,23 +206,26 @@ mod tests {
     use super::*;
 
     /// How many of 1000 connections each of three shards gets.
-    fn dealt(polling_cpus: &[usize], receiving_cpu: impl Fn(usize) -> usize) -> [usize; 3] {
-        let mut facts = Facts::new(3, 0);
-        facts.polling_cpus = polling_cpus.to_vec();
+    fn distribute(polling_cpus: &[usize], receiving_cpu: impl Fn(usize) -> usize) -> [usize; 3] {
+        let mut node_state = NodeState::new(3, 0);
+        node_state.polling_cpus = polling_cpus.to_vec();
         for number in 0..1000 {
-            facts.connections.add(shard_for(&facts, || Some(receiving_cpu(number))), 1);
+            node_state.connections.add(shard_for(&node_state, || Some(receiving_cpu(number))), 1);
         }
-        [0, 1, 2].map(|shard| facts.connections.of(shard))
+        [0, 1, 2].map(|shard| node_state.connections.of(shard))
     }
 
     #[test]
     fn connection_goes_to_receiving_cpu_unless_overloaded() {
         let uneven =
             |number| [4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5, 6, 4, 5][number % 20];
-        assert_eq!(dealt(&[4, 5, 6], uneven), [350, 350, 300]);
-        assert_eq!(dealt(&[], uneven), [334, 333, 333], "no shard busy-polls");
-        assert_eq!(dealt(&[4, 5, 6], |_| 0), [334, 333, 333], "no shard runs there");
-        let [other, near, _] = dealt(&[4, 5, 6], |_| 5);
-        assert!(other < near && near < 400, "single-queue network card: {near} versus {other}");
+        assert_eq!(distribute(&[4, 5, 6], uneven), [350, 350, 300]);
+        assert_eq!(distribute(&[], uneven), [334, 333, 333], "no shard busy-polls");
+        assert_eq!(distribute(&[4, 5, 6], |_| 0), [334, 333, 333], "no shard runs there");
+        let [other, same_cpu, _] = distribute(&[4, 5, 6], |_| 5);
+        assert!(
+            other < same_cpu && same_cpu < 400,
+            "single-queue network card: {same_cpu} versus {other}"
+        );
     }
 }

@@ -3,17 +3,17 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
 //! and replication. No command needs to know about them.
 
-use velodrome_data::{Counts, Listener};
+use velodrome_data::{CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
 
-use crate::cluster::held_back::Recorded;
+use crate::cluster::uncommitted::RecordedChange;
 use crate::durability::records::Records;
-use crate::mail::copies;
+use crate::mail::replication;
 use crate::pubsub::Events;
-use crate::shard::memory_pool::MemoryPart;
+use crate::shard::memory_pool::PoolHandle;
 use crate::tracking::Readers;
-use crate::tracking::waiting::Waiting;
+use crate::tracking::blocking::BlockedClients;
 use crate::transaction::watch::WatchTable;
 
 /// The consumers of one shard's effects.
@@ -22,64 +22,64 @@ pub(crate) struct Consumers {
     pub(crate) watch: WatchTable,
     pub(crate) events: Events,
     pub(crate) readers: Readers,
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: BlockedClients,
     /// Whether `events`, `readers` or `waiting` has listeners; see
     /// [`Consumers::refresh_listeners`].
-    is_heard: bool,
+    has_listeners: bool,
     /// Whether changes are recorded, for the append-only log or for replicas.
     pub(crate) records: bool,
     /// Changes not yet handed to the append-only log; `None` if that is disabled.
-    pub(crate) logged: Option<Records>,
+    pub(crate) aof_records: Option<Records>,
     /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
     /// time.
-    pub(crate) ahead_ms: i64,
+    pub(crate) wall_offset_ms: i64,
     /// The changes are being replayed from disk.
-    pub(crate) replays: bool,
+    pub(crate) is_replaying: bool,
     /// Other nodes have replicas.
     pub(crate) replicates: bool,
     /// The cluster contains nodes of the previous release. They do not support collection edits,
     /// field expiry or compound changes.
-    pub(crate) has_older: bool,
+    pub(crate) has_older_nodes: bool,
     /// The group whose replicated changes are being applied. Its primary, on another node, sends
     /// the notifications. Anything evicted meanwhile to free memory belongs to other groups.
-    pub(crate) repeats: Option<u16>,
+    pub(crate) applying_group: Option<u16>,
     /// Changes that have not been replicated.
-    pub(crate) recorded: Vec<Recorded>,
+    pub(crate) recorded: Vec<RecordedChange>,
     scratch: Vec<u8>,
     /// Statistics for memcached requests.
-    pub(crate) memcached: Counts,
+    pub(crate) memcached: MemcachedStats,
     /// This shard's handle to the node's memory pool.
-    pub(crate) memory: MemoryPart,
+    pub(crate) memory: PoolHandle,
 }
 
 impl Effects for Consumers {
     #[inline]
     fn emit(&mut self, effect: &Effect<'_>) {
         if !self.watch.is_empty() {
-            tell_watchers(&mut self.watch, effect);
+            notify_watchers(&mut self.watch, effect);
         }
         if self.records {
             self.record(effect);
         }
-        if self.is_heard {
-            self.tell(effect);
+        if self.has_listeners {
+            self.notify_listeners(effect);
         }
     }
 
-    fn has_followers(&self) -> bool {
+    fn is_replicated(&self) -> bool {
         self.replicates
     }
 
-    fn repeats_edits(&self) -> bool {
-        !self.has_older
+    fn supports_edits(&self) -> bool {
+        !self.has_older_nodes
     }
 
-    fn tell_as(&mut self, events: &'static [&'static str]) {
-        self.events.told_as = events;
+    fn set_event_names(&mut self, events: &'static [&'static str]) {
+        self.events.name_override = events;
     }
 
     fn notify(&mut self, db: u8, event: &'static str, key: &[u8]) {
-        if self.events.classes.are_told() {
+        if self.events.classes.is_enabled() {
             self.events.add(db, event, key);
         }
     }
@@ -89,36 +89,36 @@ impl Effects for Consumers {
         self.memory.spare_bytes()
     }
 
-    fn take_spare(&mut self, wanted_bytes: u64, most_bytes: u64) -> u64 {
-        self.memory.take(wanted_bytes, most_bytes)
+    fn take_spare(&mut self, wanted_bytes: u64, bytes_max: u64) -> u64 {
+        self.memory.take(wanted_bytes, bytes_max)
     }
 }
 
-impl Listener for Consumers {
+impl CommandEffects for Consumers {
     #[inline]
-    fn counts(&mut self) -> &mut Counts {
+    fn counts(&mut self) -> &mut MemcachedStats {
         &mut self.memcached
     }
 
-    fn spare_watchers(&mut self, spares: bool) {
-        self.watch.sleeps = spares;
+    fn set_skip_watchers(&mut self, suppressed: bool) {
+        self.watch.sleeps = suppressed;
     }
 }
 
 impl Consumers {
     /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
-    pub(crate) fn listen(&mut self) {
-        self.is_heard =
-            self.events.classes.are_told() || !self.readers.is_idle() || !self.waiting.is_empty();
+    pub(crate) fn refresh_listeners(&mut self) {
+        self.has_listeners =
+            self.events.classes.is_enabled() || !self.readers.is_idle() || !self.waiting.is_empty();
     }
 
     #[cold]
-    fn tell(&mut self, effect: &Effect<'_>) {
-        if self.repeats == Some(group_of(effect.slot)) {
+    fn notify_listeners(&mut self, effect: &Effect<'_>) {
+        if self.applying_group == Some(group_of(effect.slot)) {
             return;
         }
-        if self.events.classes.are_told() {
-            self.events.note(effect);
+        if self.events.classes.is_enabled() {
+            self.events.record(effect);
         }
         if !self.readers.is_idle() {
             self.readers.changed(effect);
@@ -130,9 +130,9 @@ impl Consumers {
                 self.waiting.changed(effect.db, key);
             }
             Change::Flushed | Change::Swapped { .. } => self.waiting.all_changed(),
-            Change::Redated { .. } => {}
+            Change::ExpirySet { .. } => {}
         }
-        self.listen();
+        self.refresh_listeners();
     }
 
     #[inline(never)]
@@ -141,32 +141,34 @@ impl Consumers {
             Change::Removed { cause, .. } => Some(cause),
             _ => None,
         };
-        if let Some(logged) = &mut self.logged {
+        if let Some(aof_records) = &mut self.aof_records {
             // An expired item is found expired again on replay, except on replicas, which wait for
             // their primary to delete it. An evicted item must not reappear, since a client may
             // have seen that it is gone.
-            let is_news = self.replicates || cause != Some(Cause::Expired);
-            if cause == Some(Cause::Evicted) || !self.replays && is_news {
-                logged.push(&effect.shifted(self.ahead_ms));
+            let must_log = self.replicates || cause != Some(Cause::Expired);
+            if cause == Some(Cause::Evicted) || !self.is_replaying && must_log {
+                aof_records.push(&effect.shifted(self.wall_offset_ms));
             }
         }
         let group = group_of(effect.slot);
-        if !self.replicates || self.repeats == Some(group) {
+        if !self.replicates || self.applying_group == Some(group) {
             return;
         }
-        let by_itself = matches!(cause, Some(Cause::Expired | Cause::Evicted))
-            || self.events.told_as == [FIELDS_EXPIRED];
-        let change = copies::Change::of(effect, &mut self.scratch);
-        self.recorded.push((effect.slot, change, !by_itself));
+        let is_background = matches!(cause, Some(Cause::Expired | Cause::Evicted))
+            || self.events.name_override == [FIELDS_EXPIRED];
+        let change = replication::Change::of(effect, &mut self.scratch);
+        self.recorded.push((effect.slot, change, !is_background));
     }
 }
 
 #[cold]
-fn tell_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
+fn notify_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
     match effect.change {
-        Change::Written { .. } | Change::Edited { .. } | Change::Redated { .. } if watch.sleeps => {
-        }
-        Change::Written { key, .. } | Change::Edited { key, .. } | Change::Redated { key, .. } => {
+        Change::Written { .. } | Change::Edited { .. } | Change::ExpirySet { .. }
+            if watch.sleeps => {}
+        Change::Written { key, .. }
+        | Change::Edited { key, .. }
+        | Change::ExpirySet { key, .. } => {
             watch.changed(effect.db, effect.slot, key);
         }
         Change::Removed { key, .. } => watch.removed(effect.db, effect.slot, key),

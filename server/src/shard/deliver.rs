@@ -8,73 +8,77 @@ use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
 
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
-use crate::mail::parcel::{Item, Note, Parcel, Request, Run, Ticket};
+use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
 use crate::session::Session;
-use crate::session::outlet::{send_ready, settle};
-use crate::session::replies::Ready;
+use crate::session::output::{flush_replies, send_ready};
+use crate::session::replies::ReadyReply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::detours::detour_conn;
-use crate::shard::input::emptied;
+use crate::shard::forwarding::forwarding_conn;
+use crate::shard::input::recycle_vec;
 use crate::tracking::Reader;
 
 impl Shard {
     /// Processes a batch in order, as far as this turn's reply budget allows.
-    pub(crate) fn deliver(&mut self, from: u16, parcel: Parcel, wire: &mut impl Wire) {
+    pub(crate) fn deliver(&mut self, from: u16, batch: MessageBatch, wire: &mut impl Wire) {
         // Nothing published or pushed after a permission was revoked may reach the user.
         self.follow_users(wire);
-        self.mail.undelivered.push_back((from, parcel));
+        self.mail.undelivered.push_back((from, batch));
         self.deliver_waiting(wire);
     }
 
     /// Continues with batches that did not fit into an earlier turn.
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
-        while let Some((from, mut parcel)) = self.mail.undelivered.pop_front() {
-            if !self.deliver_some(from, &mut parcel, wire) {
-                return self.mail.undelivered.push_front((from, parcel));
+        while let Some((from, mut batch)) = self.mail.undelivered.pop_front() {
+            if !self.deliver_some(from, &mut batch, wire) {
+                return self.mail.undelivered.push_front((from, batch));
             }
-            parcel.clear();
-            if self.routes.is_own(from) {
-                self.mail.pool.emptied(from, parcel);
+            batch.clear();
+            if self.routes.is_local(from) {
+                self.mail.pool.recycle(from, batch);
             }
         }
     }
 
     /// Processes a batch's entries; returns false if some are left for another turn.
-    fn deliver_some(&mut self, from: u16, parcel: &mut Parcel, wire: &mut impl Wire) -> bool {
+    fn deliver_some(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
         // Moving quota does not count as work, or two full shards would keep each other awake.
-        self.served |= parcel.items.iter().any(|item| !item.is_quota());
-        self.metrics.command_times.since_ns = parcel.since_ns;
-        while let Some(item) = parcel.items.front() {
+        self.served_other_shard |= batch.entries.iter().any(|item| !item.is_quota());
+        self.metrics.command_times.since_ns = batch.queued_ns;
+        while let Some(item) = batch.entries.front() {
             match item {
-                Item::Requests(_) => {
-                    if !self.run_requests(from, parcel, wire) {
+                BatchEntry::Requests(_) => {
+                    if !self.run_requests(from, batch, wire) {
                         return false;
                     }
                 }
-                Item::Answers { conn, .. }
-                | Item::Answer { ticket: Ticket::Reply { conn, .. }, .. } => {
+                BatchEntry::Replies { conn, .. }
+                | BatchEntry::SingleReply { ticket: Ticket::Reply { conn, .. }, .. } => {
                     let conn = *conn;
-                    if conn == detour_conn() {
-                        self.detours_over(from, parcel);
+                    if conn == forwarding_conn() {
+                        self.detours_over(from, batch);
                     } else {
-                        self.answered(from, conn, parcel, wire);
+                        self.answered(from, conn, batch, wire);
                     }
                 }
-                Item::Note(note) if self.flow.over() && matches!(**note, Note::Message { .. }) => {
+                BatchEntry::Message(note)
+                    if self.budget.is_exhausted() && matches!(**note, Message::Publish { .. }) =>
+                {
                     return false;
                 }
-                Item::Answer { .. } | Item::Note(_) => match parcel.items.pop_front() {
-                    Some(Item::Note(note)) => self.note(from, *note, wire),
-                    Some(Item::Answer { ticket, end, tail })
-                        if let Some((transaction, parts)) = ticket.parts() =>
-                    {
-                        let bytes = parcel.next_answer(end);
-                        self.flow.answer_came(bytes.len() / parts.len().max(1));
-                        self.parts_came(transaction, parts, bytes, tail, wire);
+                BatchEntry::SingleReply { .. } | BatchEntry::Message(_) => {
+                    match batch.entries.pop_front() {
+                        Some(BatchEntry::Message(note)) => self.note(from, *note, wire),
+                        Some(BatchEntry::SingleReply { ticket, end, tail })
+                            if let Some((transaction, parts)) = ticket.parts() =>
+                        {
+                            let bytes = batch.next_reply(end);
+                            self.budget.record_reply(bytes.len() / parts.len().max(1));
+                            self.parts_came(transaction, parts, bytes, tail, wire);
+                        }
+                        _ => unreachable!("the front is a message or a partial reply"),
                     }
-                    _ => unreachable!("the front is a message or a partial reply"),
-                },
+                }
             }
         }
         true
@@ -82,25 +86,25 @@ impl Shard {
 
     /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
     /// for a later turn.
-    fn run_requests(&mut self, from: u16, parcel: &mut Parcel, wire: &mut impl Wire) -> bool {
+    fn run_requests(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
         let lags = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
         if lags
-            || self.flow.over()
-            || parcel.next_heavy().is_some_and(|args| !self.has_room_for(args))
+            || self.budget.is_exhausted()
+            || batch.next_large().is_some_and(|args| !self.has_room_for(args))
         {
             return false;
         }
-        let mut runs = std::mem::take(&mut self.lists.runs);
+        let mut runs = std::mem::take(&mut self.batch_buffers.runs);
         runs.clear();
-        parcel.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
-        let full = self.run_taken(from, parcel, &runs, wire);
-        self.lists.runs = runs;
-        while let Some(collected) = parcel.take_attached() {
-            self.facts.crossing_bytes.sub(from, collected.memory_bytes());
-            self.engine.let_go(collected);
+        batch.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
+        let full = self.run_taken(from, batch, &runs, wire);
+        self.batch_buffers.runs = runs;
+        while let Some(large_request) = batch.take_attached() {
+            self.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
+            self.engine.release_large(large_request);
         }
         if full {
-            self.flow.look(wire.now_ns());
+            self.budget.check_time(wire.now_ns());
         }
         true
     }
@@ -110,46 +114,47 @@ impl Shard {
     fn run_taken(
         &mut self,
         from: u16,
-        parcel: &mut Parcel,
-        runs: &[Run],
+        batch: &mut MessageBatch,
+        runs: &[TakenRun],
         wire: &mut impl Wire,
     ) -> bool {
-        let mut keys: Vec<Option<Key<'_>>> = emptied(std::mem::take(&mut self.lists.keys));
+        let mut keys: Vec<Option<Key<'_>>> =
+            recycle_vec(std::mem::take(&mut self.batch_buffers.keys));
         for (run, range) in runs {
             keys.extend(range.clone().map(|at| {
-                let crossing = &parcel.requests[at];
-                let bytes = crossing.spec?.only_key(parcel.args_of(at))?;
-                Some(self.engine.hasher().key(run.caller.db, crossing.slot, bytes))
+                let forwarded = &batch.requests[at];
+                let bytes = forwarded.spec?.only_key(batch.args_of(at))?;
+                Some(self.engine.hasher().key(run.caller.db, forwarded.slot, bytes))
             }));
         }
         self.engine.prefetch(keys.iter().flatten());
         let (mut located, mut first_left) = (keys.iter(), None);
         'runs: for (run, range) in runs {
-            self.metrics.command_times.begin_run(parcel.since_ns, run.caller.if_curious());
+            self.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
             // One value for all requests: building one per request would stall on the stores.
-            let mut request = Request::by(run);
+            let mut request = Request::for_run(run);
             for (at, key) in range.clone().zip(&mut located) {
-                let crossing = &parcel.requests[at];
-                request.becomes(run.conn, crossing);
-                let collected = parcel.attached(at);
-                if let Some(collected) = collected {
-                    self.engine.offer(collected);
+                let forwarded = &batch.requests[at];
+                request.reuse_for(run.conn, forwarded);
+                let large_request = batch.attached(at);
+                if let Some(large_request) = large_request {
+                    self.engine.offer(large_request);
                 }
-                let args = parcel.args_of(at);
-                self.run_crossing(from, crossing.spec, &request, args, key.as_ref(), wire);
-                if collected.is_some() {
+                let args = batch.args_of(at);
+                self.run_crossing(from, forwarded.spec, &request, args, key.as_ref(), wire);
+                if large_request.is_some() {
                     self.engine.end_offer();
                 }
-                if self.flow.spent() {
+                if self.budget.output_exhausted() {
                     first_left = Some(at + 1);
                     break 'runs;
                 }
             }
         }
         let full = keys.len() == COMMANDS_PER_BATCH_MAX;
-        self.lists.keys = emptied(keys);
+        self.batch_buffers.keys = recycle_vec(keys);
         if let Some(first) = first_left {
-            parcel.put_back(runs, first);
+            batch.put_back(runs, first);
         }
         full
     }
@@ -171,44 +176,55 @@ impl Shard {
             Ok(command) => self.run_timed(spec, args, Extent::Whole, wire, |shard| {
                 shard.run_request(from, request, (spec, command), args, key);
             }),
-            Err(refused) => self.answer_error(from, request, spec, &refused.to_string()),
+            Err(error) => self.answer_error(from, request, spec, &error.to_string()),
         }
     }
 
     /// Processes the next replies in the batch, all for one connection. The replies that become
     /// ready are sent together.
-    fn answered(&mut self, from: u16, conn: ConnId, parcel: &mut Parcel, wire: &mut impl Wire) {
+    fn answered(
+        &mut self,
+        from: u16,
+        conn: ConnId,
+        batch: &mut MessageBatch,
+        wire: &mut impl Wire,
+    ) {
         let mut session = self.take_session(conn);
-        let is_own = self.routes.is_own(from);
-        if (!is_own || parcel.replies.len() > REPLY_COPIED_BYTES_MAX)
+        let is_local = self.routes.is_local(from);
+        if (!is_local || batch.reply_bytes.len() > REPLY_COPIED_BYTES_MAX)
             && let Some(session) = &session
         {
-            self.close_if_flooded(session, is_own, wire);
+            self.close_if_flooded(session, is_local, wire);
         }
         let crossed = u64::from(from != self.id);
         loop {
-            match parcel.items.front() {
-                Some(Item::Answers { conn: to, count }) if *to == conn => {
+            match batch.entries.front() {
+                Some(BatchEntry::Replies { conn: to, count }) if *to == conn => {
                     let count = *count;
-                    parcel.items.pop_front();
-                    self.mail.answered(is_own, count);
-                    self.metrics.crossed += crossed * u64::from(count);
-                    self.take_answers(session.as_deref_mut(), count, parcel, wire);
+                    batch.entries.pop_front();
+                    self.mail.count_replies(is_local, count);
+                    self.metrics.cross_shard_commands += crossed * u64::from(count);
+                    self.take_answers(session.as_deref_mut(), count, batch, wire);
                 }
-                Some(Item::Answer { ticket: Ticket::Reply { conn: to, place }, end, .. })
-                    if *to == conn =>
-                {
-                    let (place, end) = (*place, *end);
-                    let Some(Item::Answer { tail, .. }) = parcel.items.pop_front() else { break };
-                    let bytes = parcel.next_answer(end).to_vec();
-                    let copied = tail.as_ref().filter(|_| !is_own).map_or(0, |it| it.value.len());
-                    self.flow.answer_came(bytes.len() + copied);
-                    self.mail.answered(is_own, 1);
-                    self.metrics.crossed += crossed;
+                Some(BatchEntry::SingleReply {
+                    ticket: Ticket::Reply { conn: to, reply_index },
+                    end,
+                    ..
+                }) if *to == conn => {
+                    let (reply_index, end) = (*reply_index, *end);
+                    let Some(BatchEntry::SingleReply { tail, .. }) = batch.entries.pop_front()
+                    else {
+                        break;
+                    };
+                    let bytes = batch.next_reply(end).to_vec();
+                    let copied = tail.as_ref().filter(|_| !is_local).map_or(0, |it| it.value.len());
+                    self.budget.record_reply(bytes.len() + copied);
+                    self.mail.count_replies(is_local, 1);
+                    self.metrics.cross_shard_commands += crossed;
                     if let Some(session) = &mut session {
-                        let mut ready = Ready { bytes, values: Vec::new() };
+                        let mut ready = ReadyReply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
-                        session.replies.fill(place, ready);
+                        session.replies.fill(reply_index, ready);
                         send_ready(session, wire);
                     }
                 }
@@ -216,25 +232,29 @@ impl Shard {
             }
         }
         let Some(mut session) = session else { return };
-        settle(&mut session, wire);
+        flush_replies(&mut session, wire);
         session.output_stalled &= !session.replies.is_empty();
         self.put_session(session);
         self.wake(conn);
     }
 
     /// Relays the next replies to requests that this shard forwarded.
-    fn detours_over(&mut self, from: u16, parcel: &mut Parcel) {
-        match parcel.items.pop_front() {
-            Some(Item::Answers { count, .. }) => {
-                self.mail.answered(self.routes.is_own(from), count);
-                for at in parcel.take_answers(count) {
-                    let (place, bytes) = parcel.answer(at);
-                    self.detour_over(place, bytes, None);
+    fn detours_over(&mut self, from: u16, batch: &mut MessageBatch) {
+        match batch.entries.pop_front() {
+            Some(BatchEntry::Replies { count, .. }) => {
+                self.mail.count_replies(self.routes.is_local(from), count);
+                for at in batch.take_replies(count) {
+                    let (reply_index, bytes) = batch.reply(at);
+                    self.detour_over(reply_index, bytes, None);
                 }
             }
-            Some(Item::Answer { ticket: Ticket::Reply { place, .. }, end, tail }) => {
-                self.mail.answered(self.routes.is_own(from), 1);
-                self.detour_over(place, parcel.next_answer(end), tail);
+            Some(BatchEntry::SingleReply {
+                ticket: Ticket::Reply { reply_index, .. },
+                end,
+                tail,
+            }) => {
+                self.mail.count_replies(self.routes.is_local(from), 1);
+                self.detour_over(reply_index, batch.next_reply(end), tail);
             }
             _ => unreachable!("the front is a reply"),
         }
@@ -245,23 +265,23 @@ impl Shard {
         &mut self,
         mut session: Option<&mut Session>,
         count: u32,
-        parcel: &mut Parcel,
+        batch: &mut MessageBatch,
         wire: &mut impl Wire,
     ) {
-        for at in parcel.take_answers(count) {
-            let (place, bytes) = parcel.answer(at);
-            self.flow.answer_came(bytes.len());
+        for at in batch.take_replies(count) {
+            let (reply_index, bytes) = batch.reply(at);
+            self.budget.record_reply(bytes.len());
             let Some(session) = &mut session else { continue };
             let out = wire.output(session.conn);
-            if !out.is_some_and(|out| session.replies.leave(place, bytes, out)) {
-                take_answer(session, place, bytes, wire);
+            if !out.is_some_and(|out| session.replies.write_in_order(reply_index, bytes, out)) {
+                store_reply(session, reply_index, bytes, wire);
             }
         }
     }
 
     /// The number of requests awaiting a reply from other local shards.
     pub(crate) fn awaited(&self) -> usize {
-        self.mail.unanswered - self.detours.own() - self.held.own()
+        self.mail.outstanding - self.forwarding.local_count() - self.deferred_replies.local_count()
     }
 
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
@@ -270,74 +290,78 @@ impl Shard {
         self.awaited() > 0 || self.transactions.are_under_way()
     }
 
-    fn note(&mut self, from: u16, note: Note, wire: &mut impl Wire) {
+    fn note(&mut self, from: u16, note: Message, wire: &mut impl Wire) {
         match note {
-            Note::Enter(enter) => self.enter(from, enter),
-            Note::Run { transaction, batch, keep } => {
+            Message::Lock(enter) => self.enter(from, enter),
+            Message::Run { transaction, batch, keep_locks: keep } => {
                 self.start_batch(from, transaction, batch, keep)
             }
-            Note::Leave { transaction, shares } => self.leave(transaction, shares),
-            Note::Fetched { transaction, part, item } => {
+            Message::Unlock { transaction, aof_shards: shares } => self.leave(transaction, shares),
+            Message::Fetched { transaction, part, item } => {
                 self.fetched(transaction, part, item, wire);
             }
-            Note::Entered { transaction, clean } => self.entered(transaction, clean, wire),
-            Note::Crowded { transaction } => self.crowded(transaction, wire),
-            Note::Shown(lines) => self.shown(&lines, wire),
-            Note::Message { message, count } => {
-                self.take_message(from, &message, count, wire);
-                self.flow.look(wire.now_ns());
+            Message::Locked { transaction, watch_ok: clean } => {
+                self.entered(transaction, clean, wire)
             }
-            Note::Received { number, receivers } => self.count_receivers(number, receivers),
-            Note::Stale(stale) => self.invalidate(stale, wire),
-            Note::Unread { client } => {
+            Message::LockQueueFull { transaction } => self.crowded(transaction, wire),
+            Message::Monitor(lines) => self.shown(&lines, wire),
+            Message::Publish { publication: message, count } => {
+                self.take_message(from, &message, count, wire);
+                self.budget.check_time(wire.now_ns());
+            }
+            Message::Published { number, receivers } => self.count_receivers(number, receivers),
+            Message::Invalidate(stale) => self.invalidate(stale, wire),
+            Message::StopTracking { client } => {
                 self.engine.effects_mut().readers.forget(Reader { shard: from, client });
             }
-            Note::Prefixes(prefixes) => self.listen(from, prefixes),
-            Note::Await(wanted) => self.awaited_by(from, &wanted),
-            Note::AwaitNoMore { client } => {
-                self.engine.effects_mut().waiting.forget((from, client))
-            }
-            Note::Called { conn, client, key } => self.called(conn, client, key, wire),
+            Message::TrackPrefixes(prefixes) => self.listen(from, prefixes),
+            Message::Block(wanted) => self.awaited_by(from, &wanted),
+            Message::Unblock { client } => self.engine.effects_mut().waiting.forget((from, client)),
+            Message::KeyReady { conn, client, key } => self.called(conn, client, key, wire),
             // Already handled by the link.
-            Note::Clock { .. } => {}
-            Note::LeaseWanted { asked_ms } => self.lease_wanted(from, asked_ms),
-            Note::LeaseGiven(promise) => self.lease_given(from, promise),
-            Note::Redirected { from, to, key } => self.redirected((from, to), key.as_ref(), wire),
-            Note::RedirectBroken { from, to } => self.redirect_broken(from, to, wire),
-            Note::Unwatch { watcher } => self.engine.effects_mut().watch.forget(watcher),
-            Note::Adopt { socket, entrance } => self.sessions.arrivals.push((socket, entrance)),
-            Note::Routes(routes) => self.reroute(routes),
-            Note::Abroad { from, parcel } => {
-                self.mail.reach(from);
-                self.mail.undelivered.push_back((from, *parcel));
+            Message::Clock { .. } => {}
+            Message::LeaseRequest { requested_ms: asked_ms } => self.lease_wanted(from, asked_ms),
+            Message::LeaseGrant(promise) => self.lease_given(from, promise),
+            Message::RedirectInvalidation { from, to, key } => {
+                self.redirected((from, to), key.as_ref(), wire)
             }
-            Note::Short { bytes } => self.replica_is_short(from, bytes),
-            Note::Copies(mail) => self.receive_copies(from, mail),
-            Note::Slice(slice) => self.take_slice(from, &slice),
-            Note::Lost(addresses) => self.lost(&addresses, wire),
-            Note::QuotaWanted(quota) => self.quota_wanted(from, quota),
-            Note::QuotaGiven(quota) => self.quota_given(from, quota),
+            Message::RedirectBroken { from, to } => self.redirect_broken(from, to, wire),
+            Message::Unwatch { watcher } => self.engine.effects_mut().watch.forget(watcher),
+            Message::Adopt { socket, listener: entrance } => {
+                self.sessions.pending_sockets.push((socket, entrance))
+            }
+            Message::Routes(routes) => self.reroute(routes),
+            Message::Remote { from, batch } => {
+                self.mail.ensure_outbox(from);
+                self.mail.undelivered.push_back((from, *batch));
+            }
+            Message::MemoryShortage { bytes } => self.replica_is_short(from, bytes),
+            Message::Replication(mail) => self.receive_copies(from, mail),
+            Message::Slice(slice) => self.take_slice(from, &slice),
+            Message::NodeLost(addresses) => self.lost(&addresses, wire),
+            Message::QuotaRequest(quota) => self.quota_wanted(from, quota),
+            Message::QuotaGrant(quota) => self.quota_given(from, quota),
             // Only a wake-up: every shard checks for memory requests at the end of its turn.
-            Note::MemoryWanted => {}
+            Message::MemoryRequest => {}
         }
     }
 
     /// Sends a message to a shard, which may be this one.
-    pub(crate) fn send(&mut self, to: u16, note: Note) {
-        self.mail.outbox[usize::from(to)].items.push_back(Item::Note(Box::new(note)));
+    pub(crate) fn send(&mut self, to: u16, note: Message) {
+        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(note)));
     }
 }
 
 /// Stores a reply in its reserved entry, or sends it at once if no earlier reply is outstanding.
-fn take_answer(session: &mut Session, place: u32, bytes: &[u8], wire: &mut impl Wire) {
+fn store_reply(session: &mut Session, reply_index: u32, bytes: &[u8], wire: &mut impl Wire) {
     // Send the replies that were queued behind the previous one.
     send_ready(session, wire);
-    if session.replies.is_front(place) {
+    if session.replies.is_front(reply_index) {
         session.replies.drop_front();
         if let Some(out) = wire.output(session.conn) {
             out.extend_from_slice(bytes);
         }
     } else {
-        session.replies.fill(place, Ready { bytes: bytes.to_vec(), values: Vec::new() });
+        session.replies.fill(reply_index, ReadyReply { bytes: bytes.to_vec(), values: Vec::new() });
     }
 }

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
-use velodrome_control::programs::LatestPrograms;
+use velodrome_control::scripts::ScriptStore;
 use velodrome_ring::programs::Programs;
-use velodrome_scripts::{Library, Machine, Script};
+use velodrome_scripts::{Library, LuaVm, Script};
 
 /// This shard's view of the node's libraries.
 #[derive(Debug, Default)]
 pub(crate) struct Functions {
     version: u64,
-    programs: Arc<Programs>,
+    loaded: Arc<Programs>,
     libraries: Vec<Library>,
     /// Keyed by lowercase name.
     by_name: HashMap<String, Script>,
@@ -20,29 +20,30 @@ pub(crate) struct Functions {
 
 impl Functions {
     /// Loads new libraries and unloads removed ones.
-    pub(crate) fn follow(&mut self, latest: &LatestPrograms, machine: &mut Machine) {
+    pub(crate) fn sync_from(&mut self, latest: &ScriptStore, machine: &mut LuaVm) {
         let version = latest.version();
         if version == self.version {
             return;
         }
         self.version = version;
-        let before = std::mem::replace(&mut self.programs, latest.get());
-        let after = &self.programs.libraries;
-        let stays = |it: &Library| before.libraries.get(&it.name) == after.get(&it.name);
-        let (mut stay, go): (Vec<_>, Vec<_>) = self.libraries.drain(..).partition(stays);
-        go.iter().for_each(|library| machine.remove_library(library));
-        for (name, text) in &self.programs.libraries {
-            if stay.iter().all(|library| library.name != *name) {
-                match machine.load_library(text) {
-                    Ok(library) => stay.push(library),
+        let before = std::mem::replace(&mut self.loaded, latest.get());
+        let after = &self.loaded.libraries;
+        let is_unchanged = |it: &Library| before.libraries.get(&it.name) == after.get(&it.name);
+        let (mut kept, removed): (Vec<_>, Vec<_>) =
+            self.libraries.drain(..).partition(is_unchanged);
+        removed.iter().for_each(|library| machine.remove_library(library));
+        for (name, source) in &self.loaded.libraries {
+            if kept.iter().all(|library| library.name != *name) {
+                match machine.load_library(source) {
+                    Ok(library) => kept.push(library),
                     Err(reason) => {
                         tracing::error!(library = name, reason, "cannot load a function library")
                     }
                 }
             }
         }
-        stay.sort_by(|one, other| one.name.cmp(&other.name));
-        self.libraries = stay;
+        kept.sort_by(|one, other| one.name.cmp(&other.name));
+        self.libraries = kept;
         self.by_name.clear();
         for function in self.libraries.iter().flat_map(|library| &library.functions) {
             let script = function.script.clone();
@@ -67,16 +68,20 @@ impl Functions {
     }
 
     /// The sources that this shard has loaded.
-    pub(crate) fn programs(&self) -> &Programs {
-        &self.programs
+    pub(crate) fn loaded(&self) -> &Programs {
+        &self.loaded
     }
 
     /// Returns a function name that two libraries would define if these were added. With
     /// `replaces_all`, the existing libraries are ignored.
-    pub(crate) fn conflict<'a>(&'a self, added: &'a [Library], alone: bool) -> Option<&'a str> {
+    pub(crate) fn conflict<'a>(
+        &'a self,
+        added: &'a [Library],
+        replaces_all: bool,
+    ) -> Option<&'a str> {
         let is_added = |name: &String| added.iter().any(|library| library.name == *name);
-        let stay = self.libraries.iter().filter(|it| !alone && !is_added(&it.name));
-        let names = stay.chain(added).flat_map(|library| &library.functions);
+        let kept = self.libraries.iter().filter(|it| !replaces_all && !is_added(&it.name));
+        let names = kept.chain(added).flat_map(|library| &library.functions);
         let mut taken = HashSet::new();
         let mut names = names.map(|function| &*function.script.name);
         names.find(|name| !taken.insert(name.to_ascii_lowercase()))
@@ -84,9 +89,12 @@ impl Functions {
 }
 
 /// Checks that libraries load, without keeping them.
-pub(crate) fn try_to_load(texts: &[&[u8]], machine: &mut Machine) -> Result<Vec<Library>, String> {
-    let loaded = texts.iter().map(|text| {
-        let library = machine.load_library(text)?;
+pub(crate) fn validate_libraries(
+    sources: &[&[u8]],
+    machine: &mut LuaVm,
+) -> Result<Vec<Library>, String> {
+    let loaded = sources.iter().map(|source| {
+        let library = machine.load_library(source)?;
         machine.remove_library(&library);
         Ok(library)
     });

@@ -14,12 +14,12 @@ use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Args, Parsed, ProtocolError, RequestLimits};
 
 use crate::limits::{
-    ARGUMENTS_PER_BATCH_MAX, COLLECTING_MS, COMMANDS_PER_BATCH_MAX,
-    COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS,
+    ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX,
+    COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
-use crate::mail::parcel::Run;
+use crate::mail::batch::TakenRun;
 use crate::session::Session;
-use crate::session::outlet::hold_while_waiting;
+use crate::session::output::cork_while_waiting;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -53,7 +53,7 @@ struct Job {
     start: usize,
     end: usize,
     spans: std::ops::Range<usize>,
-    broken: Option<ProtocolError>,
+    protocol_error: Option<ProtocolError>,
     /// The parser's framing state after this request.
     framing: Framing,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Located<'a> {
     /// The database that was selected when the batch was parsed.
     pub(crate) db: u8,
     /// The hashed key, if this shard owns it.
-    pub(crate) own: Option<Key<'a>>,
+    pub(crate) local_key: Option<Key<'a>>,
 }
 
 /// A request whose data is being prefetched.
@@ -83,25 +83,25 @@ struct Prepared<'a> {
 
 impl<'a> Prepared<'a> {
     /// The hashed key, if this shard owns it.
-    fn own_key(&self) -> Option<&Key<'a>> {
-        self.key.as_ref().and_then(|located| located.own.as_ref())
+    fn hashed_key(&self) -> Option<&Key<'a>> {
+        self.key.as_ref().and_then(|located| located.local_key.as_ref())
     }
 }
 
 /// Scratch vectors for a batch, kept to reuse their allocations; empty between batches.
 #[derive(Debug, Default)]
-pub(crate) struct BatchLists {
+pub(crate) struct BatchBuffers {
     arguments: ArgBuf,
     jobs: Vec<Job>,
     prepared: Vec<Prepared<'static>>,
     /// Requests from other shards, and their keys.
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<TakenRun>,
     pub(crate) keys: Vec<Option<Key<'static>>>,
 }
 
 /// Reuses a vector's allocation for the next batch, because a fresh one would not be in the CPU
 /// cache.
-pub(crate) fn emptied<Old, New>(mut list: Vec<Old>) -> Vec<New> {
+pub(crate) fn recycle_vec<Old, New>(mut list: Vec<Old>) -> Vec<New> {
     list.clear();
     // Both types have the same size and alignment, so `collect` keeps the memory.
     list.into_iter().map(|_| unreachable!("the list is empty")).collect()
@@ -119,7 +119,7 @@ impl Shard {
     #[inline]
     pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> Located<'a> {
         let slot = velodrome_ring::slot(bytes);
-        Located { bytes, slot, core: self.routes.core(slot), db, own: None }
+        Located { bytes, slot, core: self.routes.core(slot), db, local_key: None }
     }
 
     /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
@@ -129,7 +129,7 @@ impl Shard {
     pub(crate) fn hash(&self, located: &mut Located<'_>) {
         if located.core == self.id {
             let key = self.engine.hasher().key(located.db, located.slot, located.bytes);
-            located.own = Some(key);
+            located.local_key = Some(key);
         }
     }
 
@@ -141,7 +141,7 @@ impl Shard {
         inputs: &mut Vec<Input>,
         wire: &mut impl Wire,
     ) {
-        let (now_ms, look) = (self.moment.now_ms, self.metrics.looks.latest);
+        let (now_ms, poll) = (self.ctx.now_ms, self.metrics.poll_times.latest);
         self.sessions.input_bytes += chunk.len() as u64;
         let Some(session) = self.session(conn) else { return };
         session.active_ms = now_ms;
@@ -152,22 +152,22 @@ impl Shard {
         }
         let Some(session) = self.session(conn) else { return };
         if let Some(input) = session.input {
-            return inputs[input].bytes.join(&chunk);
+            return inputs[input].bytes.append(&chunk);
         }
         if session.pending.is_empty() && !session.stalled() {
             session.input = Some(inputs.len());
-            return inputs.push(Input::new(session, Received::Chunk(chunk), look.since_ns));
+            return inputs.push(Input::new(session, Received::Chunk(chunk), poll.since_ns));
         }
-        session.pending.join(&chunk);
+        session.pending.append(&chunk);
         // A connection in the backlog keeps its position there.
         if !session.stalled() && !session.in_backlog {
             session.input = Some(inputs.len());
             let pending = std::mem::take(&mut session.pending);
-            return inputs.push(Input::new(session, pending, look.since_ns));
+            return inputs.push(Input::new(session, pending, poll.since_ns));
         }
         // Complete requests may have arrived.
         session.awaits_bytes = false;
-        session.leftover.left(0, session.pending.len(), look);
+        session.leftover.advance(0, session.pending.len(), poll);
         self.recount(conn);
         self.pause_if_full(conn, wire);
     }
@@ -180,7 +180,7 @@ impl Shard {
         }
         let allowance = self.allowance(wire);
         let Some(session) = self.session(conn) else { return };
-        if session.pending.len() > allowance.input_of(session) {
+        if session.pending.len() > allowance.input_bytes_max(session) {
             session.paused = true;
             wire.pause(conn);
         }
@@ -199,14 +199,14 @@ impl Shard {
             inputs.rotate_left(received);
             inputs.sort_by_key(|input| input.served_turn);
         }
-        let mut arguments = std::mem::take(&mut self.lists.arguments);
-        let mut jobs = std::mem::take(&mut self.lists.jobs);
+        let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
+        let mut jobs = std::mem::take(&mut self.batch_buffers.jobs);
         let mut budget = COMMANDS_PER_TURN_MAX;
-        if self.served {
-            self.flow.begin_share(wire.now_ns());
+        if self.served_other_shard {
+            self.budget.begin_slice(wire.now_ns());
         }
-        self.flow.set_produced_max(self.output_of_a_turn_max());
-        while budget > 0 && !self.flow.over() && self.awaited() < self.flow.window() {
+        self.budget.set_produced_max(self.output_of_a_turn_max());
+        while budget > 0 && !self.budget.is_exhausted() && self.awaited() < self.budget.window() {
             arguments.clear();
             jobs.clear();
             let batch_max = COMMANDS_PER_BATCH_MAX.min(budget);
@@ -217,10 +217,10 @@ impl Shard {
             budget -= jobs.len();
             self.execute(inputs, &arguments, &jobs, wire);
             if is_full(&jobs, batch_max) {
-                self.flow.look(wire.now_ns());
+                self.budget.check_time(wire.now_ns());
             }
         }
-        (self.lists.arguments, self.lists.jobs) = (arguments, jobs);
+        (self.batch_buffers.arguments, self.batch_buffers.jobs) = (arguments, jobs);
         // Connections that were not served in this turn go before those that were partly served.
         inputs.sort_by_key(|input| input.done.get() > 0);
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
@@ -231,7 +231,7 @@ impl Shard {
     /// The connection that has waited longest comes first; a fixed order would starve the last
     /// ones.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
-        let look = self.metrics.looks.latest;
+        let poll = self.metrics.poll_times.latest;
         for _ in 0..self.sessions.backlog.len() {
             let Some(conn) = self.sessions.backlog.pop_front() else { break };
             let Some(session) = self.session(conn) else { continue };
@@ -245,7 +245,7 @@ impl Shard {
             }
             session.input = Some(inputs.len());
             let (pending, since_ns) =
-                (std::mem::take(&mut session.pending), session.leftover.since_ns(look));
+                (std::mem::take(&mut session.pending), session.leftover.since_ns(poll));
             inputs.push(Input::new(session, pending, since_ns));
         }
     }
@@ -259,8 +259,9 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let allowance = self.allowance(wire);
-        let expected_each = if allowance.short { self.flow.mean_answer_bytes() } else { 0 };
-        let (friends, strangers) = (self.request_limits(), RequestLimits::unauthenticated());
+        let expected_each = if allowance.is_tight { self.budget.mean_reply_bytes() } else { 0 };
+        let (authenticated, unauthenticated) =
+            (self.request_limits(), RequestLimits::unauthenticated());
         for (index, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.ended) {
             let Some(session) = self.session(input.conn) else {
                 input.ended = true;
@@ -279,13 +280,14 @@ impl Shard {
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
             // the next one. Anything after a multi-shard command would be parsed for nothing.
-            let limits = if session.user.is_none() { &strangers } else { &friends };
-            let alone = session.user.is_none() || std::mem::take(&mut session.has_scattered);
+            let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
+            let one_at_a_time =
+                session.user.is_none() || std::mem::take(&mut session.has_scattered);
             while !input.ended && input.parse_one(index, session, arguments, jobs, limits) {
                 if is_full(jobs, jobs_max) {
                     return;
                 }
-                if alone {
+                if one_at_a_time {
                     break;
                 }
             }
@@ -299,30 +301,30 @@ impl Shard {
         jobs: &[Job],
         wire: &mut impl Wire,
     ) {
-        let mut prepared = emptied(std::mem::take(&mut self.lists.prepared));
+        let mut prepared = recycle_vec(std::mem::take(&mut self.batch_buffers.prepared));
         for run in jobs.chunk_by(|one, next| one.input == next.input) {
             self.prepare(&inputs[run[0].input], arguments, run, &mut prepared);
         }
         prepared.iter_mut().filter_map(|item| item.key.as_mut()).for_each(|key| self.hash(key));
-        self.engine.prefetch(prepared.iter().filter_map(Prepared::own_key));
+        self.engine.prefetch(prepared.iter().filter_map(Prepared::hashed_key));
         let mut first = 0;
         for run in jobs.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
-            if first > 0 && self.flow.over() {
+            if first > 0 && self.budget.is_exhausted() {
                 break;
             }
             let input = &inputs[run[0].input];
-            let collected = input.bytes.collected();
-            if let Some(collected) = collected {
-                self.engine.offer(collected);
+            let large_request = input.bytes.large_request();
+            if let Some(large_request) = large_request {
+                self.engine.offer(large_request);
             }
             self.execute_run(input, run, &prepared[first..], wire);
-            if collected.is_some() {
+            if large_request.is_some() {
                 self.engine.end_offer();
             }
             first += run.len();
         }
-        self.lists.prepared = emptied(prepared);
+        self.batch_buffers.prepared = recycle_vec(prepared);
         for input in inputs {
             input.ended |= input.done.get() < input.parsed;
         }
@@ -340,7 +342,7 @@ impl Shard {
         let bytes = input.bytes.as_slice();
         for job in jobs {
             let args = arguments.args_in(&bytes[job.start..job.end], job.spans.clone());
-            let spec = if args.is_empty() { None } else { Spec::of_sound(args) };
+            let spec = if args.is_empty() { None } else { Spec::lookup_valid(args) };
             let key = spec.and_then(|spec| spec.only_key(args)).map(|bytes| self.locate(db, bytes));
             prepared.push(Prepared { args, spec, key });
         }
@@ -355,14 +357,14 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let Some(mut session) = self.take_session(input.conn) else { return };
-        self.flow.begin_run(self.allowance(wire).unsent_bytes);
-        let curious = session.curious.then_some(session.id);
-        self.metrics.command_times.begin_run(input.since_ns, curious);
+        self.budget.begin_run(self.allowance(wire).unsent_bytes);
+        let cost_client = session.reports_cost.then_some(session.id);
+        self.metrics.command_times.begin_run(input.since_ns, cost_client);
         let mut last_done = None;
         for (index, (job, item)) in jobs.iter().zip(prepared).enumerate() {
             let is_next = input.done.get() == job.start;
-            let over = index > 0 && self.flow.run_over();
-            session.answer_as(&job.framing);
+            let over = index > 0 && self.budget.run_exhausted();
+            session.set_reply_framing(&job.framing);
             if !is_next || over || !self.execute_one(&mut session, job, item, wire) {
                 break;
             }
@@ -392,9 +394,9 @@ impl Shard {
         }
         let request_len = job.end - job.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, item) {
-            if self.memory_calls.awaits_siblings() {
+            if self.memory_requests.has_waiting_write() {
                 // Other shards are freeing memory, so this turn has time for other clients.
-                self.flow.begin_share(wire.now_ns());
+                self.budget.begin_slice(wire.now_ns());
             }
             return false;
         }
@@ -402,9 +404,9 @@ impl Shard {
             let weight = self.metrics.command_times.weight_of(spec, item.args, request_len);
             self.begin_timing(weight, wire)
         });
-        self.metrics.sent_away = false;
-        if let Some(broken) = &job.broken {
-            self.refuse_protocol(session, broken, wire);
+        self.metrics.runs_elsewhere = false;
+        if let Some(protocol_error) = &job.protocol_error {
+            self.refuse_protocol(session, protocol_error, wire);
         } else if !self.run(session, item.spec, item.args, item.key.as_ref(), wire) {
             return false;
         }
@@ -412,8 +414,8 @@ impl Shard {
             if session.scattering {
                 self.begin_gathering(session, timed, item.args);
             }
-            let away = self.metrics.sent_away || session.scattering;
-            let extent = if away { Extent::Nothing } else { Extent::Whole };
+            let is_remote = self.metrics.runs_elsewhere || session.scattering;
+            let extent = if is_remote { Extent::Nothing } else { Extent::Whole };
             let client = (&*session.profile.peer, &*session.profile.name);
             self.end_timing(timed, extent, item.args, client, wire);
             session.count_sample(item.args, timed.weight);
@@ -424,19 +426,19 @@ impl Shard {
     /// Whether there is enough free memory for what a large request may write on this shard.
     #[cold]
     fn may_write(&mut self, session: &Session, item: &Prepared<'_>) -> bool {
-        let here = session.queued.is_none() && item.own_key().is_some();
+        let here = session.queued.is_none() && item.hashed_key().is_some();
         !here || self.has_room_for(item.args)
     }
 
     /// Keeps what did not run for a later turn.
     fn keep_rest(&mut self, input: Input, wire: &mut impl Wire) {
-        let (conn, look, turn) = (input.conn, self.metrics.looks.latest, self.flow.turn());
+        let (conn, poll, turn) = (input.conn, self.metrics.poll_times.latest, self.budget.turn());
         // The connection may have been closed while its requests ran.
         let Some(session) = self.session(conn) else { return self.let_go(input.bytes) };
         assert!(session.pending.is_empty(), "the input took all pending bytes");
         session.input = None;
         if !session.replies.is_empty() {
-            hold_while_waiting(session, wire);
+            cork_while_waiting(session, wire);
         }
         if session.closing {
             return self.let_go(input.bytes);
@@ -445,19 +447,19 @@ impl Shard {
             // The rest will be parsed again from its start.
             session.parser.restart(input.framing.get());
         }
-        let hidden = input.done.get() > 0 && input.bytes.has_more_behind();
+        let hidden = input.done.get() > 0 && input.bytes.has_trailing();
         let awaits_bytes = input.incomplete && input.done.get() == input.parsed && !hidden;
         let argument = session.parser.pending_argument().filter(|_| awaits_bytes);
-        let (pending, collected) = input.bytes.into_rest(input.done.get());
+        let (pending, large_request) = input.bytes.into_rest(input.done.get());
         let runnable_bytes = if awaits_bytes { 0 } else { pending.len() };
-        session.leftover.left(input.done.get(), runnable_bytes, look);
+        session.leftover.advance(input.done.get(), runnable_bytes, poll);
         if input.done.get() > 0 {
             session.served_turn = turn;
         }
         session.pending = pending;
         session.awaits_bytes = awaits_bytes;
-        if let Some(collected) = collected {
-            self.engine.let_go(collected);
+        if let Some(large_request) = large_request {
+            self.engine.release_large(large_request);
             self.done_long(conn, wire);
         }
         if !awaits_bytes || self.collect(conn, argument, wire) {
@@ -479,7 +481,7 @@ impl Shard {
         let inline_len_max = self.engine.inline_len_max();
         let argument = argument.map(|(from, len)| from..from + len);
         if argument.as_ref().is_some_and(|it| it.len() > inline_len_max) {
-            self.sessions.collects_until_ms = self.moment.now_ms + COLLECTING_MS;
+            self.sessions.large_request_until_ms = self.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.session(conn) else { return false };
         match session.pending.await_more(argument, inline_len_max) {
@@ -495,7 +497,7 @@ impl Shard {
     /// Whether receives should be throttled: either memory is low, or a large request is or
     /// recently was being assembled, which copies everything received.
     pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
-        self.moment.now_ms < self.sessions.collects_until_ms || self.allowance(wire).short
+        self.ctx.now_ms < self.sessions.large_request_until_ms || self.allowance(wire).is_tight
     }
 
     /// Puts a connection that may continue into the backlog.
@@ -549,7 +551,7 @@ impl Input {
         let first = arguments.len();
         loop {
             let rest = &self.bytes.as_slice()[self.parsed..];
-            let (consumed, broken) = match session.parser.next(rest, arguments, limits) {
+            let (consumed, protocol_error) = match session.parser.next(rest, arguments, limits) {
                 Parsed::Command { consumed } => (consumed, None),
                 Parsed::Empty { consumed } => {
                     self.skip(index, consumed, session.parser.framing(), jobs);
@@ -559,7 +561,7 @@ impl Input {
                     (self.incomplete, self.ended) = (true, true);
                     return false;
                 }
-                Parsed::Refused(error) => {
+                Parsed::Invalid(error) => {
                     self.ended = true;
                     (rest.len(), Some(error))
                 }
@@ -570,7 +572,14 @@ impl Input {
             self.ended |= self.commands >= COMMANDS_PER_CONNECTION_PER_TURN_MAX;
             let spans = first..arguments.len();
             let framing = session.parser.framing();
-            jobs.push(Job { input: index, start, end: self.parsed, spans, broken, framing });
+            jobs.push(Job {
+                input: index,
+                start,
+                end: self.parsed,
+                spans,
+                protocol_error,
+                framing,
+            });
             return true;
         }
     }
@@ -596,7 +605,7 @@ mod tests {
     fn recycled_vec_keeps_its_allocation() {
         let list: Vec<Prepared<'_>> = Vec::with_capacity(COMMANDS_PER_BATCH_MAX);
         let before = list.as_ptr() as usize;
-        let list: Vec<Prepared<'static>> = emptied(list);
+        let list: Vec<Prepared<'static>> = recycle_vec(list);
         assert_eq!((list.as_ptr() as usize, list.len()), (before, 0));
         assert!(list.capacity() >= COMMANDS_PER_BATCH_MAX);
     }

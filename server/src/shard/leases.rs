@@ -10,9 +10,9 @@ use velodrome_control::features::Features;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Action, Promise};
 
-use crate::cluster::copies::Reads;
-use crate::mail::copies::Change;
-use crate::mail::parcel::Note;
+use crate::cluster::replication::ReadLeases;
+use crate::mail::batch::Message;
+use crate::mail::replication::Change;
 use crate::shard::Shard;
 
 /// Whether a change affects a key.
@@ -31,13 +31,13 @@ impl Shard {
     /// Like `has_latest`, for all keys of a group.
     #[inline]
     pub(crate) fn is_settled(&self, group: u16) -> bool {
-        self.moment.now_ms < self.copies.reads.settled_until_ms[usize::from(group)]
+        self.ctx.now_ms < self.replication.read_leases.confirmed_until_ms[usize::from(group)]
     }
 
     /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
     #[cold]
     fn has_latest_of(&self, group: u16, key: &[u8]) -> bool {
-        let replica = self.copies.replicas.get(usize::from(group)).and_then(Option::as_ref);
+        let replica = self.replication.replicas.get(usize::from(group)).and_then(Option::as_ref);
         self.is_leased(group)
             && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
     }
@@ -45,39 +45,41 @@ impl Shard {
     /// Whether this shard has a lease on a group, so that no other can currently be its primary.
     #[inline]
     pub(crate) fn is_leased(&self, group: u16) -> bool {
-        self.moment.now_ms < self.copies.reads.leased_until_ms[usize::from(group)]
+        self.ctx.now_ms < self.replication.read_leases.leased_until_ms[usize::from(group)]
     }
 
     /// After a cluster change, collects the shards that replicate the groups of which this shard is
     /// primary.
     pub(super) fn look_for_lessors(&mut self, cluster: &Cluster) {
-        let mut lessors = Vec::new();
+        let mut grantors = Vec::new();
         for (group, state) in (0..).zip(&cluster.groups) {
-            let replica = self.copies.replicas[usize::from(group)].as_ref();
+            let replica = self.replication.replicas[usize::from(group)].as_ref();
             if replica.is_some_and(|replica| replica.is_primary()) {
-                let copies = state.configuration.copies.iter();
-                lessors.extend(copies.filter_map(|copy| self.routes.copy(group, *copy)));
+                let replicas = state.configuration.copies.iter();
+                grantors.extend(
+                    replicas.filter_map(|replica| self.routes.replica_address(group, *replica)),
+                );
             }
         }
-        lessors.sort_unstable();
-        lessors.dedup();
-        self.copies.lessors = lessors;
+        grantors.sort_unstable();
+        grantors.dedup();
+        self.replication.lease_grantors = grantors;
         self.ask_for_leases();
-        self.copies.reads.are_outdated = true;
+        self.replication.read_leases.are_stale = true;
     }
 
     /// Requests read leases. Must be called several times per lease duration.
     pub(super) fn ask_for_leases(&mut self) {
-        let asked_ms = self.moment.now_ms;
-        for at in 0..self.copies.lessors.len() {
-            let lessor = self.copies.lessors[at];
-            match self.features_of(lessor) {
-                Some(features) if features.include(Features::LEASES) => {
-                    self.send(lessor, Note::LeaseWanted { asked_ms });
+        let requested_ms = self.ctx.now_ms;
+        for at in 0..self.replication.lease_grantors.len() {
+            let grantor = self.replication.lease_grantors[at];
+            match self.features_of(grantor) {
+                Some(features) if features.contains(Features::LEASES) => {
+                    self.send(grantor, Message::LeaseRequest { requested_ms });
                 }
                 Some(_) => {
-                    self.copies.leases.do_without(lessor);
-                    self.copies.reads.are_outdated = true;
+                    self.replication.leases.do_without(grantor);
+                    self.replication.read_leases.are_stale = true;
                 }
                 None => {}
             }
@@ -85,21 +87,21 @@ impl Shard {
     }
 
     /// Grants a read lease to the primary at `from`.
-    pub(super) fn lease_wanted(&mut self, from: u16, asked_ms: u64) {
+    pub(super) fn lease_wanted(&mut self, from: u16, requested_ms: u64) {
         let Some(to) = self.routes.peer(from).map(|peer| peer.member) else { return };
-        let promise = self.copies.leases.promise(self.moment.now_ms, to, asked_ms);
-        self.send(from, Note::LeaseGiven(promise));
+        let promise = self.replication.leases.promise(self.ctx.now_ms, to, requested_ms);
+        self.send(from, Message::LeaseGrant(promise));
     }
 
     /// Records a lease: the shard at `from` will not help elect another primary until it expires.
     pub(super) fn lease_given(&mut self, from: u16, promise: Promise) {
-        self.copies.leases.take(self.moment.now_ms, from, promise);
-        self.copies.reads.are_outdated = true;
+        self.replication.leases.take(self.ctx.now_ms, from, promise);
+        self.replication.read_leases.are_stale = true;
     }
 
     /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self) {
-        if !std::mem::take(&mut self.copies.reads.are_outdated) {
+        if !std::mem::take(&mut self.replication.read_leases.are_stale) {
             return;
         }
         (0..GROUP_COUNT as u16).for_each(|group| self.renew_reads_of(group));
@@ -113,8 +115,9 @@ impl Shard {
         if is_changing || !self.is_leased(group) {
             return self.renew_reads_of(group);
         }
-        let Some(replica) = &self.copies.replicas[usize::from(group)] else { return };
-        let Reads { leased_until_ms, settled_until_ms, .. } = &mut self.copies.reads;
+        let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
+        let ReadLeases { leased_until_ms, confirmed_until_ms: settled_until_ms, .. } =
+            &mut self.replication.read_leases;
         let is_settled = replica.is_confirmed() || self.config.consistency == Consistency::One;
         settled_until_ms[usize::from(group)] =
             if is_settled { leased_until_ms[usize::from(group)] } else { 0 };
@@ -122,18 +125,18 @@ impl Shard {
 
     fn renew_reads_of(&mut self, group: u16) {
         let was_leased = self.is_leased(group);
-        let Some(replica) = &self.copies.replicas[usize::from(group)] else { return };
+        let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
         let leased_until_ms = match self.config.consistency {
             Consistency::One => u64::MAX,
             _ => replica.leased_until_ms(|member| {
-                let lessor = self.routes.copy(group, member);
-                lessor.map_or(0, |lessor| self.copies.leases.lasts_until_ms(lessor))
+                let grantor = self.routes.replica_address(group, member);
+                grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
             }),
         };
         let is_settled = replica.is_confirmed() || self.config.consistency == Consistency::One;
-        let reads = &mut self.copies.reads;
+        let reads = &mut self.replication.read_leases;
         reads.leased_until_ms[usize::from(group)] = leased_until_ms;
-        reads.settled_until_ms[usize::from(group)] = if is_settled { leased_until_ms } else { 0 };
-        reads.have_begun |= !was_leased && self.moment.now_ms < leased_until_ms;
+        reads.confirmed_until_ms[usize::from(group)] = if is_settled { leased_until_ms } else { 0 };
+        reads.have_resumed |= !was_leased && self.ctx.now_ms < leased_until_ms;
     }
 }

@@ -3,27 +3,28 @@
 
 use std::ops::Range;
 
-use velodrome_control::Ask;
+use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
-use crate::cluster::lane::{Lane, PIECE};
-use crate::cluster::links::{HEAD_LEN, Link, lost_answer, write_frame};
+use crate::cluster::lane::{BulkLane, CHUNK};
+use crate::cluster::links::{HEADER_LEN, Link, node_lost_reply, write_frame};
 use crate::cluster::old_commands;
 use crate::limits::{
-    FRAME_BYTES_MAX, LINK_BEAT_MS, LINK_SILENCE_MS_MAX, LINK_UNSENT_BYTES_MAX, LONG_FRAME_BYTES,
+    FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
+    LINK_UNSENT_BYTES_MAX,
 };
-use crate::mail::parcel::{Item, Note, Parcel};
-use crate::session::outlet::settle;
-use crate::session::replies::Ready;
+use crate::mail::batch::{BatchEntry, Message, MessageBatch};
+use crate::session::output::flush_replies;
+use crate::session::replies::ReadyReply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::work::Work;
 
 /// How often a node sends its clock over a link.
-const CLOCK_TOLD_EVERY_MS: u64 = 1000;
+const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
 
 impl Shard {
     /// Registers a new link to another node, with the features that the node supports.
@@ -33,30 +34,30 @@ impl Shard {
         (peer, features): (Member, Features),
         number: u16,
     ) {
-        let (heard_ms, sent_ms) = (self.moment.now_ms, 0);
-        let (received, pieces, is_full) = (Vec::new(), Vec::new(), false);
-        let lane = Lane::new(self.links.piece_bytes);
+        let (received_ms, sent_ms) = (self.ctx.now_ms, 0);
+        let (received, chunks, is_full) = (Vec::new(), Vec::new(), false);
+        let lane = BulkLane::new(self.links.chunk_bytes);
         self.links.all.push(Link {
             conn,
             peer,
             features,
             number,
             received,
-            pieces,
+            chunks,
             lane,
-            heard_ms,
-            began_ms: None,
+            received_ms,
+            first_received_ms: None,
             sent_ms,
-            told_ms: 0,
-            ahead_ms: None,
+            clock_sent_ms: 0,
+            clock_offset_ms: None,
             busy_until_ms: 0,
             is_full,
         });
-        self.links.older.retain(|node| *node != peer.node);
-        if !features.include(Features::TOGETHER) {
-            self.links.older.push(peer.node);
+        self.links.older_nodes.retain(|node| *node != peer.node);
+        if !features.contains(Features::COMPOUND_CHANGES) {
+            self.links.older_nodes.push(peer.node);
         }
-        self.engine.effects_mut().has_older = !self.links.older.is_empty();
+        self.engine.effects_mut().has_older_nodes = !self.links.older_nodes.is_empty();
         self.copies_reconnected(peer);
         self.ask_for_leases();
         self.repeat_prefixes();
@@ -80,10 +81,10 @@ impl Shard {
     /// may be sent.
     #[inline]
     pub(crate) fn refusal_by_release(&self, address: u16, args: Args<'_>) -> Option<String> {
-        if self.routes.is_own(address) {
+        if self.routes.is_local(address) {
             return None;
         }
-        old_commands::refusal(self.features_of(address)?, args)
+        old_commands::rejection(self.features_of(address)?, args)
     }
 
     /// Whether requests for this address can be sent at the moment.
@@ -95,10 +96,10 @@ impl Shard {
 
     /// Handles bytes received over a link.
     pub(crate) fn receive_abroad(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) else { return };
-        link.heard_ms = now_ms;
-        link.began_ms.get_or_insert(now_ms);
+        link.received_ms = now_ms;
+        link.first_received_ms.get_or_insert(now_ms);
         let peer = link.peer;
         if self.routes.peers().iter().all(|known| known.member != peer) {
             // The routes will include the node shortly.
@@ -132,24 +133,24 @@ impl Shard {
         &mut self,
         link: (ConnId, Member),
         bytes: &[u8],
-        in_pieces: bool,
+        is_chunked: bool,
         wire: &mut impl Wire,
     ) -> Option<usize> {
         let mut at = 0;
-        while let Some((head, rest)) = bytes[at..].split_first_chunk::<HEAD_LEN>() {
-            let [a, b, c, d, to, to_high, from, from_high] = *head;
+        while let Some((header, rest)) = bytes[at..].split_first_chunk::<HEADER_LEN>() {
+            let [a, b, c, d, to, to_high, from, from_high] = *header;
             let len = u32::from_le_bytes([a, b, c, d]) as usize;
             if len > FRAME_BYTES_MAX {
                 return None;
             }
-            let Some(parcel) = rest.get(..len) else { break };
+            let Some(batch) = rest.get(..len) else { break };
             let cores = (u16::from_le_bytes([to, to_high]), u16::from_le_bytes([from, from_high]));
-            if cores.0 == PIECE && !in_pieces {
-                self.take_piece(link, parcel, wire)?;
+            if cores.0 == CHUNK && !is_chunked {
+                self.take_piece(link, batch, wire)?;
             } else if len > 0 {
-                self.take_frame(link, cores, parcel, wire)?;
+                self.take_frame(link, cores, batch, wire)?;
             }
-            at += HEAD_LEN + len;
+            at += HEADER_LEN + len;
         }
         Some(at)
     }
@@ -157,20 +158,20 @@ impl Shard {
     fn take_piece(
         &mut self,
         (conn, peer): (ConnId, Member),
-        piece: &[u8],
+        chunk: &[u8],
         wire: &mut impl Wire,
     ) -> Option<()> {
         let mut links = self.links.all.iter_mut();
-        let link = links.find(|it| it.conn == conn && it.features.include(Features::PIECES))?;
-        let mut frames = std::mem::take(&mut link.pieces);
-        frames.extend_from_slice(piece);
+        let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
+        let mut frames = std::mem::take(&mut link.chunks);
+        frames.extend_from_slice(chunk);
         let used = self.take_frames((conn, peer), &frames, true, wire)?;
         if used > 0 {
             // Reallocate, to free the memory of a large frame.
             frames = frames[used..].to_vec();
         }
         let mut links = self.links.all.iter_mut();
-        links.find(|link| link.conn == conn)?.pieces = frames;
+        links.find(|link| link.conn == conn)?.chunks = frames;
         Some(())
     }
 
@@ -186,30 +187,32 @@ impl Shard {
             return Some(());
         };
         let from = known.addresses.clone().nth(usize::from(from))?;
-        let mut parcel = Parcel::read(bytes, from, to).filter(|_| self.routes.is_own(to))?;
-        parcel.since_ns = self.metrics.looks.latest.since_ns;
+        let mut batch = MessageBatch::read(bytes, from, to).filter(|_| self.routes.is_local(to))?;
+        batch.queued_ns = self.metrics.poll_times.latest.since_ns;
         if let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) {
-            if let Some(peer_ms) = parcel.take_clock() {
-                link.hear_clock(self.moment.now_ms, peer_ms);
+            if let Some(peer_ms) = batch.take_clock() {
+                link.update_clock_offset(self.ctx.now_ms, peer_ms);
             }
-            if let Some(ahead_ms) = link.ahead_ms.filter(|ahead_ms| *ahead_ms != 0) {
-                parcel.shift_deadlines(ahead_ms);
+            if let Some(clock_offset_ms) =
+                link.clock_offset_ms.filter(|clock_offset_ms| *clock_offset_ms != 0)
+            {
+                batch.shift_expiry_times(clock_offset_ms);
             }
         }
-        if parcel.is_empty() {
+        if batch.is_empty() {
             return Some(());
         }
         if to == self.id {
-            self.deliver(from, parcel, wire);
+            self.deliver(from, batch, wire);
         } else {
-            self.send(to, Note::Abroad { from, parcel: Box::new(parcel) });
+            self.send(to, Message::Remote { from, batch: Box::new(batch) });
         }
         Some(())
     }
 
     /// Sends the turn's message batches to other nodes.
     pub(crate) fn post_abroad(&mut self, wire: &mut impl Wire) {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         // A single value must not fill a link.
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.config.value_len_max;
         // The newest link of a node first: an older one may be dead.
@@ -220,21 +223,21 @@ impl Shard {
             };
             let Some(out) = wire.output(link.conn) else { continue };
             let before = out.len();
-            if link.features.include(Features::CLOCK)
-                && now_ms >= link.told_ms + CLOCK_TOLD_EVERY_MS
+            if link.features.contains(Features::CLOCK)
+                && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
                 && let Some(first) = self.mail.outbox.get_mut(usize::from(peer.addresses.start))
             {
-                link.told_ms = now_ms;
-                first.items.push_front(Item::Note(Box::new(Note::Clock { now_ms })));
+                link.clock_sent_ms = now_ms;
+                first.entries.push_front(BatchEntry::Message(Box::new(Message::Clock { now_ms })));
             }
             for (core, address) in peer.addresses.clone().enumerate() {
-                let Some(parcel) = self.mail.outbox.get_mut(usize::from(address)) else { break };
-                if !parcel.is_empty() {
-                    link.post(parcel, (core as u16, self.id), &mut self.links.sliced, out);
-                    parcel.clear();
+                let Some(batch) = self.mail.outbox.get_mut(usize::from(address)) else { break };
+                if !batch.is_empty() {
+                    link.post(batch, (core as u16, self.id), &mut self.links.sliced_count, out);
+                    batch.clear();
                 }
             }
-            if out.len() == before && now_ms >= link.sent_ms + LINK_BEAT_MS {
+            if out.len() == before && now_ms >= link.sent_ms + LINK_HEARTBEAT_MS {
                 write_frame(out, 0, self.id, |_| {});
             }
             let written = out.len() - before;
@@ -244,12 +247,12 @@ impl Shard {
             let mut longest = written;
             if !link.lane.is_empty() {
                 longest = longest.max(link.lane.send(link.conn, self.id, wire));
-                self.copies.are_sent(now_ms, link.peer, link.lane.groups());
+                self.replication.mark_sending(now_ms, link.peer, link.lane.groups());
             }
-            if longest >= LONG_FRAME_BYTES {
+            if longest >= LARGE_FRAME_BYTES {
                 // Bytes that the other node has already read no longer count.
-                let under_way = wire.unsent_bytes(link.conn).max(longest);
-                let takes_ms = (under_way / BYTES_PER_MS_MIN) as u64;
+                let in_flight_bytes = wire.unsent_bytes(link.conn).max(longest);
+                let takes_ms = (in_flight_bytes / BYTES_PER_MS_MIN) as u64;
                 link.busy_until_ms = link.busy_until_ms.max(now_ms + takes_ms);
             }
             if written > 0 || link.is_full || !link.lane.is_empty() {
@@ -262,16 +265,16 @@ impl Shard {
 
     /// Closes links on which nothing has been received for too long.
     pub(crate) fn check_links(&mut self, wire: &mut impl Wire) {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         // Time during which this shard itself was stalled does not count against its peers.
-        let deaf_ms = now_ms.saturating_sub(self.links.checked_ms + 2 * LINK_BEAT_MS);
+        let stalled_ms = now_ms.saturating_sub(self.links.checked_ms + 2 * LINK_HEARTBEAT_MS);
         self.links.checked_ms = now_ms;
         let mut alive = Vec::new();
         for link in &mut self.links.all {
-            link.heard_ms = link.heard_ms.saturating_add(deaf_ms).min(now_ms);
-            if now_ms >= link.heard_ms.max(link.busy_until_ms) + LINK_SILENCE_MS_MAX {
+            link.received_ms = link.received_ms.saturating_add(stalled_ms).min(now_ms);
+            if now_ms >= link.received_ms.max(link.busy_until_ms) + LINK_SILENCE_MS_MAX {
                 wire.abort(link.conn);
-            } else if now_ms < link.heard_ms + 2 * LINK_BEAT_MS {
+            } else if now_ms < link.received_ms + 2 * LINK_HEARTBEAT_MS {
                 alive.push(link.peer);
             }
         }
@@ -283,12 +286,12 @@ impl Shard {
     pub(crate) fn unlinked(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(at) = self.links.all.iter().position(|link| link.conn == conn) else { return };
         let Link { peer, number, .. } = self.links.all.remove(at);
-        self.asks.push(Ask::LinkLost { peer, link: number });
+        self.control_requests.push(ControlRequest::LinkLost { peer, link: number });
         let Some(known) = self.routes.peers().iter().find(|it| it.member == peer) else { return };
         let addresses = known.addresses.clone();
-        for shard in 0..self.facts.shard_count() as u16 {
+        for shard in 0..self.node_state.shard_count() as u16 {
             if shard != self.id {
-                self.send(shard, Note::Lost(addresses.clone()));
+                self.send(shard, Message::NodeLost(addresses.clone()));
             }
         }
         self.lost(&addresses, wire);
@@ -299,8 +302,8 @@ impl Shard {
         // The other node may not have noticed yet, so it still gets its replies. Requests are
         // dropped: they must not arrive after their clients have received an error.
         for address in addresses.clone() {
-            if let Some(parcel) = self.mail.outbox.get_mut(usize::from(address)) {
-                parcel.keep_answers();
+            if let Some(batch) = self.mail.outbox.get_mut(usize::from(address)) {
+                batch.retain_replies();
             }
         }
         // Close all links to the node together. Otherwise it could reply to a later request over a
@@ -310,18 +313,18 @@ impl Shard {
             wire.abort(link.conn);
         }
         self.mail.undelivered.retain(|(from, _)| !addresses.contains(from));
-        self.copies.arriving.retain(|(from, _), _| !addresses.contains(from));
+        self.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
         self.lose_detours(addresses);
         let waiting = |session: &&crate::session::Session| !session.replies.is_empty();
         let conns: Vec<ConnId> = self.sessions().filter(waiting).map(|it| it.conn).collect();
         for conn in conns {
             let Some(mut session) = self.take_session(conn) else { continue };
             let proto = session.proto;
-            if session.replies.abandon(addresses, |writes| lost_answer(writes, proto)) {
+            if session.replies.abandon(addresses, |writes| node_lost_reply(writes, proto)) {
                 match proto {
                     // A memcached client could mistake the rest of a reply for the next one.
                     Proto::Memcached(_) => wire.abort(conn),
-                    _ => settle(&mut session, wire),
+                    _ => flush_replies(&mut session, wire),
                 }
             }
             self.put_session(session);
@@ -344,8 +347,8 @@ impl Shard {
                 continue;
             }
             (gather.keeps, gather.work.exec) = (true, None);
-            let bytes = lost_answer(true, gather.proto);
-            gather.reply = Ready { bytes, values: Vec::new() };
+            let bytes = node_lost_reply(true, gather.proto);
+            gather.reply = ReadyReply { bytes, values: Vec::new() };
             self.end(gather, wire);
         }
         self.transactions

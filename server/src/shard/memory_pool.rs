@@ -26,10 +26,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use velodrome_engine::Outlook;
+use velodrome_engine::EvictionEstimate;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
 
-use crate::limits::CALL_MS_MAX;
+use crate::limits::MEMORY_REQUEST_MS_MAX;
 
 /// Memory moves in steps of a shard's fair share divided by this. A shard keeps up to three steps
 /// free.
@@ -42,13 +42,13 @@ const BYTES_MASK: u64 = (1 << BYTES_BITS) - 1;
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     /// Available to any shard.
-    pub(super) spare: Unheld,
+    pub(super) spare: UnassignedBytes,
     /// Granted to the requester, which has yet to take it.
-    pub(super) given: Unheld,
+    pub(super) granted: UnassignedBytes,
     /// `requester + 1: 16 │ bytes not yet promised: 48`; 0 if there is no request.
-    call: AtomicU64,
+    request: AtomicU64,
     /// `score: 16 │ idle_ms: 48`: what the requester would evict next.
-    outlook: AtomicU64,
+    estimate: AtomicU64,
     /// When the request was made, or last received memory.
     pub(super) since_ms: AtomicU64,
     /// How many shards could free memory for another shard's busy collection.
@@ -57,9 +57,9 @@ pub(crate) struct Pool {
 
 /// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
 #[derive(Debug, Default)]
-pub(super) struct Unheld(AtomicU64);
+pub(super) struct UnassignedBytes(AtomicU64);
 
-impl Unheld {
+impl UnassignedBytes {
     pub(super) fn bytes_of(word: u64, generation: u16) -> Option<u64> {
         (word >> BYTES_BITS == u64::from(generation)).then_some(word & BYTES_MASK)
     }
@@ -90,7 +90,7 @@ impl Unheld {
     /// advances the generation.
     pub(super) fn scale(&self, generation: u16, scale: &Scale) {
         let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
-        let scaled = |word| Some(next | scale.under_way(Self::bytes_of(word, generation)?));
+        let scaled = |word| Some(next | scale.apply(Self::bytes_of(word, generation)?));
         let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, scaled);
     }
 }
@@ -98,50 +98,60 @@ impl Unheld {
 impl Pool {
     /// The shard that is requesting memory.
     #[inline]
-    pub(super) fn caller(&self) -> Option<u16> {
-        Self::caller_of(self.call.load(Ordering::Acquire))
+    pub(super) fn requester(&self) -> Option<u16> {
+        Self::requester_of(self.request.load(Ordering::Acquire))
     }
 
-    pub(super) fn caller_of(word: u64) -> Option<u16> {
+    pub(super) fn requester_of(word: u64) -> Option<u16> {
         ((word >> BYTES_BITS) as u16).checked_sub(1)
     }
 
     /// Starts a request, unless another shard has one. That request is displaced if it has received
     /// nothing for a while, or if its shard could evict its own items and this one cannot.
-    pub(super) fn begin_call(&self, shard: u16, bytes: u64, outlook: Outlook, now_ms: u64) -> bool {
-        let word = self.call.load(Ordering::Relaxed);
-        let others = Self::caller_of(word).is_some_and(|caller| caller != shard);
+    pub(super) fn begin_request(
+        &self,
+        shard: u16,
+        bytes: u64,
+        estimate: EvictionEstimate,
+        now_ms: u64,
+    ) -> bool {
+        let word = self.request.load(Ordering::Relaxed);
+        let others = Self::requester_of(word).is_some_and(|requester| requester != shard);
         let since_ms = self.since_ms.load(Ordering::Relaxed);
-        let own = (u64::from(shard) + 1) << BYTES_BITS;
-        let precedes = outlook.worth == u16::MAX && self.outlook().worth < u16::MAX;
-        if others && !precedes && now_ms < since_ms + CALL_MS_MAX
-            || self.call.compare_exchange(word, own, Ordering::Relaxed, Ordering::Relaxed).is_err()
+        let requester_bits = (u64::from(shard) + 1) << BYTES_BITS;
+        let precedes = estimate.score == u16::MAX && self.estimate().score < u16::MAX;
+        if others && !precedes && now_ms < since_ms + MEMORY_REQUEST_MS_MAX
+            || self
+                .request
+                .compare_exchange(word, requester_bits, Ordering::Relaxed, Ordering::Relaxed)
+                .is_err()
         {
             return false;
         }
-        let outlook = u64::from(outlook.worth) << BYTES_BITS | outlook.idle_ms.min(BYTES_MASK);
-        self.outlook.store(outlook, Ordering::Relaxed);
+        let estimate = u64::from(estimate.score) << BYTES_BITS | estimate.idle_ms.min(BYTES_MASK);
+        self.estimate.store(estimate, Ordering::Relaxed);
         self.since_ms.store(now_ms, Ordering::Relaxed);
-        self.call.store(own | bytes.min(BYTES_MASK), Ordering::Release);
+        self.request.store(requester_bits | bytes.min(BYTES_MASK), Ordering::Release);
         true
     }
 
-    pub(super) fn end_call(&self, shard: u16) {
-        let ended = |word| (Self::caller_of(word) == Some(shard)).then_some(0);
-        let _ = self.call.fetch_update(Ordering::Relaxed, Ordering::Relaxed, ended);
+    pub(super) fn end_request(&self, shard: u16) {
+        let ended = |word| (Self::requester_of(word) == Some(shard)).then_some(0);
+        let _ = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, ended);
     }
 
     /// What the requester would evict next.
-    pub(super) fn outlook(&self) -> Outlook {
-        let word = self.outlook.load(Ordering::Relaxed);
-        Outlook { worth: (word >> BYTES_BITS) as u16, idle_ms: word & BYTES_MASK }
+    pub(super) fn estimate(&self) -> EvictionEstimate {
+        let word = self.estimate.load(Ordering::Relaxed);
+        EvictionEstimate { score: (word >> BYTES_BITS) as u16, idle_ms: word & BYTES_MASK }
     }
 
     /// Promises up to `bytes_max` of the outstanding request, and returns the amount promised.
-    pub(super) fn promise(&self, caller: u16, bytes_max: u64) -> u64 {
-        let wanted = |word| (Self::caller_of(word) == Some(caller)).then_some(word & BYTES_MASK);
+    pub(super) fn promise(&self, requester: u16, bytes_max: u64) -> u64 {
+        let wanted =
+            |word| (Self::requester_of(word) == Some(requester)).then_some(word & BYTES_MASK);
         let rest = |word| Some(word - wanted(word).filter(|it| *it > 0)?.min(bytes_max));
-        let promised = self.call.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let promised = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         promised.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
     }
 }
@@ -149,53 +159,53 @@ impl Pool {
 /// How a change of the node's limit scales each quota. Every shard keeps `min`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Scale {
-    least: u64,
+    min: u64,
     /// The old and the new limit, less the minimums of all shards.
     pub(super) from: u64,
     pub(super) to: u64,
 }
 
 impl Scale {
-    pub(crate) fn new(shards: u64, least: u64, from: u64, to: u64) -> Self {
-        let beyond = |whole: u64| whole.saturating_sub(shards * least);
-        Self { least, from: beyond(from), to: beyond(to) }
+    pub(crate) fn new(shards: u64, min: u64, from: u64, to: u64) -> Self {
+        let beyond = |total: u64| total.saturating_sub(shards * min);
+        Self { min, from: beyond(from), to: beyond(to) }
     }
 
     /// Scales an amount that includes no minimum, such as quota in transit.
-    pub(crate) fn under_way(&self, part: u64) -> u64 {
+    pub(crate) fn apply(&self, part: u64) -> u64 {
         let scaled = u128::from(part) * u128::from(self.to) / u128::from(self.from.max(1));
         scaled as u64
     }
 
     /// Scales a shard's quota.
     pub(super) fn quota(&self, quota: u64) -> u64 {
-        self.least + self.under_way(quota.saturating_sub(self.least))
+        self.min + self.apply(quota.saturating_sub(self.min))
     }
 }
 
 /// A shard's handle to the pool.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryPart {
+pub(crate) struct PoolHandle {
     pub(super) pool: Arc<Pool>,
     /// How many times the node's limit had changed when the shard's quota was set.
     pub(crate) generation: u16,
     /// The node's limit divided evenly among the shards.
-    pub(crate) even_bytes: u64,
+    pub(crate) fair_share_bytes: u64,
 }
 
-impl MemoryPart {
-    pub(crate) fn new(pool: Arc<Pool>, even_bytes: u64) -> Self {
-        Self { pool, generation: 0, even_bytes }
+impl PoolHandle {
+    pub(crate) fn new(pool: Arc<Pool>, fair_share_bytes: u64) -> Self {
+        Self { pool, generation: 0, fair_share_bytes }
     }
 
     /// The smallest amount that moves at a time.
     #[inline]
     pub(super) fn step_bytes(&self) -> u64 {
-        (self.even_bytes / STEP_SHARE).max(STEP_BYTES_MIN)
+        (self.fair_share_bytes / STEP_SHARE).max(STEP_BYTES_MIN)
     }
 
     /// The quota that a shard always keeps.
-    pub(super) fn least_bytes(&self) -> u64 {
+    pub(super) fn min_bytes(&self) -> u64 {
         MEMORY_BYTES_MIN.max(2 * self.step_bytes())
     }
 
@@ -205,10 +215,10 @@ impl MemoryPart {
         self.pool.spare.bytes(self.generation)
     }
 
-    /// Takes `wanted_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
+    /// Takes `working_set_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
     /// available.
-    pub(crate) fn take(&self, wanted_bytes: u64, most_bytes: u64) -> u64 {
-        let wanted_bytes = wanted_bytes.max(self.step_bytes()).min(most_bytes);
+    pub(crate) fn take(&self, wanted_bytes: u64, bytes_max: u64) -> u64 {
+        let wanted_bytes = wanted_bytes.max(self.step_bytes()).min(bytes_max);
         self.pool.spare.take(self.generation, wanted_bytes)
     }
 
@@ -218,16 +228,17 @@ impl MemoryPart {
     }
 
     /// Applies a change of the node's limit.
-    pub(crate) fn scale(&mut self, scale: &Scale, even_bytes: u64) {
+    pub(crate) fn scale(&mut self, scale: &Scale, fair_share_bytes: u64) {
         self.pool.spare.scale(self.generation, scale);
-        self.pool.given.scale(self.generation, scale);
-        (self.generation, self.even_bytes) = (self.generation.wrapping_add(1), even_bytes);
+        self.pool.granted.scale(self.generation, scale);
+        (self.generation, self.fair_share_bytes) =
+            (self.generation.wrapping_add(1), fair_share_bytes);
     }
 
     /// All memory that is assigned to no shard.
     #[cfg(test)]
-    pub(crate) fn unheld_bytes(&self) -> u64 {
-        self.spare_bytes() + self.pool.given.bytes(self.generation)
+    pub(crate) fn unassigned_bytes(&self) -> u64 {
+        self.spare_bytes() + self.pool.granted.bytes(self.generation)
     }
 }
 
@@ -240,29 +251,32 @@ mod tests {
     #[test]
     pub(super) fn only_current_generation_takes_unassigned_memory() {
         let pool = Arc::<Pool>::default();
-        let [mut one, mut other] = [0; 2].map(|_| MemoryPart::new(Arc::clone(&pool), 64 * MIB));
-        assert!(one.give(10 * MIB) && pool.given.add(0, 4 * MIB));
+        let [mut one, mut other] = [0; 2].map(|_| PoolHandle::new(Arc::clone(&pool), 64 * MIB));
+        assert!(one.give(10 * MIB) && pool.granted.add(0, 4 * MIB));
         assert_eq!((other.take(1, u64::MAX), other.take(5 * MIB, MIB)), (MIB, MIB));
         let scale = Scale::new(2, MEMORY_BYTES_MIN, 128 * MIB, 66 * MIB);
         one.scale(&scale, 33 * MIB);
-        assert_eq!((one.spare_bytes(), one.unheld_bytes()), (4 * MIB, 6 * MIB));
-        assert_eq!((other.unheld_bytes(), other.take(1, MIB), other.give(MIB)), (0, 0, false));
+        assert_eq!((one.spare_bytes(), one.unassigned_bytes()), (4 * MIB, 6 * MIB));
+        assert_eq!((other.unassigned_bytes(), other.take(1, MIB), other.give(MIB)), (0, 0, false));
         other.scale(&scale, 33 * MIB);
         assert_eq!(other.take(50 * MIB, u64::MAX), 4 * MIB, "all there is, scaled once");
     }
 
     #[test]
     pub(super) fn one_request_at_a_time_and_promises_do_not_exceed_it() {
-        let (pool, outlook) = (Pool::default(), Outlook { worth: 7, idle_ms: 9 });
-        assert!(pool.begin_call(0, 10, outlook, 1000));
-        assert!(!pool.begin_call(1, 10, outlook, 1000 + CALL_MS_MAX - 1));
-        assert_eq!((pool.caller(), pool.outlook()), (Some(0), outlook));
+        let (pool, estimate) = (Pool::default(), EvictionEstimate { score: 7, idle_ms: 9 });
+        assert!(pool.begin_request(0, 10, estimate, 1000));
+        assert!(!pool.begin_request(1, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX - 1));
+        assert_eq!((pool.requester(), pool.estimate()), (Some(0), estimate));
         assert_eq!([pool.promise(1, 6), pool.promise(0, 6), pool.promise(0, 6)], [0, 6, 4]);
-        assert_eq!((pool.promise(0, 6), pool.caller()), (0, Some(0)));
-        assert!(pool.begin_call(1, 10, outlook, 1000 + CALL_MS_MAX), "the first has stalled");
-        pool.end_call(0);
-        assert_eq!(pool.caller(), Some(1));
-        pool.end_call(1);
-        assert_eq!(pool.caller(), None);
+        assert_eq!((pool.promise(0, 6), pool.requester()), (0, Some(0)));
+        assert!(
+            pool.begin_request(1, 10, estimate, 1000 + MEMORY_REQUEST_MS_MAX),
+            "the first has stalled"
+        );
+        pool.end_request(0);
+        assert_eq!(pool.requester(), Some(1));
+        pool.end_request(1);
+        assert_eq!(pool.requester(), None);
     }
 }

@@ -9,29 +9,29 @@
 //! [`Wire`], and outgoing batches wait in the outbox. A test can therefore run a whole node in one
 //! thread from one seed. Every request gets exactly one reply, in request order for its connection.
 
+pub(crate) mod aof;
+pub(crate) mod budget;
 pub(crate) mod client_memory;
 pub(crate) mod clients;
 pub(crate) mod consumers;
-pub(crate) mod copies;
 pub(crate) mod deliver;
-pub(crate) mod detours;
-pub(crate) mod facts;
-pub(crate) mod flow;
+pub(crate) mod forwarding;
 mod functions;
 pub(crate) mod input;
 pub(crate) mod leases;
 pub(crate) mod links;
-pub(crate) mod log;
-pub(crate) mod memory_calls;
+pub(crate) mod maintenance;
 pub(crate) mod memory_pool;
-pub(crate) mod messages;
+pub(crate) mod memory_requests;
 pub(crate) mod monitors;
+pub(crate) mod node_state;
+pub(crate) mod pubsub;
 pub(crate) mod quota;
 mod replica_memory;
+pub(crate) mod replication;
 pub(crate) mod scripts;
 pub(crate) mod snapshot;
 pub(crate) mod tracking;
-pub(crate) mod upkeep;
 pub(crate) mod users;
 
 use std::sync::Arc;
@@ -39,36 +39,36 @@ use std::sync::atomic::Ordering;
 
 use velodrome_access::Access;
 use velodrome_config::Config;
-use velodrome_control::{Ask, Operation};
-use velodrome_data::Moment;
+use velodrome_control::{ControlRequest, Operation};
+use velodrome_data::ExecContext;
 use velodrome_metrics::Metrics;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Shutdown;
-use velodrome_protocol::resp::{Done, Proto};
+use velodrome_protocol::resp::{Proto, SimpleReply};
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use crate::cluster::copies::Copies;
 use crate::cluster::links::Links;
-use crate::durability::handover::{LogEnd, Undurable, Walk};
-use crate::durability::log::Pace;
-use crate::limits::{OWN_ROUNDS_MAX, PARCEL_CAPACITY_KEPT_BYTES, PIECES_PER_TURN_MAX};
+use crate::cluster::replication::Replication;
+use crate::durability::aof::Backpressure;
+use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
+use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, OPS_PER_TURN_MAX, SELF_DELIVERY_ROUNDS_MAX};
 use crate::mail::Mail;
-use crate::mail::held::HeldAnswers;
-use crate::mail::parcel::{Parcel, Ticket};
+use crate::mail::batch::{MessageBatch, Ticket};
+use crate::mail::deferred::DeferredReplies;
 use crate::mail::routes::Routes;
 use crate::session::Postponed;
 use crate::session::wire::Wire;
+use crate::shard::budget::TurnBudget;
 use crate::shard::clients::Sessions;
 use crate::shard::consumers::Consumers;
-use crate::shard::detours::Detours;
-use crate::shard::facts::Facts;
-use crate::shard::flow::Flow;
-use crate::shard::input::BatchLists;
-use crate::shard::memory_calls::MemoryCalls;
-use crate::shard::messages::PubSub;
-use crate::shard::quota::Whole;
+use crate::shard::forwarding::Forwarding;
+use crate::shard::input::BatchBuffers;
+use crate::shard::memory_requests::MemoryRequests;
+use crate::shard::node_state::NodeState;
+use crate::shard::pubsub::PubSub;
+use crate::shard::quota::NodeLimits;
 use crate::shard::scripts::Scripts;
 use crate::tracking::TrackingClients;
 use crate::transaction::Transactions;
@@ -81,43 +81,43 @@ pub(crate) struct Shard {
     pub(crate) engine: Engine,
     pub(crate) config: Config,
     pub(crate) access: Access,
-    pub(crate) facts: Arc<Facts>,
+    pub(crate) node_state: Arc<NodeState>,
     pub(crate) routes: Arc<Routes>,
-    pub(crate) moment: Moment,
+    pub(crate) ctx: ExecContext,
     /// Commands must be checked before they run; see `Shard::restrict`.
     pub(crate) restricted: bool,
-    pub(crate) lists: BatchLists,
+    pub(crate) batch_buffers: BatchBuffers,
     pub(crate) scratch: Vec<u8>,
     /// When a delayed memcached `flush_all` is due.
     pub(crate) flush_at_ms: Option<u64>,
     /// The system clock was stepped, so the expiry times on disk are stale.
-    pub(crate) must_save_anew: bool,
+    pub(crate) needs_snapshot: bool,
     /// A client sent SHUTDOWN.
-    pub(crate) shutdown_wanted: Option<Shutdown>,
-    pub(crate) flow: Flow,
+    pub(crate) shutdown_requested: Option<Shutdown>,
+    pub(crate) budget: TurnBudget,
     /// How many turns have been spent freeing memory for the waiting large value.
-    pub(crate) room_turns: u32,
+    pub(crate) reclaim_turns: u32,
     /// This shard has done work for another shard since the last tick.
-    pub(crate) served: bool,
+    pub(crate) served_other_shard: bool,
     /// The node-wide limits from which this shard's quota is derived.
-    pub(crate) whole: Whole,
-    pub(crate) memory_calls: MemoryCalls,
+    pub(crate) node_limits: NodeLimits,
+    pub(crate) memory_requests: MemoryRequests,
     pub(crate) sessions: Sessions,
     pub(crate) mail: Mail,
     pub(crate) links: Links,
-    pub(crate) detours: Detours,
-    pub(crate) copies: Copies,
+    pub(crate) forwarding: Forwarding,
+    pub(crate) replication: Replication,
     /// Replies deferred until an fsync or until replicas acknowledge.
-    pub(crate) held: HeldAnswers,
-    pub(crate) log: Option<LogEnd>,
-    pub(crate) undurable: Undurable,
+    pub(crate) deferred_replies: DeferredReplies,
+    pub(crate) aof: Option<AofHandle>,
+    pub(crate) awaiting_fsync: AwaitingFsync,
     /// Backpressure from the append-only log for this turn.
-    pub(crate) pace: Pace,
-    pub(crate) walk: Walk,
+    pub(crate) aof_backpressure: Backpressure,
+    pub(crate) snapshot_cursor: SnapshotCursor,
     /// This shard's changes are replicated or written to the append-only log.
-    pub(crate) is_followed: bool,
+    pub(crate) records_changes: bool,
     /// Requests for the control thread, sent at the end of the turn.
-    pub(crate) asks: Vec<Ask>,
+    pub(crate) control_requests: Vec<ControlRequest>,
     /// Administrative operations on the cluster, users, functions or scripts, each with a ticket if
     /// a client is waiting for the reply.
     pub(crate) operations: Vec<(Option<Ticket>, Operation)>,
@@ -134,46 +134,46 @@ impl Shard {
         id: u16,
         engine: Engine,
         config: Config,
-        facts: Arc<Facts>,
+        node_state: Arc<NodeState>,
         routes: Arc<Routes>,
     ) -> Self {
-        let shards = facts.shard_count();
+        let shards = node_state.shard_count();
         let metrics = Metrics::new(config.slowlog_slower_than_us);
         let mut engine = engine;
         engine.effects_mut().events.classes = config.keyspace_events;
-        engine.effects_mut().listen();
-        let moment = Moment { databases: config.databases, ..Moment::default() };
+        engine.effects_mut().refresh_listeners();
+        let ctx = ExecContext { databases: config.databases, ..ExecContext::default() };
         let mut shard = Self {
-            whole: Whole::of(&facts, &config),
+            node_limits: NodeLimits::of(&node_state, &config),
             id,
             engine,
             config,
-            access: Access { users: facts.users.get(), ..Access::default() },
-            facts,
+            access: Access { users: node_state.users.get(), ..Access::default() },
+            node_state,
             routes,
-            moment,
+            ctx,
             restricted: false,
-            lists: BatchLists::default(),
+            batch_buffers: BatchBuffers::default(),
             scratch: Vec::new(),
             flush_at_ms: None,
-            must_save_anew: false,
-            shutdown_wanted: None,
-            flow: Flow::default(),
-            room_turns: 0,
-            served: false,
-            memory_calls: MemoryCalls::default(),
+            needs_snapshot: false,
+            shutdown_requested: None,
+            budget: TurnBudget::default(),
+            reclaim_turns: 0,
+            served_other_shard: false,
+            memory_requests: MemoryRequests::default(),
             sessions: Sessions::default(),
             mail: Mail::new(id, shards),
             links: Links::default(),
-            detours: Detours::default(),
-            copies: Copies::default(),
-            held: HeldAnswers::default(),
-            log: None,
-            undurable: Undurable::default(),
-            pace: Pace::Open,
-            walk: Walk::default(),
-            is_followed: false,
-            asks: Vec::new(),
+            forwarding: Forwarding::default(),
+            replication: Replication::default(),
+            deferred_replies: DeferredReplies::default(),
+            aof: None,
+            awaiting_fsync: AwaitingFsync::default(),
+            aof_backpressure: Backpressure::Admit,
+            snapshot_cursor: SnapshotCursor::default(),
+            records_changes: false,
+            control_requests: Vec::new(),
             operations: Vec::new(),
             transactions: Transactions::default(),
             scripts: Scripts::default(),
@@ -191,27 +191,27 @@ impl Shard {
             || !self.transactions.running.is_empty()
             || !self.transactions.sweeps.is_empty()
             || !self.mail.undelivered.is_empty()
-            || !self.sessions.shown.is_empty()
+            || !self.sessions.monitor_buffer.is_empty()
             || !self.transactions.rounds_over.is_empty()
             || !self.engine.effects().events.is_empty()
-            || self.engine.effects().readers.has_stale()
+            || self.engine.effects().readers.has_invalidations()
             || self.has_durable()
-            || self.copies.has_work()
+            || self.replication.has_work()
             || !self.mail.outbox[usize::from(self.id)].is_empty()
     }
 
     /// Starts a turn with the work that did not fit into the previous one.
     pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
-        self.moment.now_ms = now_ms;
+        self.ctx.now_ms = now_ms;
         self.follow_users(wire);
-        self.sessions.shown.wanted = self.facts.is_monitored();
+        self.sessions.monitor_buffer.is_enabled = self.node_state.is_monitored();
         self.keep_pace(now_ns);
         self.answer_durable();
-        self.is_followed = self.copies.are_kept() || self.log.is_some();
-        self.copies.begin_turn();
+        self.records_changes = self.replication.is_enabled() || self.aof.is_some();
+        self.replication.begin_turn();
         self.restrict();
-        self.flow.begin_turn(now_ns);
-        self.metrics.looks.look(now_ns);
+        self.budget.begin_turn(now_ns);
+        self.metrics.poll_times.poll(now_ns);
         self.deliver_waiting(wire);
     }
 
@@ -221,25 +221,25 @@ impl Shard {
         if !self.engine.effects().events.is_empty() {
             self.tell_events();
         }
-        if self.engine.effects().readers.has_stale() {
+        if self.engine.effects().readers.has_invalidations() {
             self.tell_readers();
         }
         if self.engine.effects().waiting.is_touched() {
             self.call_waiting();
         }
         if !self.transactions.sweeps.is_empty() {
-            self.flow.begin_share(wire.now_ns());
+            self.budget.begin_slice(wire.now_ns());
             self.sweep(wire);
         }
         if self.has_work() {
-            self.flow.begin_share(wire.now_ns());
+            self.budget.begin_slice(wire.now_ns());
         }
-        let mut pieces_left = PIECES_PER_TURN_MAX;
-        for _ in 0..OWN_ROUNDS_MAX {
-            pieces_left -= self.run_batches(pieces_left, wire);
+        let mut ops_left = OPS_PER_TURN_MAX;
+        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
+            ops_left -= self.run_batches(ops_left, wire);
             self.go_on(wire);
-            let Some(parcel) = self.take_parcel(self.id) else { return };
-            self.deliver(self.id, parcel, wire);
+            let Some(batch) = self.take_parcel(self.id) else { return };
+            self.deliver(self.id, batch, wire);
         }
     }
 
@@ -252,17 +252,17 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        self.links.older.retain(|node| cluster.nodes.contains_key(node));
-        self.engine.effects_mut().has_older = !self.links.older.is_empty();
+        self.links.older_nodes.retain(|node| cluster.nodes.contains_key(node));
+        self.engine.effects_mut().has_older_nodes = !self.links.older_nodes.is_empty();
         self.adopt_copies(&cluster, me);
         self.reroute(Arc::new(self.routes.next(me, cluster.clone())));
-        if self.copies.are_kept() {
+        if self.replication.is_enabled() {
             self.look_for_lessors(&cluster);
         }
     }
 
     /// Replies to a client whose operation another thread has completed.
-    pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<Done, String>) {
+    pub(crate) fn operated(&mut self, ticket: Ticket, outcome: &Result<SimpleReply, String>) {
         self.answer(self.id, ticket, Proto::Resp2, |out| match outcome {
             Ok(done) => done.write(out),
             Err(text) => out.error(&format!("ERR {text}")),
@@ -271,7 +271,7 @@ impl Shard {
 
     /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
-        self.mail.reach(routes.end() - 1);
+        self.mail.ensure_outbox(routes.end() - 1);
         let moves = |slot: &u16| self.routes.core(*slot) != routes.core(*slot);
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.routes.core(*slot) == self.id) {
@@ -281,7 +281,7 @@ impl Shard {
         if !moving.is_empty() {
             // Requests in flight may be forwarded via the old shard, and later ones must not
             // overtake them.
-            for session in self.sessions.places.iter_mut().flatten() {
+            for session in self.sessions.by_conn.iter_mut().flatten() {
                 if session.postponed == Postponed::None && !session.replies.is_empty() {
                     session.postponed = Postponed::Next;
                 }
@@ -309,16 +309,16 @@ impl Shard {
     }
 
     /// Takes the outgoing batch for another shard, unless it is empty.
-    pub(crate) fn take_parcel(&mut self, to: u16) -> Option<Parcel> {
-        let parcel = &mut self.mail.outbox[usize::from(to)];
-        (!parcel.is_empty()).then(|| {
-            if parcel.replies.len() > PARCEL_CAPACITY_KEPT_BYTES {
-                let memory_bytes_max = self.facts.memory_bytes_max.load(Ordering::Relaxed);
-                self.mail.remote_frees.add(parcel.replies.len(), memory_bytes_max);
+    pub(crate) fn take_parcel(&mut self, to: u16) -> Option<MessageBatch> {
+        let batch = &mut self.mail.outbox[usize::from(to)];
+        (!batch.is_empty()).then(|| {
+            if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
+                let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+                self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);
             }
-            self.mail.pool.load(parcel, to);
-            parcel.since_ns = self.metrics.looks.latest.since_ns;
-            std::mem::replace(parcel, self.mail.pool.take())
+            self.mail.pool.attach_returns(batch, to);
+            batch.queued_ns = self.metrics.poll_times.latest.since_ns;
+            std::mem::replace(batch, self.mail.pool.take())
         })
     }
 }

@@ -6,27 +6,27 @@
 
 use std::fmt::Write as _;
 
-use velodrome_access::audit::secret_from;
+use velodrome_access::audit::first_secret_arg;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Args;
 
 use crate::limits::{MONITOR_ARG_BYTES_MAX, MONITOR_BYTES_MAX};
-use crate::mail::parcel::Note;
+use crate::mail::batch::Message;
 use crate::session::wire::Wire;
-use crate::session::{Queued, Session};
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 
 /// Commands recorded for monitors and not sent yet.
 #[derive(Debug, Default)]
-pub(crate) struct Shown {
+pub(crate) struct MonitorBuffer {
     /// The node has at least one monitor.
-    pub(crate) wanted: bool,
+    pub(crate) is_enabled: bool,
     lines: String,
     /// Commands that did not fit.
-    left_out: usize,
+    dropped: usize,
 }
 
-impl Shown {
+impl MonitorBuffer {
     pub(crate) fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
@@ -34,15 +34,15 @@ impl Shown {
 
 impl Shard {
     pub(crate) fn begin_to_monitor(&mut self, session: &mut Session) {
-        session.monitors = true;
-        self.sessions.shown.wanted = true;
-        self.facts.monitor_came(self.id);
+        session.is_monitor = true;
+        self.sessions.monitor_buffer.is_enabled = true;
+        self.node_state.add_monitor(self.id);
     }
 
     /// Ends MONITOR, if the client runs it.
     pub(crate) fn end_monitoring(&mut self, session: &mut Session) {
-        if std::mem::take(&mut session.monitors) {
-            self.facts.monitor_went(self.id);
+        if std::mem::take(&mut session.is_monitor) {
+            self.node_state.remove_monitor(self.id);
         }
     }
 
@@ -55,15 +55,15 @@ impl Shard {
         if spec.flags.contains(flags::ADMIN) {
             return;
         }
-        let Shown { lines, left_out, .. } = &mut self.sessions.shown;
+        let MonitorBuffer { lines, dropped, .. } = &mut self.sessions.monitor_buffer;
         let start = lines.len();
-        begin_line(lines, self.moment.wall_ms(), db, &session.profile.peer);
-        let secret = secret_from(spec, args);
+        begin_line(lines, self.ctx.wall_ms(), db, &session.profile.peer);
+        let secret = first_secret_arg(spec, args);
         for (at, arg) in args.iter().enumerate() {
             // A request may have a million arguments.
             if lines.len() > MONITOR_BYTES_MAX {
                 lines.truncate(start);
-                *left_out += 1;
+                *dropped += 1;
                 return;
             }
             let hidden = secret.is_some_and(|from| at >= from);
@@ -73,60 +73,65 @@ impl Shard {
     }
 
     /// Records the commands of a transaction, and EXEC.
-    pub(crate) fn show_exec(&mut self, session: &Session, queued: &Queued, mut db: u8) {
+    pub(crate) fn show_exec(&mut self, session: &Session, queued: &MultiQueue, mut db: u8) {
         for range in &queued.commands {
             let args = queued.args.get(*range);
             let Ok(spec) = Spec::of(args) else { continue };
             if let Ok(Command::Select { db: selected }) = spec.decode(args) {
-                db = self.moment.database(selected).unwrap_or(db);
+                db = self.ctx.database(selected).unwrap_or(db);
             }
             self.show_as(session, db, spec, args);
         }
-        let Shown { lines, .. } = &mut self.sessions.shown;
-        begin_line(lines, self.moment.wall_ms(), db, &session.profile.peer);
+        let MonitorBuffer { lines, .. } = &mut self.sessions.monitor_buffer;
+        begin_line(lines, self.ctx.wall_ms(), db, &session.profile.peer);
         lines.push_str(" \"EXEC\"\r\n");
     }
 
     /// Sends the recorded commands once no shard with monitors has too many in transit.
     pub(crate) fn hand_to_monitors(&mut self, wire: &mut impl Wire) {
-        if self.sessions.shown.is_empty() {
+        if self.sessions.monitor_buffer.is_empty() {
             return;
         }
-        let shards = 0..self.facts.shard_count() as u16;
-        let to: Vec<u16> = shards.filter(|shard| self.facts.monitors.of(*shard) > 0).collect();
-        if to.iter().any(|shard| self.facts.shown_bytes.of(*shard) > MONITOR_BYTES_MAX) {
+        let shards = 0..self.node_state.shard_count() as u16;
+        let to: Vec<u16> = shards.filter(|shard| self.node_state.monitors.of(*shard) > 0).collect();
+        if to.iter().any(|shard| self.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }
-        let mut lines = std::mem::take(&mut self.sessions.shown.lines);
-        tell_left_out(&mut lines, &mut self.sessions.shown.left_out, self.moment.wall_ms());
+        let mut lines = std::mem::take(&mut self.sessions.monitor_buffer.lines);
+        append_dropped_notice(
+            &mut lines,
+            &mut self.sessions.monitor_buffer.dropped,
+            self.ctx.wall_ms(),
+        );
         for shard in to {
             if shard == self.id {
                 self.write_to_monitors(&lines, wire);
             } else {
-                self.facts.shown_bytes.add(shard, lines.len());
-                self.send(shard, Note::Shown(lines.clone()));
+                self.node_state.monitor_bytes.add(shard, lines.len());
+                self.send(shard, Message::Monitor(lines.clone()));
             }
         }
     }
 
     /// Receives commands that ran on another shard.
     pub(crate) fn shown(&mut self, lines: &str, wire: &mut impl Wire) {
-        self.facts.shown_bytes.sub(self.id, lines.len());
+        self.node_state.monitor_bytes.sub(self.id, lines.len());
         self.write_to_monitors(lines, wire);
     }
 
     /// Writes lines to the monitors that have read most of the earlier ones.
     fn write_to_monitors(&mut self, lines: &str, wire: &mut impl Wire) {
-        let wall_ms = self.moment.wall_ms();
-        for session in self.sessions.places.iter_mut().flatten().filter(|session| session.monitors)
+        let wall_ms = self.ctx.wall_ms();
+        for session in
+            self.sessions.by_conn.iter_mut().flatten().filter(|session| session.is_monitor)
         {
             if wire.unsent_bytes(session.conn) > MONITOR_BYTES_MAX {
-                session.profile.not_shown += lines.matches('\n').count();
+                session.profile.monitor_dropped += lines.matches('\n').count();
                 continue;
             }
             let Some(out) = wire.output(session.conn) else { continue };
             let mut before = String::new();
-            tell_left_out(&mut before, &mut session.profile.not_shown, wall_ms);
+            append_dropped_notice(&mut before, &mut session.profile.monitor_dropped, wall_ms);
             out.extend_from_slice(before.as_bytes());
             out.extend_from_slice(lines.as_bytes());
         }
@@ -141,11 +146,11 @@ fn begin_line(lines: &mut String, wall_ms: u64, db: u8, client: &str) {
 }
 
 /// Appends a pseudo-command with the number of dropped commands, if there are any.
-fn tell_left_out(lines: &mut String, left_out: &mut usize, wall_ms: u64) {
-    if *left_out > 0 {
+fn append_dropped_notice(lines: &mut String, dropped: &mut usize, wall_ms: u64) {
+    if *dropped > 0 {
         begin_line(lines, wall_ms, 0, "0.0.0.0:0");
-        let _ = write!(lines, " \"({left_out} commands are not shown)\"\r\n");
-        *left_out = 0;
+        let _ = write!(lines, " \"({dropped} commands are not shown)\"\r\n");
+        *dropped = 0;
     }
 }
 

@@ -16,14 +16,14 @@ use velodrome_engine::limits::MEMORY_BYTES_MIN;
 use velodrome_metrics::gauges::Snapshot;
 
 use crate::limits::LIMIT_CHANGES_MAX;
-use crate::mail::parcel::{Note, Quota};
+use crate::mail::batch::{Message, Quota};
 use crate::shard::Shard;
-use crate::shard::facts::Facts;
 use crate::shard::memory_pool::Scale;
+use crate::shard::node_state::NodeState;
 
 /// The node's limits as this shard knows them, and the latest changes to the item limit.
 #[derive(Debug)]
-pub(crate) struct Whole {
+pub(crate) struct NodeLimits {
     memory_bytes: u64,
     items: Option<u64>,
     item_generation: u32,
@@ -31,10 +31,10 @@ pub(crate) struct Whole {
     item_changes: VecDeque<Scale>,
 }
 
-impl Whole {
+impl NodeLimits {
     /// The limits at the node's start.
-    pub(crate) fn of(facts: &Facts, config: &Config) -> Self {
-        Self::new(facts.memory_bytes_max.load(Ordering::Relaxed), config.max_items)
+    pub(crate) fn of(node_state: &NodeState, config: &Config) -> Self {
+        Self::new(node_state.memory_bytes_max.load(Ordering::Relaxed), config.max_items)
     }
 
     fn new(memory_bytes: u64, items: Option<u64>) -> Self {
@@ -47,13 +47,13 @@ impl Whole {
     }
 
     /// Converts a quota in transit to a number of items under the current limit.
-    fn worth(&self, quota: Quota) -> u64 {
+    fn rescale(&self, quota: Quota) -> u64 {
         let behind = self.item_generation.wrapping_sub(quota.generation) as usize;
         if behind > self.item_changes.len() {
             return 0;
         }
         let missed = self.item_changes.iter().take(behind).rev();
-        missed.fold(quota.items, |items, scale| scale.under_way(items))
+        missed.fold(quota.items, |items, scale| scale.apply(items))
     }
 
     fn remember(&mut self, scale: Scale) {
@@ -66,14 +66,15 @@ impl Whole {
 impl Shard {
     /// Whether the memory limit is below what the shards need to work at all.
     pub(crate) fn is_below_least(&self) -> bool {
-        self.whole.memory_bytes < self.facts.shard_count() as u64 * MEMORY_BYTES_MIN
+        self.node_limits.memory_bytes < self.node_state.shard_count() as u64 * MEMORY_BYTES_MIN
     }
 
     /// This shard's quota if the node's limit were `memory_bytes`, but at least its minimum. All
     /// shards must agree on whether their engines accept a limit.
     pub(crate) fn memory_quota(&self, memory_bytes: u64) -> u64 {
-        let shards = self.facts.shard_count() as u64;
-        let scale = Scale::new(shards, MEMORY_BYTES_MIN, self.whole.memory_bytes, memory_bytes);
+        let shards = self.node_state.shard_count() as u64;
+        let scale =
+            Scale::new(shards, MEMORY_BYTES_MIN, self.node_limits.memory_bytes, memory_bytes);
         if scale.from == 0 || scale.to == 0 {
             return (memory_bytes / shards).max(MEMORY_BYTES_MIN);
         }
@@ -83,13 +84,13 @@ impl Shard {
     /// This shard's quota of items if the node's limit were `items`. It is 0 on every shard if
     /// there are fewer items than shards.
     pub(crate) fn item_quota(&self, items: Option<u64>) -> Option<u64> {
-        let (shards, id) = (self.facts.shard_count() as u64, u64::from(self.id));
+        let (shards, id) = (self.node_state.shard_count() as u64, u64::from(self.id));
         let items = items?;
         if items < shards {
             return Some(0);
         }
         let even = items / shards + u64::from(id < items % shards);
-        let Some(before) = self.whole.items.filter(|before| *before > shards) else {
+        let Some(before) = self.node_limits.items.filter(|before| *before > shards) else {
             return Some(even);
         };
         let scale = Scale::new(shards, 1, before, items);
@@ -98,17 +99,18 @@ impl Shard {
 
     /// Applies new limits of the node to this shard's quota.
     pub(crate) fn limits_changed(&mut self, memory_bytes: Option<u64>, items: Option<Option<u64>>) {
-        let shards = self.facts.shard_count() as u64;
-        let whole = &mut self.whole;
+        let shards = self.node_state.shard_count() as u64;
+        let node_limits = &mut self.node_limits;
         if let Some(memory_bytes) = memory_bytes {
-            let scale = Scale::new(shards, MEMORY_BYTES_MIN, whole.memory_bytes, memory_bytes);
+            let scale =
+                Scale::new(shards, MEMORY_BYTES_MIN, node_limits.memory_bytes, memory_bytes);
             self.engine.effects_mut().memory.scale(&scale, memory_bytes / shards);
-            whole.memory_bytes = memory_bytes;
+            node_limits.memory_bytes = memory_bytes;
         }
         if let Some(items) = items {
-            let (from, to) = (whole.items.unwrap_or(0), items.unwrap_or(0));
-            whole.remember(Scale::new(shards, 1, from, to));
-            whole.items = items;
+            let (from, to) = (node_limits.items.unwrap_or(0), items.unwrap_or(0));
+            node_limits.remember(Scale::new(shards, 1, from, to));
+            node_limits.items = items;
         }
         self.publish();
     }
@@ -118,36 +120,39 @@ impl Shard {
     /// half of the difference, so that all shards fill up at the same time.
     pub(crate) fn balance_quota(&mut self) {
         let Some(items_max) = self.engine.limits().items_max else { return };
-        let ahead = self.engine.policy().refuses();
-        let room = |it: &Snapshot| it.quota_items.saturating_sub(it.items);
-        let own = items_max.saturating_sub(self.engine.stats().items);
-        let wanted = self.richest(room).and_then(|(sibling, most)| {
-            let items = if ahead { part_of(most, own) } else { items_max.div_ceil(8) };
-            let short = ahead || own == 0 && most > 1;
-            (short && items > 0).then_some((sibling, items))
+        let ahead = self.engine.policy().can_reject_writes();
+        let free_items = |it: &Snapshot| it.quota_items.saturating_sub(it.items);
+        let local_free = items_max.saturating_sub(self.engine.stats().items);
+        let wanted = self.richest(free_items).and_then(|(donor, most)| {
+            let items =
+                if ahead { half_difference(most, local_free) } else { items_max.div_ceil(8) };
+            let short = ahead || local_free == 0 && most > 1;
+            (short && items > 0).then_some((donor, items))
         });
-        if let Some((sibling, items)) = wanted {
-            let generation = self.whole.item_generation;
-            self.send(sibling, Note::QuotaWanted(Quota { items, generation }));
+        if let Some((donor, items)) = wanted {
+            let generation = self.node_limits.item_generation;
+            self.send(donor, Message::QuotaRequest(Quota { items, generation }));
         }
     }
 
     /// The other shard with the most `free_items`, and how many it has.
-    fn richest(&self, room: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
-        let siblings = (0..self.facts.shard_count()).filter(|at| *at != usize::from(self.id));
-        let rooms = siblings.map(|at| (at as u16, room(&self.facts.gauges[at].snapshot())));
-        rooms.max_by_key(|(_, room)| *room)
+    fn richest(&self, free_items: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
+        let other_shards =
+            (0..self.node_state.shard_count()).filter(|at| *at != usize::from(self.id));
+        let free_by_shard =
+            other_shards.map(|at| (at as u16, free_items(&self.node_state.gauges[at].snapshot())));
+        free_by_shard.max_by_key(|(_, free_items)| *free_items)
     }
 
     /// Gives another shard what this one can spare.
     pub(crate) fn quota_wanted(&mut self, from: u16, wanted: Quota) {
         let mut limits = *self.engine.limits();
         let spare = limits.items_max.map_or(0, |max| max.saturating_sub(self.engine.stats().items));
-        let items = self.whole.worth(wanted).min(spare / 2);
+        let items = self.node_limits.rescale(wanted).min(spare / 2);
         limits.items_max = limits.items_max.map(|max| max - items);
         if items > 0 && self.engine.set_limits(limits).is_ok() {
-            let generation = self.whole.item_generation;
-            self.send(from, Note::QuotaGiven(Quota { items, generation }));
+            let generation = self.node_limits.item_generation;
+            self.send(from, Message::QuotaGrant(Quota { items, generation }));
         }
         // The requester may have acted on stale metrics.
         self.publish();
@@ -156,23 +161,23 @@ impl Shard {
     /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
     /// shard has not seen yet.
     pub(crate) fn quota_given(&mut self, from: u16, given: Quota) {
-        if self.whole.is_behind(given) {
-            return self.send(from, Note::QuotaGiven(given));
+        if self.node_limits.is_behind(given) {
+            return self.send(from, Message::QuotaGrant(given));
         }
         let mut limits = *self.engine.limits();
-        let items = self.whole.worth(given);
+        let items = self.node_limits.rescale(given);
         limits.items_max = limits.items_max.map(|max| max + items);
         if self.engine.set_limits(limits).is_err() {
-            let generation = self.whole.item_generation;
-            self.send(from, Note::QuotaGiven(Quota { items, generation }));
+            let generation = self.node_limits.item_generation;
+            self.send(from, Message::QuotaGrant(Quota { items, generation }));
         }
         self.publish();
     }
 }
 
 /// Half of the difference between `most` and `own`, if `most` is at least twice as much.
-fn part_of(most: u64, own: u64) -> u64 {
-    if most / 2 >= own { most.saturating_sub(own) / 2 } else { 0 }
+fn half_difference(most: u64, local_free: u64) -> u64 {
+    if most / 2 >= local_free { most.saturating_sub(local_free) / 2 } else { 0 }
 }
 
 #[cfg(test)]
@@ -200,19 +205,19 @@ mod tests {
 
     #[test]
     fn quota_in_transit_is_rescaled_to_the_new_limit() {
-        let mut whole = Whole::new(64 * MIB, Some(402));
+        let mut node_limits = NodeLimits::new(64 * MIB, Some(402));
         let given = Quota { items: 40, generation: 0 };
-        assert_eq!(whole.worth(given), 40);
-        assert!(whole.is_behind(Quota { generation: 1, ..given }));
+        assert_eq!(node_limits.rescale(given), 40);
+        assert!(node_limits.is_behind(Quota { generation: 1, ..given }));
         for (from, to) in [(402, 202), (202, 402), (402, 202)] {
-            whole.remember(Scale::new(2, 1, from, to));
+            node_limits.remember(Scale::new(2, 1, from, to));
         }
-        assert_eq!(whole.worth(given), 20, "half of the 400 beyond the minimum remain");
+        assert_eq!(node_limits.rescale(given), 20, "half of the 400 beyond the minimum remain");
         for _ in 0..LIMIT_CHANGES_MAX {
-            whole.remember(Scale::new(2, 1, 3, 3));
+            node_limits.remember(Scale::new(2, 1, 3, 3));
         }
-        assert_eq!(whole.worth(given), 0, "a quota missed too many changes");
-        assert_eq!(whole.item_changes.len(), LIMIT_CHANGES_MAX);
-        assert!(!whole.is_behind(given));
+        assert_eq!(node_limits.rescale(given), 0, "a quota missed too many changes");
+        assert_eq!(node_limits.item_changes.len(), LIMIT_CHANGES_MAX);
+        assert!(!node_limits.is_behind(given));
     }
 }

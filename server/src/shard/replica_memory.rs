@@ -16,8 +16,8 @@ use velodrome_ring::replication::Message as ReplicationMessage;
 use crate::limits::{
     REPLICA_EVICTION_STEPS_MAX, REPLICA_HEADROOM_SHARE, REPLICA_OVERDRAFT_BYTES_MIN,
 };
-use crate::mail::copies::Change;
-use crate::mail::parcel::Note;
+use crate::mail::batch::Message;
+use crate::mail::replication::Change;
 use crate::shard::Shard;
 
 /// For each report, a primary evicts the replica's shortfall divided by this. More reports are in
@@ -62,7 +62,7 @@ impl Shard {
             _ => true,
         };
         let admits = fits && effects().all(is_storable);
-        if !admits && self.copies.shortages.may_warn(self.moment.now_ms) {
+        if !admits && self.replication.shortages.may_warn(self.ctx.now_ms) {
             tracing::warn!(
                 group,
                 "this replica has too little memory for a key of its primary, and stays out of sync \
@@ -77,8 +77,8 @@ impl Shard {
         match self.lacking_bytes() {
             0 => self.end_shortage(),
             bytes => {
-                self.copies.shortages.notify(address);
-                self.send(address, Note::Short { bytes });
+                self.replication.shortages.notify(address);
+                self.send(address, Message::MemoryShortage { bytes });
             }
         }
     }
@@ -86,10 +86,10 @@ impl Shard {
     /// Notifies the primaries if a shortage is over.
     #[inline]
     pub(crate) fn end_shortage(&mut self) {
-        if self.copies.shortages.has_notified() && self.lacking_bytes() == 0 {
-            for address in self.copies.shortages.end() {
+        if self.replication.shortages.has_notified() && self.lacking_bytes() == 0 {
+            for address in self.replication.shortages.end() {
                 if self.has_link(address) {
-                    self.send(address, Note::Short { bytes: 0 });
+                    self.send(address, Message::MemoryShortage { bytes: 0 });
                 }
             }
         }
@@ -104,8 +104,8 @@ impl Shard {
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
     /// primary may evict for it.
     pub(crate) fn replica_is_short(&mut self, from: u16, lacking_bytes: u64) {
-        let now_ms = self.moment.now_ms;
-        self.copies.shortages.receive(from, lacking_bytes > 0, now_ms);
+        let now_ms = self.ctx.now_ms;
+        self.replication.shortages.receive(from, lacking_bytes > 0, now_ms);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
             let found = self.engine.evict_bytes(lacking_bytes - evicted, now_ms);
@@ -120,7 +120,7 @@ impl Shard {
     /// can be evicted.
     #[inline]
     pub(crate) fn replicas_refuse(&mut self, spec: &Spec, group: u16) -> bool {
-        self.copies.shortages.replicas(self.moment.now_ms).next().is_some()
+        self.replication.shortages.replicas(self.ctx.now_ms).next().is_some()
             && spec.flags.contains(flags::DENYOOM)
             && self.has_full_replica(group)
     }
@@ -128,14 +128,16 @@ impl Shard {
     #[cold]
     fn has_full_replica(&mut self, group: u16) -> bool {
         // A transaction that has started writing runs to completion.
-        let unfinished = self.transactions.part.and_then(|(it, _)| self.copies.held_back.of(it));
+        let unfinished =
+            self.transactions.part.and_then(|(it, _)| self.replication.uncommitted.of(it));
         let has_begun = unfinished.is_some_and(|it| !it.changes.is_empty());
-        let evicts = !self.engine.policy().refuses() || self.engine.evictable_items() > 0;
+        let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;
         let Some(cluster) = self.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
         let members = &cluster.groups[usize::from(group)].configuration.copies;
-        let is_replica =
-            |address| members.iter().any(|it| self.routes.copy(group, *it) == Some(address));
-        !has_begun && self.copies.shortages.replicas(self.moment.now_ms).any(is_replica)
+        let is_replica = |address| {
+            members.iter().any(|it| self.routes.replica_address(group, *it) == Some(address))
+        };
+        !has_begun && self.replication.shortages.replicas(self.ctx.now_ms).any(is_replica)
     }
 }
 
@@ -144,7 +146,7 @@ fn written_bytes(effect: &Effect<'_>) -> usize {
     match effect.change {
         EngineChange::Written { key, value, .. } => key.len() + value.len(),
         EngineChange::Edited { edits, .. } => edits.len(),
-        EngineChange::Redated { .. }
+        EngineChange::ExpirySet { .. }
         | EngineChange::Removed { .. }
         | EngineChange::Flushed
         | EngineChange::Swapped { .. } => 0,

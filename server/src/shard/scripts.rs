@@ -9,25 +9,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hashbrown::HashMap;
-use velodrome_control::programs::LatestPrograms;
+use velodrome_control::scripts::ScriptStore;
 use velodrome_process::clock;
 use velodrome_protocol::REDIS_VERSION;
-use velodrome_scripts::{Library, Machine, Script};
+use velodrome_scripts::{Library, LuaVm, Script};
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
-use crate::shard::facts::Facts;
 use crate::shard::functions::{self, Functions};
+use crate::shard::node_state::NodeState;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const TOO_MANY: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
 /// After a script has needed other shards, this many runs start as multi-shard transactions.
-const RUNS_TOGETHER: u32 = 100;
+const MULTI_SHARD_RUNS: u32 = 100;
 
 /// Script sources, shared by all shards.
 #[derive(Debug, Default)]
-pub(crate) struct Texts {
-    known: Mutex<Known>,
+pub(crate) struct ScriptSources {
+    table: Mutex<SourceTable>,
     flushes: AtomicU64,
     /// Flushes that have also removed the scripts on disk and on other nodes. Those scripts are
     /// ignored while a flush is pending.
@@ -35,22 +35,22 @@ pub(crate) struct Texts {
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    texts: HashMap<String, Arc<[u8]>>,
+struct SourceTable {
+    sources: HashMap<String, Arc<[u8]>>,
     len_bytes: usize,
     /// Scripts cached by EVAL, oldest first. They may be evicted, so clients must be ready to
     /// resend them.
     evaluated: VecDeque<String>,
 }
 
-impl Texts {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+impl ScriptSources {
+    fn table(&self) -> MutexGuard<'_, SourceTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes all scripts, on every shard.
     pub(crate) fn flush(&self) {
-        *self.known() = Known::default();
+        *self.table() = SourceTable::default();
         self.flushes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -61,56 +61,56 @@ impl Texts {
 
     /// The number of cached scripts.
     pub(crate) fn count(&self) -> usize {
-        self.known().texts.len()
+        self.table().sources.len()
     }
 
     /// The source of a script from this node's cache or from the persistent store.
-    pub(crate) fn get(&self, sha1: &[u8], programs: &LatestPrograms) -> Option<Arc<[u8]>> {
+    pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
-        let known = self.known().texts.get(&sha1).cloned();
+        let cached = self.table().sources.get(&sha1).cloned();
         let is_flushing =
             self.finished_flushes.load(Ordering::Acquire) < self.flushes.load(Ordering::Relaxed);
-        if known.is_some() || is_flushing {
-            return known;
+        if cached.is_some() || is_flushing {
+            return cached;
         }
-        programs.get().scripts.get(&sha1).map(|text| text[..].into())
+        store.get().scripts.get(&sha1).map(|source| source[..].into())
     }
 
     /// Caches the source of a script sent with EVAL.
-    fn evaluated(&self, sha1: &str, text: &[u8]) {
-        let mut known = self.known();
-        if known.texts.contains_key(sha1) {
+    fn add_evaluated(&self, sha1: &str, source: &[u8]) {
+        let mut table = self.table();
+        if table.sources.contains_key(sha1) {
             return;
         }
-        known.add(sha1, text);
-        known.evaluated.push_back(sha1.to_owned());
-        while (known.evaluated.len() > EVALUATED_SCRIPTS_MAX || known.len_bytes > SCRIPTS_BYTES_MAX)
-            && let Some(oldest) = known.evaluated.pop_front()
+        table.add(sha1, source);
+        table.evaluated.push_back(sha1.to_owned());
+        while (table.evaluated.len() > EVALUATED_SCRIPTS_MAX || table.len_bytes > SCRIPTS_BYTES_MAX)
+            && let Some(oldest) = table.evaluated.pop_front()
         {
-            known.len_bytes -= known.texts.remove(&oldest).map_or(0, |text| text.len());
+            table.len_bytes -= table.sources.remove(&oldest).map_or(0, |source| source.len());
         }
     }
 
     /// Adds the source of a script that is kept until SCRIPT FLUSH.
-    fn loaded(&self, sha1: &str, text: &[u8]) -> Result<(), String> {
-        let mut known = self.known();
-        if !known.texts.contains_key(sha1) {
-            if known.texts.len() >= LOADED_SCRIPTS_MAX
-                || known.len_bytes + text.len() > SCRIPTS_BYTES_MAX
+    fn add_loaded(&self, sha1: &str, source: &[u8]) -> Result<(), String> {
+        let mut table = self.table();
+        if !table.sources.contains_key(sha1) {
+            if table.sources.len() >= LOADED_SCRIPTS_MAX
+                || table.len_bytes + source.len() > SCRIPTS_BYTES_MAX
             {
                 return Err(TOO_MANY.to_owned());
             }
-            known.add(sha1, text);
+            table.add(sha1, source);
         }
-        known.evaluated.retain(|other| other != sha1);
+        table.evaluated.retain(|other| other != sha1);
         Ok(())
     }
 }
 
-impl Known {
-    fn add(&mut self, sha1: &str, text: &[u8]) {
-        self.len_bytes += text.len();
-        self.texts.insert(sha1.to_owned(), text.into());
+impl SourceTable {
+    fn add(&mut self, sha1: &str, source: &[u8]) {
+        self.len_bytes += source.len();
+        self.sources.insert(sha1.to_owned(), source.into());
     }
 }
 
@@ -118,19 +118,19 @@ impl Known {
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
     /// `None` until a client needs it, and while a script runs.
-    pub(crate) machine: Option<Box<Machine>>,
+    pub(crate) machine: Option<Box<LuaVm>>,
     functions: Functions,
     /// Scripts that have needed other shards, and how many more of their runs start as multi-shard
     /// transactions.
-    together: HashMap<Rc<str>, u32>,
+    multi_shard_runs: HashMap<Rc<str>, u32>,
     flushes: u64,
 }
 
 impl Scripts {
-    fn machine(&mut self, texts: &Texts) -> Result<&mut Machine, String> {
-        let flushes = texts.flushes.load(Ordering::Relaxed);
+    fn machine(&mut self, sources: &ScriptSources) -> Result<&mut LuaVm, String> {
+        let flushes = sources.flushes.load(Ordering::Relaxed);
         if self.machine.is_none() {
-            let mut machine = Machine::new(REDIS_VERSION)?;
+            let mut machine = LuaVm::new(REDIS_VERSION)?;
             // The simulation must be deterministic, so there only the step count ends a time slice.
             if !cfg!(test) {
                 machine.set_clock(|| Duration::from_nanos(clock::boot_ns()));
@@ -140,92 +140,108 @@ impl Scripts {
         let machine = self.machine.as_mut().expect("created above");
         if flushes != self.flushes {
             self.flushes = flushes;
-            machine.forget();
+            machine.flush_scripts();
         }
         Ok(machine)
     }
 
     /// Whether this script should start as a multi-shard transaction. It is periodically retried on
     /// a single shard.
-    pub(crate) fn begins_together(&mut self, sha1: &str) -> bool {
-        let Some(runs) = self.together.get_mut(sha1) else { return false };
+    pub(crate) fn starts_multi_shard(&mut self, sha1: &str) -> bool {
+        let Some(runs) = self.multi_shard_runs.get_mut(sha1) else { return false };
         *runs -= 1;
         if *runs == 0 {
-            self.together.remove(sha1);
+            self.multi_shard_runs.remove(sha1);
         }
         true
     }
 
     /// Records that a run of this script needed other shards.
-    pub(crate) fn has_needed_others(&mut self, sha1: &Rc<str>) {
-        if self.together.len() >= EVALUATED_SCRIPTS_MAX {
-            self.together.clear();
+    pub(crate) fn mark_multi_shard(&mut self, sha1: &Rc<str>) {
+        if self.multi_shard_runs.len() >= EVALUATED_SCRIPTS_MAX {
+            self.multi_shard_runs.clear();
         }
-        self.together.insert(sha1.clone(), RUNS_TOGETHER);
+        self.multi_shard_runs.insert(sha1.clone(), MULTI_SHARD_RUNS);
     }
 
     /// The script of EVAL.
-    pub(crate) fn with_text(&mut self, text: &[u8], texts: &Texts) -> Result<Script, String> {
-        let machine = self.machine(texts)?;
-        if let Some(script) = machine.find_text(text) {
+    pub(crate) fn by_source(
+        &mut self,
+        source: &[u8],
+        sources: &ScriptSources,
+    ) -> Result<Script, String> {
+        let machine = self.machine(sources)?;
+        if let Some(script) = machine.find_by_source(source) {
             return Ok(script);
         }
-        let script = machine.load(text)?;
-        texts.evaluated(&script.name, text);
+        let script = machine.load(source)?;
+        sources.add_evaluated(&script.name, source);
         Ok(script)
     }
 
     /// The script of EVALSHA.
-    pub(crate) fn with_sha1(&mut self, sha1: &[u8], facts: &Facts) -> Result<Script, String> {
-        let machine = self.machine(&facts.scripts)?;
+    pub(crate) fn by_sha1(
+        &mut self,
+        sha1: &[u8],
+        node_state: &NodeState,
+    ) -> Result<Script, String> {
+        let machine = self.machine(&node_state.scripts)?;
         if let Some(script) = machine.find(sha1) {
             return Ok(script);
         }
-        let text = facts.scripts.get(sha1, &facts.programs).ok_or(UNKNOWN)?;
-        machine.load(&text)
+        let source = node_state.scripts.get(sha1, &node_state.script_store).ok_or(UNKNOWN)?;
+        machine.load(&source)
     }
 
     /// The function of FCALL.
-    pub(crate) fn with_name(&mut self, name: &[u8], facts: &Facts) -> Result<Script, String> {
-        let found = self.functions(facts)?.find(name).cloned();
+    pub(crate) fn by_name(
+        &mut self,
+        name: &[u8],
+        node_state: &NodeState,
+    ) -> Result<Script, String> {
+        let found = self.functions(node_state)?.find(name).cloned();
         found.ok_or_else(|| "ERR Function not found".to_owned())
     }
 
     /// The node's current function libraries.
-    pub(crate) fn functions(&mut self, facts: &Facts) -> Result<&Functions, String> {
-        self.machine(&facts.scripts)?;
+    pub(crate) fn functions(&mut self, node_state: &NodeState) -> Result<&Functions, String> {
+        self.machine(&node_state.scripts)?;
         let machine = self.machine.as_mut().expect("created above");
-        self.functions.follow(&facts.programs, machine);
+        self.functions.sync_from(&node_state.script_store, machine);
         Ok(&self.functions)
     }
 
     /// Checks that libraries load, without keeping them.
-    pub(crate) fn try_libraries(
+    pub(crate) fn validate_libraries(
         &mut self,
-        texts: &[&[u8]],
-        facts: &Facts,
+        sources: &[&[u8]],
+        node_state: &NodeState,
     ) -> Result<Vec<Library>, String> {
-        functions::try_to_load(texts, self.machine(&facts.scripts)?)
+        functions::validate_libraries(sources, self.machine(&node_state.scripts)?)
     }
 
     /// SCRIPT LOAD. Returns the script's SHA-1.
-    pub(crate) fn load(&mut self, text: &[u8], texts: &Texts) -> Result<String, String> {
-        let script = self.machine(texts)?.load(text)?;
-        texts.loaded(&script.name, text)?;
+    pub(crate) fn load(
+        &mut self,
+        source: &[u8],
+        sources: &ScriptSources,
+    ) -> Result<String, String> {
+        let script = self.machine(sources)?.load(source)?;
+        sources.add_loaded(&script.name, source)?;
         Ok(script.name.to_string())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::simulation::conversation::Conversation;
+    use crate::simulation::test_client::TestClient;
 
     #[test]
     fn endlessly_backtracking_pattern_times_out_after_a_minute() {
-        let mut conversation = Conversation::new();
+        let mut conversation = TestClient::new();
         let endless = "EVAL \"return ('a'):rep(50):find(('a*'):rep(50) .. 'b')\" 0";
         conversation.check(&[(endless, ""), ("@ 61000", "")]);
-        let reply = conversation.listen();
+        let reply = conversation.poll();
         assert!(reply.starts_with("-ERR Error running script: it has run for a minute"), "{reply}");
     }
 }

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use velodrome_data::Moment;
+use velodrome_data::ExecContext;
 use velodrome_engine::SLOT_COUNT;
 
-use crate::durability::handover::Walk;
+use crate::durability::handover::SnapshotCursor;
 use crate::durability::records::Records;
-use crate::durability::snapshot::Part;
-use crate::limits::{SNAPSHOT_REST, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
+use crate::durability::snapshot::ItemChunk;
+use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
@@ -19,7 +19,7 @@ impl Shard {
     pub(crate) fn write_items(&mut self, wire: &impl Wire) -> Option<u64> {
         let mut in_ms = self.write_some_items(wire);
         for _ in 1..SNAPSHOT_STEPS_PER_TURN_MAX {
-            if in_ms != Some(0) || self.walk.owed_bytes <= 0 {
+            if in_ms != Some(0) || self.snapshot_cursor.owed_bytes <= 0 {
                 break;
             }
             in_ms = self.write_some_items(wire);
@@ -28,41 +28,44 @@ impl Shard {
     }
 
     fn write_some_items(&mut self, wire: &impl Wire) -> Option<u64> {
-        let snapshots = self.facts.snapshots.as_ref()?;
-        let wanted = snapshots.wanted();
-        let is_done = self.walk.snapshot == wanted && self.walk.next.is_none();
+        let snapshots = self.node_state.snapshots.as_ref()?;
+        let wanted = snapshots.current_id();
+        let is_done =
+            self.snapshot_cursor.snapshot == wanted && self.snapshot_cursor.next.is_none();
         if is_done || !snapshots.is_running() {
             return None;
         }
-        if self.engine.is_correcting() {
+        if self.engine.is_correcting_expiries() {
             // Expiry times are still being corrected after a clock step.
             return Some(1);
         }
         let began_ns = wire.now_ns();
-        let may_rest = self.walk.owed_bytes <= 0 && self.flow.is_busy() && !snapshots.is_last();
-        if began_ns < self.walk.rests_until_ns && may_rest {
+        let may_rest =
+            self.snapshot_cursor.owed_bytes <= 0 && self.budget.is_busy() && !snapshots.is_final();
+        if began_ns < self.snapshot_cursor.paused_until_ns && may_rest {
             return Some(1);
         }
         let snapshots = Arc::clone(snapshots);
-        if self.walk.snapshot != wanted {
-            self.walk = Walk { snapshot: wanted, next: Some(0), ..Walk::default() };
+        if self.snapshot_cursor.snapshot != wanted {
+            self.snapshot_cursor =
+                SnapshotCursor { snapshot: wanted, next: Some(0), ..SnapshotCursor::default() };
         }
-        let from = self.walk.next.filter(|_| snapshots.has_room(self.id))?;
+        let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(self.id))?;
         let slots = 0..SLOT_COUNT as u16;
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
-        let Moment { now_ms, ahead_ms, .. } = self.moment;
-        self.walk.next =
+        let ExecContext { now_ms, wall_offset_ms: ahead_ms, .. } = self.ctx;
+        self.snapshot_cursor.next =
             self.engine.export_range(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
                 items.push(&item.written(key).shifted(ahead_ms));
             });
-        if self.walk.next.is_none() {
+        if self.snapshot_cursor.next.is_none() {
             self.save_standings(items.bytes_mut());
         }
-        self.walk.owed_bytes -= items.len() as i64;
-        let end = self.walk.next.is_none().then(|| self.logged_buffers());
-        snapshots.hand_over(self.id, Part { snapshot: wanted, items, end });
+        self.snapshot_cursor.owed_bytes -= items.len() as i64;
+        let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());
+        snapshots.hand_over(self.id, ItemChunk { snapshot: wanted, items, end });
         let now_ns = wire.now_ns();
-        self.walk.rests_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_REST;
-        self.walk.next.map(|_| 0)
+        self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
+        self.snapshot_cursor.next.map(|_| 0)
     }
 }

@@ -8,13 +8,13 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use crate::limits::{STALE_NOTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
-use crate::mail::parcel::{Item, Note};
+use crate::limits::{INVALIDATIONS_WAITING_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
+use crate::mail::batch::{BatchEntry, Message};
 use crate::session::Session;
-use crate::session::outlet::push;
+use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::tracking::{Reader, ReadersMax, Shared, Stale, Tracking, refuse};
+use crate::tracking::{Invalidation, Reader, ReadersMax, SharedBytes, Tracking, validate_options};
 
 impl Shard {
     /// CLIENT TRACKING
@@ -24,15 +24,15 @@ impl Shard {
         wanted: &TrackingOptions<'_>,
         out: &mut Encoder<'_>,
     ) {
-        if wanted.redirect.is_some_and(|id| !self.facts.may_have_client(id)) {
+        if wanted.redirect.is_some_and(|id| !self.node_state.may_have_client(id)) {
             return out.error("ERR The client ID you want redirect to does not exist");
         }
         if !wanted.on {
             self.end_tracking(session);
             return out.ok();
         }
-        if let Some(refused) = refuse(session.tracking.as_deref(), wanted) {
-            return out.error(&refused);
+        if let Some(error) = validate_options(session.tracking.as_deref(), wanted) {
+            return out.error(&error);
         }
         let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *wanted;
         let before = session.tracking.take().map(|before| before.prefixes);
@@ -90,7 +90,7 @@ impl Shard {
     /// Removes a disconnected tracking client from the tracking tables of all shards.
     pub(crate) fn forget_reader(&mut self, client: u64) {
         for shard in self.linked_shards() {
-            self.send(shard, Note::Unread { client });
+            self.send(shard, Message::StopTracking { client });
         }
     }
 
@@ -99,24 +99,27 @@ impl Shard {
         let mut prefixes: Vec<Arc<[u8]>> = self.tracking.prefixes.keys().cloned().collect();
         prefixes.sort_unstable();
         for shard in self.linked_shards() {
-            self.send(shard, Note::Prefixes(prefixes.iter().cloned().map(Shared).collect()));
+            self.send(
+                shard,
+                Message::TrackPrefixes(prefixes.iter().cloned().map(SharedBytes).collect()),
+            );
         }
     }
 
     /// The shards of this node and of all nodes to which there is a link.
     fn linked_shards(&self) -> Vec<u16> {
-        let is_linked = |shard: &u16| self.routes.is_own(*shard) || self.has_link(*shard);
+        let is_linked = |shard: &u16| self.routes.is_local(*shard) || self.has_link(*shard);
         (0..self.routes.end()).filter(is_linked).collect()
     }
 
     /// Replaces the BCAST prefixes registered for a shard's clients.
-    pub(crate) fn listen(&mut self, shard: u16, prefixes: Vec<Shared>) {
+    pub(crate) fn listen(&mut self, shard: u16, prefixes: Vec<SharedBytes>) {
         let prefixes = prefixes.into_iter().map(|prefix| prefix.0).collect();
         let is_new = self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
-        self.engine.effects_mut().listen();
+        self.engine.effects_mut().refresh_listeners();
         // Local shards send their prefixes before any read by their clients.
-        if is_new && !self.routes.is_own(shard) {
-            self.send_stale(shard, Stale::All);
+        if is_new && !self.routes.is_local(shard) {
+            self.send_stale(shard, Invalidation::All);
         }
     }
 
@@ -128,21 +131,21 @@ impl Shard {
     ) {
         let keys_max = match self.config.tracking_keys_max {
             0 => usize::MAX,
-            max => max.div_ceil(self.facts.shard_count()),
+            max => max.div_ceil(self.node_state.shard_count()),
         };
         let max = ReadersMax { keys: keys_max, bytes: self.table_bytes_max() };
         let readers = &mut self.engine.effects_mut().readers;
         keys.for_each(|key| readers.read(key, reader, max));
-        self.engine.effects_mut().listen();
+        self.engine.effects_mut().refresh_listeners();
     }
 
     /// Invalidates everything after a link has closed, since messages may have been lost in both
     /// directions.
     pub(crate) fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         self.invalidate_all(wire);
-        for shard in self.engine.effects().readers.known() {
+        for shard in self.engine.effects().readers.tracking_shards() {
             if addresses.contains(&shard) {
-                self.send_stale(shard, Stale::All);
+                self.send_stale(shard, Invalidation::All);
             }
         }
     }
@@ -156,46 +159,46 @@ impl Shard {
 
     /// Sends invalidations to the shards whose clients may have cached the changed keys.
     pub(crate) fn tell_readers(&mut self) {
-        let (all, stale) = self.engine.effects_mut().readers.take_stale();
+        let (all, stale) = self.engine.effects_mut().readers.take_invalidations();
         for shard in all {
-            self.send_stale(shard, Stale::All);
+            self.send_stale(shard, Invalidation::All);
         }
         for (shard, stale) in stale {
             self.send_stale(shard, stale);
         }
     }
 
-    pub(crate) fn send_stale(&mut self, shard: u16, stale: Stale) {
-        let items = &mut self.mail.outbox[usize::from(shard)].items;
-        if let Some(Item::Note(note)) = items.back_mut()
-            && let Note::Stale(all) = &mut **note
+    pub(crate) fn send_stale(&mut self, shard: u16, stale: Invalidation) {
+        let items = &mut self.mail.outbox[usize::from(shard)].entries;
+        if let Some(BatchEntry::Message(message)) = items.back_mut()
+            && let Message::Invalidate(all) = &mut **message
         {
-            if all.len() < STALE_NOTES_MAX {
+            if all.len() < INVALIDATIONS_WAITING_MAX {
                 all.push(stale);
             } else {
-                *all = vec![Stale::All];
+                *all = vec![Invalidation::All];
             }
             return;
         }
-        items.push_back(Item::Note(Box::new(Note::Stale(vec![stale]))));
+        items.push_back(BatchEntry::Message(Box::new(Message::Invalidate(vec![stale]))));
     }
 
     /// Delivers invalidations to this shard's clients.
-    pub(crate) fn invalidate(&mut self, all: Vec<Stale>, wire: &mut impl Wire) {
+    pub(crate) fn invalidate(&mut self, all: Vec<Invalidation>, wire: &mut impl Wire) {
         for stale in all {
             match stale {
-                Stale::All => self.invalidate_all(wire),
-                Stale::Read { client, key } => {
+                Invalidation::All => self.invalidate_all(wire),
+                Invalidation::Read { client, key } => {
                     if let Some(conn) = self.tracking.conns.get(&client) {
                         self.invalidate_at(*conn, Some(&key), wire);
                     }
                 }
-                Stale::Prefixed { by, key } => {
+                Invalidation::Prefixed { by, key } => {
                     let others = self.tracking.listeners.iter().filter(|(id, _)| **id != by);
                     let conns: Vec<ConnId> = others.map(|(_, conn)| *conn).collect();
                     let listens = |conn: &ConnId| {
                         let tracking = self.session(*conn).and_then(|it| it.tracking.as_ref());
-                        tracking.is_some_and(|tracking| tracking.listens_to(&key))
+                        tracking.is_some_and(|tracking| tracking.matches_prefix(&key))
                     };
                     let conns: Vec<ConnId> = conns.into_iter().filter(listens).collect();
                     conns.into_iter().for_each(|conn| self.invalidate_at(conn, Some(&key), wire));
@@ -215,8 +218,8 @@ impl Shard {
         let Some(session) = self.session(conn) else { return };
         let (from, redirect) = (session.id, session.tracking.as_ref().and_then(|it| it.redirect));
         if let Some(to) = redirect {
-            let shard = self.facts.shard_of_client(to);
-            return self.send(shard, Note::Redirected { from, to, key: key.cloned() });
+            let shard = self.node_state.shard_of_client(to);
+            return self.send(shard, Message::RedirectInvalidation { from, to, key: key.cloned() });
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto == Proto::Resp3 {
@@ -231,10 +234,11 @@ impl Shard {
         key: Option<&Arc<[u8]>>,
         wire: &mut impl Wire,
     ) {
-        match self.sessions.places.iter_mut().flatten().find(|session| session.id == to) {
+        match self.sessions.by_conn.iter_mut().flatten().find(|session| session.id == to) {
             Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
             Some(session) => write_invalidation(session, key, wire),
-            None => self.send(self.facts.shard_of_client(from), Note::RedirectBroken { from, to }),
+            None => self
+                .send(self.node_state.shard_of_client(from), Message::RedirectBroken { from, to }),
         }
     }
 
@@ -274,8 +278,8 @@ fn write_invalidation(session: &mut Session, key: Option<&Arc<[u8]>>, wire: &mut
             None => out.null(),
         }
     });
-    let held = wire.buffered_bytes(session.conn) + session.replies.ready_bytes();
-    if held > SUBSCRIBER_OUTPUT_BYTES_MAX {
+    let buffered_bytes = wire.buffered_bytes(session.conn) + session.replies.ready_bytes();
+    if buffered_bytes > SUBSCRIBER_OUTPUT_BYTES_MAX {
         tracing::warn!(client = session.id, "closed a client that does not read invalidations");
         wire.abort(session.conn);
     }

@@ -8,25 +8,25 @@ use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 
 use crate::session::description::write_line;
-use crate::session::outlet::settle;
+use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;
 
 /// The user of the HTTP thread's own connections.
-static NODE: LazyLock<Arc<User>> = LazyLock::new(|| User::unlimited("http", None).into());
+static HTTP_USER: LazyLock<Arc<User>> = LazyLock::new(|| User::unrestricted("http", None).into());
 
 impl Shard {
     /// The initial user of a new connection, if it needs no password.
     pub(crate) fn first_user(&self, profile: &Profile) -> Option<Arc<User>> {
-        let anybody = || self.access.users.anybody().cloned();
-        if profile.is_http { Some(NODE.clone()) } else { anybody() }
+        let anonymous_user = || self.access.users.anonymous_user().cloned();
+        if profile.is_http { Some(HTTP_USER.clone()) } else { anonymous_user() }
     }
 
     /// Records a denial in the ACL log and the audit log.
     #[cold]
     pub(crate) fn deny(&mut self, session: &Session, denial: &Denial<'_>) {
-        let now_ms = self.moment.now_ms;
+        let now_ms = self.ctx.now_ms;
         let mut client = String::new();
         write_line(&mut client, session, self.id, now_ms);
         let denials = &mut self.access.denials;
@@ -36,7 +36,7 @@ impl Shard {
             let address = &session.profile.peer;
             tracing::warn!(target: "audit", user, %address, command, reason, "denied");
         }
-        denials.add(denial, self.facts.users.next_denial(), client, now_ms);
+        denials.add(denial, self.node_state.users.next_denial_sequence(), client, now_ms);
     }
 
     /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is
@@ -46,7 +46,7 @@ impl Shard {
             return out.error("ERR ACL ACT is for the HTTP server's own connections: use AUTH");
         }
         let name = std::str::from_utf8(name).unwrap_or_default();
-        session.log_in(self.access.users.get(name).filter(|user| user.is_on).cloned());
+        session.log_in(self.access.users.get(name).filter(|user| user.is_enabled).cloned());
         out.ok();
     }
 
@@ -54,7 +54,7 @@ impl Shard {
     /// any.
     #[inline]
     pub(crate) fn follow_users(&mut self, wire: &mut impl Wire) -> bool {
-        let have_changed = !self.facts.users.is_latest(&self.access.users);
+        let have_changed = !self.node_state.users.is_latest(&self.access.users);
         if have_changed {
             self.adopt_users(wire);
         }
@@ -63,8 +63,8 @@ impl Shard {
 
     #[cold]
     fn adopt_users(&mut self, wire: &mut impl Wire) {
-        let users = self.facts.users.get();
-        let have_joined = !self.access.users.are_of_cluster() && users.are_of_cluster();
+        let users = self.node_state.users.get();
+        let have_joined = !self.access.users.is_cluster_wide() && users.is_cluster_wide();
         self.access.users = users;
         let conns: Vec<_> = self.sessions().map(|session| session.conn).collect();
         for conn in conns {
@@ -83,9 +83,9 @@ impl Shard {
     /// accept its password.
     pub(crate) fn renew(&mut self, session: &mut Session, have_joined: bool, wire: &mut impl Wire) {
         let Some(before) = &session.user else {
-            return session.log_in(self.access.users.anybody().cloned());
+            return session.log_in(self.access.users.anonymous_user().cloned());
         };
-        if Arc::ptr_eq(before, &NODE) {
+        if Arc::ptr_eq(before, &HTTP_USER) {
             return;
         }
         let user = self.access.users.get(&before.name);
@@ -110,18 +110,17 @@ impl Shard {
             self.end_wait(session);
             return wire.abort(session.conn);
         }
-        settle(session, wire);
+        flush_replies(session, wire);
     }
 
     /// Fails a blocking command that its user may no longer run. Returns whether it did.
     fn deny_blocked(&mut self, session: &mut Session) -> bool {
         let Some(mut blocked) = session.blocked.take() else { return false };
         let args = blocked.args.all();
-        let denial = Spec::of_sound(args).and_then(|spec| self.denial(session, spec, args));
+        let denial = Spec::lookup_valid(args).and_then(|spec| self.denial(session, spec, args));
         if let Some(denial) = &denial {
-            (blocked.until_ms, blocked.error) =
-                (Some(self.moment.now_ms), Some(denial.to_string()));
-            blocked.called.clear();
+            (blocked.until_ms, blocked.error) = (Some(self.ctx.now_ms), Some(denial.to_string()));
+            blocked.ready_keys.clear();
         }
         session.blocked = Some(blocked);
         denial.is_some()

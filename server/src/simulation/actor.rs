@@ -10,16 +10,16 @@ use super::wire::SimulatedWire;
 use crate::node::turn::Turn;
 
 /// The arguments of a request, command name first.
-pub(super) type Words = Vec<Vec<u8>>;
+pub(super) type Argv = Vec<Vec<u8>>;
 
 /// Splits text at spaces into a request.
-pub(super) fn words(text: &str) -> Words {
-    text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+pub(super) fn argv(text: &str) -> Argv {
+    text.split(' ').map(|arg| arg.as_bytes().to_vec()).collect()
 }
 
 /// Wraps a request in an EVAL that declares `keys`.
-pub(super) fn by_script(request: &Words, keys: &[&str]) -> Words {
-    let mut script = words("EVAL");
+pub(super) fn wrap_in_script(request: &Argv, keys: &[&str]) -> Argv {
+    let mut script = argv("EVAL");
     script.push(b"return redis.call(unpack(ARGV))".to_vec());
     script.push(keys.len().to_string().into_bytes());
     script.extend(keys.iter().map(|key| key.as_bytes().to_vec()));
@@ -29,18 +29,18 @@ pub(super) fn by_script(request: &Words, keys: &[&str]) -> Words {
 
 /// A reply that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Reply {
     Simple(String),
     Error(String),
     Integer(i64),
     Bulk(String),
     Null,
-    Array(Vec<Answer>),
+    Array(Vec<Reply>),
     /// An out-of-band RESP3 push message.
-    Push(Vec<Answer>),
+    Push(Vec<Reply>),
 }
 
-impl Answer {
+impl Reply {
     pub(super) fn ok() -> Self {
         Self::Simple("OK".into())
     }
@@ -49,7 +49,7 @@ impl Answer {
         matches!(self, Self::Error(_))
     }
 
-    fn of(value: &Value<'_>) -> Self {
+    fn from_value(value: &Value<'_>) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match value {
             Value::Simple(bytes) => Self::Simple(text(bytes)),
@@ -57,10 +57,10 @@ impl Answer {
             Value::Integer(number) => Self::Integer(*number),
             Value::Bulk(bytes) => Self::Bulk(text(bytes)),
             Value::Null => Self::Null,
-            Value::Array(elements) => Self::Array(elements.iter().map(Self::of).collect()),
-            Value::Push(elements) => Self::Push(elements.iter().map(Self::of).collect()),
+            Value::Array(elements) => Self::Array(elements.iter().map(Self::from_value).collect()),
+            Value::Push(elements) => Self::Push(elements.iter().map(Self::from_value).collect()),
             Value::Map(pairs) => {
-                Self::Array(pairs.iter().map(|(_, value)| Self::of(value)).collect())
+                Self::Array(pairs.iter().map(|(_, value)| Self::from_value(value)).collect())
             }
             other => panic!("unexpected reply type: {other:?}"),
         }
@@ -71,28 +71,28 @@ impl Answer {
 pub(super) trait Actor {
     /// Returns the next requests to pipeline: empty while waiting for replies, `None` when
     /// finished.
-    fn speak(&mut self, rng: &mut SmallRng, at: u64) -> Option<Vec<Words>>;
+    fn next_requests(&mut self, rng: &mut SmallRng, now: u64) -> Option<Vec<Argv>>;
 
     /// Receives a reply.
-    fn hear(&mut self, answer: Answer, at: u64);
+    fn on_reply(&mut self, reply: Reply, now: u64);
 
     /// Called when the connection is lost; outstanding replies will not arrive.
-    fn cut_off(&mut self, at: u64);
+    fn on_disconnect(&mut self, now: u64);
 
     /// Whether it has received all its replies.
-    fn satisfied(&self) -> bool;
+    fn has_all_replies(&self) -> bool;
 }
 
 /// The state of a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Line {
+pub(super) enum ConnState {
     Open,
     /// The client has stopped sending and waits for the rest of its replies.
     HalfClosed,
     /// Dropped, but the shard has not been notified yet.
-    Cut,
+    Dropped,
     /// Closed, and the shard has been notified.
-    Over,
+    Closed,
 }
 
 /// A client and its connection.
@@ -100,7 +100,7 @@ pub(super) struct Client<A> {
     pub(super) actor: A,
     pub(super) shard: usize,
     pub(super) conn: ConnId,
-    pub(super) line: Line,
+    pub(super) state: ConnState,
     /// The actor has no more requests.
     pub(super) done: bool,
     /// Bytes that were sent and have not reached the shard.
@@ -113,15 +113,15 @@ impl<A: Actor> Client<A> {
     pub(super) fn new(actor: A, shard: usize, conn: ConnId) -> Self {
         let parser = ReplyParser::new();
         let (outgoing, received) = (Vec::new(), Vec::new());
-        Self { actor, shard, conn, line: Line::Open, done: false, outgoing, received, parser }
+        Self { actor, shard, conn, state: ConnState::Open, done: false, outgoing, received, parser }
     }
 
     /// Lets the actor send its next requests.
-    pub(super) fn speak(&mut self, rng: &mut SmallRng, at: u64) {
-        if self.done || self.line != Line::Open {
+    pub(super) fn send_requests(&mut self, rng: &mut SmallRng, now: u64) {
+        if self.done || self.state != ConnState::Open {
             return;
         }
-        match self.actor.speak(rng, at) {
+        match self.actor.next_requests(rng, now) {
             None => self.done = true,
             Some(requests) => {
                 for request in requests {
@@ -134,30 +134,30 @@ impl<A: Actor> Client<A> {
 
     /// Stops sending and waits for the remaining replies.
     pub(super) fn half_close(&mut self, turns: &mut [Turn<SimulatedWire>]) {
-        if self.line == Line::Open {
-            self.line = Line::HalfClosed;
+        if self.state == ConnState::Open {
+            self.state = ConnState::HalfClosed;
             let event = Event::PeerClosed { conn: self.conn, reason: CloseReason::End };
             turns[self.shard].wire.events.push_back(event);
         }
     }
 
     /// Parses received bytes and passes complete replies to the actor.
-    pub(super) fn hear(&mut self, bytes: &[u8], at: u64) {
+    pub(super) fn receive(&mut self, bytes: &[u8], now: u64) {
         self.received.extend_from_slice(bytes);
         while let Some((consumed, value)) =
             self.parser.next(&self.received).expect("a shard sends only replies")
         {
-            let answer = Answer::of(&value);
+            let reply = Reply::from_value(&value);
             self.received.drain(..consumed);
-            self.actor.hear(answer, at);
+            self.actor.on_reply(reply, now);
         }
     }
 
     /// Discards buffered bytes and notifies the actor that the connection is lost.
-    pub(super) fn cut(&mut self, at: u64) {
+    pub(super) fn disconnect(&mut self, now: u64) {
         self.outgoing.clear();
         self.received.clear();
         self.parser = ReplyParser::new();
-        self.actor.cut_off(at);
+        self.actor.on_disconnect(now);
     }
 }

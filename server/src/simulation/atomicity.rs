@@ -4,10 +4,10 @@
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::actor::{Actor, Answer, Words, words};
-use super::node::{Node, Weather, key_on};
+use super::actor::{Actor, Argv, Reply, argv};
+use super::node::{Node, SimConfig, key_on};
 use super::seeds::each_seed;
-use crate::limits::KEYS_IN_ONE_PIECE_MAX;
+use crate::limits::KEYS_PER_OP_MAX;
 
 const OPENING_BALANCE: i64 = 100;
 
@@ -19,189 +19,183 @@ const TRANSFER: &str = "local from, to = ARGV[1], ARGV[2]
 const AUDIT: &str = "local found = {}
     for at, key in ipairs(ARGV) do found[at] = redis.call('get', key) end
     return found";
-const PAINT: &str = "for at = 2, #ARGV do redis.call('set', ARGV[at], ARGV[1]) end";
+const SET_ALL: &str = "for at = 2, #ARGV do redis.call('set', ARGV[at], ARGV[1]) end";
 
 /// A request to run a script with these arguments.
-fn evaluate(script: &str, args: &[String]) -> Words {
-    let words = ["EVAL", script, "0"].into_iter().chain(args.iter().map(String::as_str));
-    words.map(|word| word.as_bytes().to_vec()).collect()
+fn eval_request(script: &str, args: &[String]) -> Argv {
+    let args = ["EVAL", script, "0"].into_iter().chain(args.iter().map(String::as_str));
+    args.map(|word| word.as_bytes().to_vec()).collect()
 }
 
 /// Moves money between accounts with WATCH and EXEC or with scripts, and checks the total.
-struct Teller {
+struct TransferClient {
     accounts: Vec<String>,
     rounds: usize,
-    stage: Stage,
-    to_say: Vec<Words>,
+    phase: Phase,
+    to_send: Vec<Argv>,
 }
 
 /// The reply that the client is waiting for.
 #[derive(Clone, Copy)]
-enum Stage {
+enum Phase {
     Idle,
     Audit,
     Watch { from: usize, to: usize },
     Balances { from: usize, to: usize },
-    Rest { replies: usize },
+    Draining { replies: usize },
 }
 
-impl Teller {
+impl TransferClient {
     fn begin(&mut self, rng: &mut SmallRng) {
         let accounts = &self.accounts;
         self.rounds -= 1;
         let from = rng.random_range(0..accounts.len());
         let to = (from + rng.random_range(1..accounts.len())) % accounts.len();
-        let (stage, request) = match rng.random_range(0..6) {
-            0 => (Stage::Audit, words(&format!("MGET {}", accounts.join(" ")))),
-            1 => (Stage::Audit, evaluate(AUDIT, accounts)),
+        let (phase, request) = match rng.random_range(0..6) {
+            0 => (Phase::Audit, argv(&format!("MGET {}", accounts.join(" ")))),
+            1 => (Phase::Audit, eval_request(AUDIT, accounts)),
             2 | 3 => {
                 let [from, to] = [from, to].map(|account| accounts[account].clone());
                 let args = [from, to, OPENING_BALANCE.to_string()];
-                (Stage::Rest { replies: 1 }, evaluate(TRANSFER, &args))
+                (Phase::Draining { replies: 1 }, eval_request(TRANSFER, &args))
             }
             _ => {
                 let request = format!("WATCH {} {}", accounts[from], accounts[to]);
-                (Stage::Watch { from, to }, words(&request))
+                (Phase::Watch { from, to }, argv(&request))
             }
         };
-        (self.stage, self.to_say) = (stage, vec![request]);
+        (self.phase, self.to_send) = (phase, vec![request]);
     }
 
     fn transfer(&mut self, from: usize, to: usize, balances: &[i64]) {
-        let set = |account: usize, amount: i64| {
-            words(&format!("SET {} {amount}", self.accounts[account]))
-        };
-        let (less, more) = (set(from, balances[0] - 7), set(to, balances[1] + 7));
-        self.to_say = vec![words("MULTI"), less, more, words("EXEC")];
-        self.stage = Stage::Rest { replies: 4 };
+        let set =
+            |account: usize, amount: i64| argv(&format!("SET {} {amount}", self.accounts[account]));
+        let (debit, credit) = (set(from, balances[0] - 7), set(to, balances[1] + 7));
+        self.to_send = vec![argv("MULTI"), debit, credit, argv("EXEC")];
+        self.phase = Phase::Draining { replies: 4 };
     }
 }
 
-fn balances(answer: &Answer) -> Vec<i64> {
-    let Answer::Array(answers) = answer else {
-        panic!("expected an array of balances: {answer:?}")
-    };
-    let balance = |answer: &Answer| match answer {
-        Answer::Null => OPENING_BALANCE,
-        Answer::Bulk(text) => text.parse().expect("an amount"),
+fn balances(reply: &Reply) -> Vec<i64> {
+    let Reply::Array(replies) = reply else { panic!("expected an array of balances: {reply:?}") };
+    let balance = |reply: &Reply| match reply {
+        Reply::Null => OPENING_BALANCE,
+        Reply::Bulk(text) => text.parse().expect("an amount"),
         other => panic!("expected a balance: {other:?}"),
     };
-    answers.iter().map(balance).collect()
+    replies.iter().map(balance).collect()
 }
 
-impl Actor for Teller {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
-        if matches!(self.stage, Stage::Idle) {
+impl Actor for TransferClient {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
+        if matches!(self.phase, Phase::Idle) {
             if self.rounds == 0 {
                 return None;
             }
             self.begin(rng);
         }
-        Some(std::mem::take(&mut self.to_say))
+        Some(std::mem::take(&mut self.to_send))
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        self.stage = match self.stage {
-            Stage::Idle => panic!("unexpected reply: {answer:?}"),
-            Stage::Audit | Stage::Watch { .. } if answer.is_error() => Stage::Idle,
-            Stage::Audit => {
-                let sum: i64 = balances(&answer).iter().sum();
-                assert_eq!(sum, OPENING_BALANCE * self.accounts.len() as i64, "{answer:?}");
-                Stage::Idle
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        self.phase = match self.phase {
+            Phase::Idle => panic!("unexpected reply: {reply:?}"),
+            Phase::Audit | Phase::Watch { .. } if reply.is_error() => Phase::Idle,
+            Phase::Audit => {
+                let sum: i64 = balances(&reply).iter().sum();
+                assert_eq!(sum, OPENING_BALANCE * self.accounts.len() as i64, "{reply:?}");
+                Phase::Idle
             }
-            Stage::Watch { from, to } => {
+            Phase::Watch { from, to } => {
                 let accounts = &self.accounts;
-                self.to_say = vec![words(&format!("MGET {} {}", accounts[from], accounts[to]))];
-                Stage::Balances { from, to }
+                self.to_send = vec![argv(&format!("MGET {} {}", accounts[from], accounts[to]))];
+                Phase::Balances { from, to }
             }
-            Stage::Balances { .. } if answer.is_error() => {
-                self.to_say = vec![words("UNWATCH")];
-                Stage::Rest { replies: 1 }
+            Phase::Balances { .. } if reply.is_error() => {
+                self.to_send = vec![argv("UNWATCH")];
+                Phase::Draining { replies: 1 }
             }
-            Stage::Balances { from, to } => return self.transfer(from, to, &balances(&answer)),
-            Stage::Rest { replies: 1 } => Stage::Idle,
-            Stage::Rest { replies } => Stage::Rest { replies: replies - 1 },
+            Phase::Balances { from, to } => return self.transfer(from, to, &balances(&reply)),
+            Phase::Draining { replies: 1 } => Phase::Idle,
+            Phase::Draining { replies } => Phase::Draining { replies: replies - 1 },
         };
     }
 
-    fn cut_off(&mut self, _: u64) {
-        self.stage = Stage::Idle;
-        self.to_say.clear();
+    fn on_disconnect(&mut self, _: u64) {
+        self.phase = Phase::Idle;
+        self.to_send.clear();
     }
 
-    fn satisfied(&self) -> bool {
-        matches!(self.stage, Stage::Idle) || !self.to_say.is_empty()
+    fn has_all_replies(&self) -> bool {
+        matches!(self.phase, Phase::Idle) || !self.to_send.is_empty()
     }
 }
 
 /// Sets all keys to the same value with various commands, and checks that they never differ.
-struct Painter {
-    name: usize,
+struct MultiKeyWriter {
+    id: usize,
     keys: Vec<String>,
     rounds: usize,
     /// For each outstanding reply, whether it contains the values.
-    awaited: Vec<bool>,
+    pending: Vec<bool>,
 }
 
-impl Painter {
-    fn requests(&self, rng: &mut SmallRng) -> Vec<Words> {
+impl MultiKeyWriter {
+    fn requests(&self, rng: &mut SmallRng) -> Vec<Argv> {
         let mut keys = self.keys.clone();
         for at in (1..keys.len()).rev() {
             keys.swap(at, rng.random_range(0..=at));
         }
-        let colour = format!("{}.{}", self.name, self.rounds);
+        let value = format!("{}.{}", self.id, self.rounds);
         let pairs =
-            || keys.iter().map(|key| format!("{key} {colour}")).collect::<Vec<_>>().join(" ");
+            || keys.iter().map(|key| format!("{key} {value}")).collect::<Vec<_>>().join(" ");
         match rng.random_range(0..10) {
-            0 => vec![words(&format!("MSET {}", pairs()))],
-            8 => vec![evaluate(PAINT, &[vec![colour], keys].concat())],
-            9 => vec![evaluate(AUDIT, &keys)],
-            1 => vec![words(&format!("DEL {}", keys.join(" ")))],
-            2 => vec![words(&format!("MSETNX {}", pairs()))],
+            0 => vec![argv(&format!("MSET {}", pairs()))],
+            8 => vec![eval_request(SET_ALL, &[vec![value], keys].concat())],
+            9 => vec![eval_request(AUDIT, &keys)],
+            1 => vec![argv(&format!("DEL {}", keys.join(" ")))],
+            2 => vec![argv(&format!("MSETNX {}", pairs()))],
             3 | 4 => {
-                let sets = keys.iter().map(|key| words(&format!("SET {key} {colour}")));
-                let multi = std::iter::once(words("MULTI"));
-                multi.chain(sets).chain([words("EXEC")]).collect()
+                let sets = keys.iter().map(|key| argv(&format!("SET {key} {value}")));
+                let multi = std::iter::once(argv("MULTI"));
+                multi.chain(sets).chain([argv("EXEC")]).collect()
             }
-            _ => vec![words(&format!("MGET {}", keys.join(" ")))],
+            _ => vec![argv(&format!("MGET {}", keys.join(" ")))],
         }
     }
 }
 
-impl Actor for Painter {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
+impl Actor for MultiKeyWriter {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
         if self.rounds == 0 {
             return None;
         }
-        if self.awaited.len() > 12 {
+        if self.pending.len() > 12 {
             return Some(Vec::new());
         }
         self.rounds -= 1;
         let requests = self.requests(rng);
-        let shows =
-            |it: &Words| it[0] == b"MGET" || it.get(1).is_some_and(|it| it == AUDIT.as_bytes());
-        self.awaited.extend(requests.iter().map(shows));
+        let reads_values =
+            |it: &Argv| it[0] == b"MGET" || it.get(1).is_some_and(|it| it == AUDIT.as_bytes());
+        self.pending.extend(requests.iter().map(reads_values));
         Some(requests)
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        let shows_colours = self.awaited.remove(0);
-        if let Answer::Array(colours) = &answer
-            && shows_colours
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        let has_values = self.pending.remove(0);
+        if let Reply::Array(values) = &reply
+            && has_values
         {
-            assert!(
-                colours.iter().all(|colour| *colour == colours[0]),
-                "values differ: {colours:?}"
-            );
+            assert!(values.iter().all(|value| *value == values[0]), "values differ: {values:?}");
         }
     }
 
-    fn cut_off(&mut self, _: u64) {
-        self.awaited.clear();
+    fn on_disconnect(&mut self, _: u64) {
+        self.pending.clear();
     }
 
-    fn satisfied(&self) -> bool {
-        self.awaited.is_empty()
+    fn has_all_replies(&self) -> bool {
+        self.pending.is_empty()
     }
 }
 
@@ -212,59 +206,64 @@ struct Counter {
     writes: bool,
     rounds: usize,
     count: i64,
-    waits: bool,
+    is_waiting: bool,
 }
 
 impl Actor for Counter {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
-        self.rounds = self.rounds.checked_sub(usize::from(!self.waits))?;
-        if std::mem::replace(&mut self.waits, true) {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
+        self.rounds = self.rounds.checked_sub(usize::from(!self.is_waiting))?;
+        if std::mem::replace(&mut self.is_waiting, true) {
             return Some(Vec::new());
         }
         if !self.writes {
             let key = &self.keys[rng.random_range(0..self.keys.len())];
-            return Some(vec![words(&format!("INCRBY {key} 0"))]);
+            return Some(vec![argv(&format!("INCRBY {key} 0"))]);
         }
         self.count += 1;
         let pairs: String = self.keys.iter().map(|key| format!(" {key} {}", self.count)).collect();
-        Some(vec![words(&format!("MSET{pairs}"))])
+        Some(vec![argv(&format!("MSET{pairs}"))])
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        self.waits = false;
-        if let Answer::Integer(count) = answer {
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        self.is_waiting = false;
+        if let Reply::Integer(count) = reply {
             assert!(count >= self.count, "{count} after {}", self.count);
             self.count = count;
         }
     }
 
-    fn cut_off(&mut self, _: u64) {
-        self.waits = false;
+    fn on_disconnect(&mut self, _: u64) {
+        self.is_waiting = false;
     }
 
-    fn satisfied(&self) -> bool {
-        !self.waits
+    fn has_all_replies(&self) -> bool {
+        !self.is_waiting
     }
 }
 
 /// Varies the shard count, the rate of client kills and the capacity of the lock queue.
-fn weather(seed: u64) -> Weather {
+fn sim_config(seed: u64) -> SimConfig {
     let kills = [0, 50][seed as usize % 2];
     let waiters_max = [4096, 2, 0][seed as usize / 2 % 3];
     let shards = [4, 6][seed as usize / 6 % 2];
-    Weather { shards, kills, waiters_max, half_closes: 5, ..Weather::default() }
+    SimConfig { shards, kills, waiters_max, half_closes: 5, ..SimConfig::default() }
 }
 
 #[test]
 fn transfers_preserve_the_total() {
     each_seed("transfers", 600, |seed| {
-        let weather = weather(seed);
-        let mut node = Node::new(seed, weather);
-        let account = |n: usize| key_on(weather.shards, n, "account");
-        let accounts: Vec<_> = (0..weather.shards).map(account).collect();
+        let sim_config = sim_config(seed);
+        let mut node = Node::new(seed, sim_config);
+        let account = |n: usize| key_on(sim_config.shards, n, "account");
+        let accounts: Vec<_> = (0..sim_config.shards).map(account).collect();
         for _ in 0..5 {
             let accounts = accounts.clone();
-            node.connect(Teller { accounts, rounds: 12, stage: Stage::Idle, to_say: Vec::new() });
+            node.connect(TransferClient {
+                accounts,
+                rounds: 12,
+                phase: Phase::Idle,
+                to_send: Vec::new(),
+            });
         }
         node.run();
     });
@@ -273,12 +272,17 @@ fn transfers_preserve_the_total() {
 #[test]
 fn multi_key_writes_are_atomic() {
     each_seed("multi-key writes", 600, |seed| {
-        let weather = weather(seed);
-        let mut node = Node::new(seed, weather);
-        let key = |n: usize| key_on(weather.shards, n, "colour");
-        let keys: Vec<_> = (0..weather.shards).map(key).collect();
-        for name in 0..5 {
-            node.connect(Painter { name, keys: keys.clone(), rounds: 25, awaited: Vec::new() });
+        let sim_config = sim_config(seed);
+        let mut node = Node::new(seed, sim_config);
+        let key = |n: usize| key_on(sim_config.shards, n, "colour");
+        let keys: Vec<_> = (0..sim_config.shards).map(key).collect();
+        for id in 0..5 {
+            node.connect(MultiKeyWriter {
+                id,
+                keys: keys.clone(),
+                rounds: 25,
+                pending: Vec::new(),
+            });
         }
         node.run();
     });
@@ -288,10 +292,16 @@ fn multi_key_writes_are_atomic() {
 fn large_mset_is_never_partially_visible() {
     each_seed("counters", 60, |seed| {
         let shards = [1, 2, 4][seed as usize % 3];
-        let mut node = Node::new(seed, Weather { shards, ..Weather::default() });
-        let keys: Vec<_> = (0..3 * KEYS_IN_ONE_PIECE_MAX).map(|n| n.to_string()).collect();
+        let mut node = Node::new(seed, SimConfig { shards, ..SimConfig::default() });
+        let keys: Vec<_> = (0..3 * KEYS_PER_OP_MAX).map(|n| n.to_string()).collect();
         for (writes, rounds) in [(true, 6), (false, 300), (false, 300)] {
-            node.connect(Counter { keys: keys.clone(), writes, rounds, count: 0, waits: false });
+            node.connect(Counter {
+                keys: keys.clone(),
+                writes,
+                rounds,
+                count: 0,
+                is_waiting: false,
+            });
         }
         node.run();
     });
@@ -300,26 +310,28 @@ fn large_mset_is_never_partially_visible() {
 #[test]
 fn shutdown_leaves_no_partial_transaction() {
     each_seed("shutdowns", 600, |seed| {
-        let weather = weather(seed);
-        let mut node = Node::new(seed, weather);
-        let key = |n: usize| key_on(weather.shards, n, "colour");
-        let keys: Vec<_> = (0..weather.shards).map(key).collect();
-        for name in 0..5 {
-            node.connect(Painter { name, keys: keys.clone(), rounds: 25, awaited: Vec::new() });
+        let sim_config = sim_config(seed);
+        let mut node = Node::new(seed, sim_config);
+        let key = |n: usize| key_on(sim_config.shards, n, "colour");
+        let keys: Vec<_> = (0..sim_config.shards).map(key).collect();
+        for id in 0..5 {
+            node.connect(MultiKeyWriter {
+                id,
+                keys: keys.clone(),
+                rounds: 25,
+                pending: Vec::new(),
+            });
         }
         for _ in 0..node.rng.random_range(0..2000) {
             node.step();
         }
         node.stop();
-        let colours = node.shards().zip(&keys).map(|(shard, key)| {
+        let values = node.shards().zip(&keys).map(|(shard, key)| {
             let slot = velodrome_ring::slot(key.as_bytes());
             let key = shard.engine.hasher().key(0, slot, key.as_bytes());
-            shard
-                .engine
-                .peek(&key, shard.moment.now_ms)
-                .map(|item| item.value.as_bytes().into_owned())
+            shard.engine.peek(&key, shard.ctx.now_ms).map(|item| item.value.as_bytes().into_owned())
         });
-        let colours: Vec<_> = colours.collect();
-        assert!(colours.iter().all(|colour| *colour == colours[0]), "values differ: {colours:?}");
+        let values: Vec<_> = values.collect();
+        assert!(values.iter().all(|value| *value == values[0]), "values differ: {values:?}");
     });
 }

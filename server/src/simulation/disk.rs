@@ -73,30 +73,30 @@ impl File {
     }
 
     /// Syncs only this range, extending the durable length to cover it.
-    fn sync_part(&mut self, offset: usize, len: usize) {
+    fn sync_range(&mut self, offset: usize, len: usize) {
         for at in offset / SECTOR..(offset + len).div_ceil(SECTOR) {
             let sector = self.sector(at).to_vec();
-            place(&mut self.synced, at, &sector);
+            write_sector(&mut self.synced, at, &sector);
             self.versions.remove(&at);
         }
     }
 
-    fn survive(&self, rng: &mut SmallRng) -> Vec<u8> {
-        let mut left = self.synced.clone();
+    fn after_crash(&self, rng: &mut SmallRng) -> Vec<u8> {
+        let mut surviving = self.synced.clone();
         for (at, versions) in &self.versions {
             if let Some(version) = versions.get(rng.random_range(0..=versions.len())) {
-                place(&mut left, *at, version);
+                write_sector(&mut surviving, *at, version);
             }
         }
         // A truncation may or may not have reached the disk.
-        if self.content.len() < left.len() && rng.random() {
-            left.truncate(self.content.len());
+        if self.content.len() < surviving.len() && rng.random() {
+            surviving.truncate(self.content.len());
         }
-        left
+        surviving
     }
 }
 
-fn place(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
+fn write_sector(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
     let (start, end) = (at * SECTOR, at * SECTOR + sector.len());
     if content.len() < end {
         content.resize(end, 0);
@@ -106,7 +106,7 @@ fn place(content: &mut Vec<u8>, at: usize, sector: &[u8]) {
 
 impl SimulatedDisk {
     /// Schedules a fault for the operation that follows the next `after` operations.
-    pub(super) fn plan(&self, after: u64, fault: Fault) {
+    pub(super) fn schedule_fault(&self, after: u64, fault: Fault) {
         let mut state = self.0.borrow_mut();
         state.fault = Some((state.operations + after, fault));
     }
@@ -117,18 +117,18 @@ impl SimulatedDisk {
     }
 
     /// Cancels the scheduled fault.
-    pub(super) fn forget_plan(&self) {
+    pub(super) fn clear_fault(&self) {
         self.0.borrow_mut().fault = None;
     }
 
     /// Returns one possible state of the disk after a crash now.
     pub(super) fn crashed(&self, rng: &mut SmallRng) -> Self {
         let state = self.0.borrow();
-        let left = |file: &File| {
-            let synced = file.survive(rng);
+        let surviving = |file: &File| {
+            let synced = file.after_crash(rng);
             File { content: synced.clone(), synced, versions: BTreeMap::new() }
         };
-        let files = state.files.iter().map(left).collect();
+        let files = state.files.iter().map(surviving).collect();
         let names = match state.names.len() {
             0 => Vec::new(),
             count => vec![state.names[rng.random_range(0..count)].clone()],
@@ -153,7 +153,7 @@ impl SimulatedDisk {
     }
 
     /// Runs an operation, injecting the scheduled fault if it is due.
-    fn operate<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+    fn operate<T>(&self, operation: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.0.borrow_mut();
         if state.is_down {
             return Err(io::ErrorKind::BrokenPipe.into());
@@ -161,10 +161,10 @@ impl SimulatedDisk {
         state.operations += 1;
         let due = state.fault.filter(|(at, _)| state.operations > *at);
         match due {
-            None => act(&mut state),
+            None => operation(&mut state),
             Some((_, Fault::Crash)) => {
                 (state.is_down, state.fault) = (true, None);
-                let _ = act(&mut state);
+                let _ = operation(&mut state);
                 Err(io::ErrorKind::BrokenPipe.into())
             }
             Some((at, Fault::Full(times))) => {
@@ -249,7 +249,7 @@ impl Disk for SimulatedDisk {
     fn write_through(&self, file: &usize, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write(file, offset, bytes)?;
         self.operate(|state| {
-            state.files[*file].sync_part(offset as usize, bytes.len());
+            state.files[*file].sync_range(offset as usize, bytes.len());
             Ok(())
         })
     }
@@ -286,7 +286,7 @@ impl Disk for SimulatedDisk {
         })
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         self.operate(|state| {
             let last = state.names.len().saturating_sub(1);
             state.names.drain(..last);

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::actor::{Actor, Answer, Words, words};
-use super::cluster::{Items, World, items};
-use super::node::{Node, Weather};
+use super::actor::{Actor, Argv, Reply, argv};
+use super::cluster::{Items, SimCluster, items};
+use super::node::{Node, SimConfig};
 use super::seeds::each_seed;
 
 const CLIENTS: usize = 5;
@@ -22,62 +22,62 @@ const KEYS: usize = 8;
 const EXPIRY_MS_MAX: u64 = 2_200;
 
 /// The request that an outstanding reply belongs to.
-enum Awaited {
+enum PendingReply {
     Nothing,
     Read(Vec<String>),
     Written(String),
 }
 
 /// A client with a near cache.
-struct Keeper {
+struct CachingClient {
     options: &'static str,
     is_new: bool,
-    left: usize,
-    awaited: VecDeque<Awaited>,
+    requests_left: usize,
+    pending: VecDeque<PendingReply>,
     /// `None` for a key that does not exist.
     cache: BTreeMap<String, Option<String>>,
 }
 
-impl Keeper {
+impl CachingClient {
     fn new(number: usize) -> Self {
         let options = ["", "", " NOLOOP", " BCAST", " BCAST PREFIX key:1 PREFIX key:2 NOLOOP"];
         Self {
             options: options[number % options.len()],
             is_new: true,
-            left: REQUESTS,
-            awaited: VecDeque::new(),
+            requests_left: REQUESTS,
+            pending: VecDeque::new(),
             cache: BTreeMap::new(),
         }
     }
 
     /// Whether this client receives invalidations for the key.
-    fn may_keep(&self, key: &str) -> bool {
+    fn may_cache(&self, key: &str) -> bool {
         !self.options.contains("PREFIX") || key.starts_with("key:1") || key.starts_with("key:2")
     }
 
-    fn request(&mut self, rng: &mut SmallRng) -> Vec<Words> {
+    fn request(&mut self, rng: &mut SmallRng) -> Vec<Argv> {
         let mut key = || format!("key:{}", rng.random_range(0..KEYS));
         let (one, other) = (key(), key());
         let read =
-            |keys: &[&String]| Awaited::Read(keys.iter().map(|key| key.to_string()).collect());
+            |keys: &[&String]| PendingReply::Read(keys.iter().map(|key| key.to_string()).collect());
         match rng.random_range(0..12) {
             0..5 => {
-                self.awaited.push_back(read(&[&one]));
-                vec![words(&format!("GET {one}"))]
+                self.pending.push_back(read(&[&one]));
+                vec![argv(&format!("GET {one}"))]
             }
             5 | 6 => {
-                self.awaited.push_back(read(&[&one, &other]));
-                vec![words(&format!("MGET {one} {other}"))]
+                self.pending.push_back(read(&[&one, &other]));
+                vec![argv(&format!("MGET {one} {other}"))]
             }
             7 => {
-                let nothing = || Awaited::Nothing;
-                self.awaited.extend([nothing(), nothing(), read(&[&one])]);
-                vec![words("MULTI"), words(&format!("GET {one}")), words("EXEC")]
+                let nothing = || PendingReply::Nothing;
+                self.pending.extend([nothing(), nothing(), read(&[&one])]);
+                vec![argv("MULTI"), argv(&format!("GET {one}")), argv("EXEC")]
             }
             kind => {
-                self.awaited.push_back(Awaited::Written(one.clone()));
+                self.pending.push_back(PendingReply::Written(one.clone()));
                 let number = rng.random_range(0..1000);
-                vec![words(&match kind {
+                vec![argv(&match kind {
                     8 => format!("DEL {one}"),
                     9 => format!("SET {one} {number} PX {}", rng.random_range(1..40)),
                     _ => format!("SET {one} {number}"),
@@ -86,122 +86,123 @@ impl Keeper {
         }
     }
 
-    fn keep(&mut self, key: String, answer: Answer) {
-        let value = match answer {
-            Answer::Bulk(value) => Some(value),
-            Answer::Null => None,
+    fn store(&mut self, key: String, reply: Reply) {
+        let value = match reply {
+            Reply::Bulk(value) => Some(value),
+            Reply::Null => None,
             // Errors are not cached.
             _ => return,
         };
-        if self.may_keep(&key) {
+        if self.may_cache(&key) {
             self.cache.insert(key, value);
         }
     }
 
     /// Compares every cached value with the stored one. Returns the number of cached keys.
-    fn check(&self, truth: &Items) -> usize {
+    fn check(&self, stored: &Items) -> usize {
         for (key, value) in &self.cache {
-            let place = (velodrome_ring::slot(key.as_bytes()), key.as_bytes().to_vec());
-            let found = truth.get(&place).map(|value| String::from_utf8_lossy(value).into_owned());
+            let item_key = (velodrome_ring::slot(key.as_bytes()), key.as_bytes().to_vec());
+            let found =
+                stored.get(&item_key).map(|value| String::from_utf8_lossy(value).into_owned());
             assert_eq!(*value, found, "{key} is stale at a client with {:?}", self.options);
         }
         self.cache.len()
     }
 }
 
-impl Actor for Keeper {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
+impl Actor for CachingClient {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
         if std::mem::take(&mut self.is_new) {
-            self.awaited.extend([Awaited::Nothing, Awaited::Nothing]);
+            self.pending.extend([PendingReply::Nothing, PendingReply::Nothing]);
             return Some(vec![
-                words("HELLO 3"),
-                words(&format!("CLIENT TRACKING ON{}", self.options)),
+                argv("HELLO 3"),
+                argv(&format!("CLIENT TRACKING ON{}", self.options)),
             ]);
         }
-        if self.left == 0 {
+        if self.requests_left == 0 {
             return None;
         }
-        let mut said = Vec::new();
-        for _ in 0..rng.random_range(1..=4).min(self.left) {
-            said.extend(self.request(rng));
-            self.left -= 1;
+        let mut sent = Vec::new();
+        for _ in 0..rng.random_range(1..=4).min(self.requests_left) {
+            sent.extend(self.request(rng));
+            self.requests_left -= 1;
         }
-        Some(said)
+        Some(sent)
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        if let Answer::Push(parts) = answer {
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        if let Reply::Push(parts) = reply {
             return match parts.last() {
-                Some(Answer::Array(keys)) => {
+                Some(Reply::Array(keys)) => {
                     for key in keys {
-                        let Answer::Bulk(key) = key else { panic!("expected a key: {key:?}") };
+                        let Reply::Bulk(key) = key else { panic!("expected a key: {key:?}") };
                         self.cache.remove(key);
                     }
                 }
                 _ => self.cache.clear(),
             };
         }
-        match self.awaited.pop_front().expect("a reply to a request") {
-            Awaited::Nothing => {}
+        match self.pending.pop_front().expect("a reply to a request") {
+            PendingReply::Nothing => {}
             // A client invalidates its own writes, since NOLOOP suppresses the message.
-            Awaited::Written(key) => drop(self.cache.remove(&key)),
-            Awaited::Read(keys) => match answer {
-                Answer::Array(values) => {
-                    keys.into_iter().zip(values).for_each(|(key, value)| self.keep(key, value));
+            PendingReply::Written(key) => drop(self.cache.remove(&key)),
+            PendingReply::Read(keys) => match reply {
+                Reply::Array(values) => {
+                    keys.into_iter().zip(values).for_each(|(key, value)| self.store(key, value));
                 }
-                value => keys.into_iter().for_each(|key| self.keep(key, value.clone())),
+                value => keys.into_iter().for_each(|key| self.store(key, value.clone())),
             },
         }
     }
 
-    fn cut_off(&mut self, _: u64) {
-        self.awaited.clear();
+    fn on_disconnect(&mut self, _: u64) {
+        self.pending.clear();
         self.cache.clear();
         self.is_new = true;
     }
 
-    fn satisfied(&self) -> bool {
-        self.awaited.is_empty()
+    fn has_all_replies(&self) -> bool {
+        self.pending.is_empty()
     }
 }
 
 #[test]
 fn no_stale_value_is_cached_on_a_standalone_node() {
-    let kept = Cell::new(0);
+    let cached = Cell::new(0);
     each_seed("near_caches", 60, |seed| {
-        let mut node = Node::new(seed, Weather { kills: 5, ..Weather::default() });
-        (0..CLIENTS).for_each(|number| node.connect(Keeper::new(number)));
-        node.work();
-        node.pass(EXPIRY_MS_MAX);
-        let truth = items(&mut node.turns);
-        let all = node.clients.iter().map(|client| client.actor.check(&truth));
-        kept.set(kept.get() + all.sum::<usize>());
+        let mut node = Node::new(seed, SimConfig { kills: 5, ..SimConfig::default() });
+        (0..CLIENTS).for_each(|number| node.connect(CachingClient::new(number)));
+        node.run_clients();
+        node.advance_time(EXPIRY_MS_MAX);
+        let stored = items(&mut node.turns);
+        let all = node.clients.iter().map(|client| client.actor.check(&stored));
+        cached.set(cached.get() + all.sum::<usize>());
         node.run();
     });
-    assert!(kept.get() > 0, "a test of empty caches proves nothing");
+    assert!(cached.get() > 0, "a test of empty caches proves nothing");
 }
 
 #[test]
 fn no_stale_value_is_cached_under_cluster_faults() {
-    let kept = Cell::new(0);
+    let cached = Cell::new(0);
     each_seed("near_caches_cluster", 20, |seed| {
-        let mut world = World::new(seed);
-        world.run_until("cluster formation", World::is_whole);
-        (0..CLIENTS).for_each(|number| world.connect(Keeper::new(number)));
-        world.work_amid_troubles(6_000);
-        let done = |world: &World<Keeper>| {
-            world.clients.iter().all(|(_, client)| client.done && client.actor.satisfied())
+        let mut sim = SimCluster::new(seed);
+        sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+        (0..CLIENTS).for_each(|number| sim.connect(CachingClient::new(number)));
+        sim.run_with_faults(6_000);
+        let done = |sim: &SimCluster<CachingClient>| {
+            sim.clients.iter().all(|(_, client)| client.done && client.actor.has_all_replies())
         };
-        world.run_until("the clients to finish", done);
-        world.run_until("recovery", World::is_whole);
-        let settled_ms = world.now_ms + 3_000;
-        world.run_until("replicas to settle", |world| world.now_ms >= settled_ms);
-        let truth = (0..world.nodes.len()).fold(Items::new(), |mut all, at| {
-            all.append(&mut world.items(at));
+        sim.run_until("the clients to finish", done);
+        sim.run_until("recovery", SimCluster::is_fully_replicated);
+        let settled_ms = sim.now_ms + 3_000;
+        sim.run_until("replicas to settle", |sim| sim.now_ms >= settled_ms);
+        let stored = (0..sim.nodes.len()).fold(Items::new(), |mut all, at| {
+            all.append(&mut sim.items(at));
             all
         });
-        let all = world.clients.iter().map(|(_, client)| client.actor.check(&truth));
-        kept.set(kept.get() + all.sum::<usize>());
+        let all = sim.clients.iter().map(|(_, client)| client.actor.check(&stored));
+        cached.set(cached.get() + all.sum::<usize>());
     });
-    assert!(kept.get() > 0, "a test of empty caches proves nothing");
+    assert!(cached.get() > 0, "a test of empty caches proves nothing");
 }

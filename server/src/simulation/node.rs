@@ -5,28 +5,28 @@ use std::sync::{Arc, OnceLock};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_config::Config;
-use velodrome_engine::{Compression, Engine, KeyHasher, Packer};
+use velodrome_engine::{Compression, Compressor, Engine, KeyHasher};
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_process::clock::Clock;
 
-use super::actor::{Actor, Client, Line};
+use super::actor::{Actor, Client, ConnState};
 use super::wire::SimulatedWire;
+use crate::mail::batch::{Message, Scope};
 use crate::mail::mailbox::Mailboxes;
-use crate::mail::parcel::{Note, Scope};
 use crate::mail::routes::Routes;
-use crate::node::packing_worker::PackingWorker;
+use crate::node::compression_worker::CompressionWorker;
 use crate::node::turn::Turn;
 use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Consumers;
-use crate::shard::facts::Facts;
+use crate::shard::node_state::NodeState;
 
 /// Wall time at the start of every node.
 pub(super) const START_MS: u64 = 1_800_000_000_000;
 /// Each read of a shard's clock advances it by this much times the shard's index, so the higher
 /// shards often exceed their time budgets.
-const PACE_NS: u64 = 40_000;
+const CLOCK_STEP_NS: u64 = 40_000;
 /// Address space of each shard, larger than its quota because that may grow.
 const ADDRESS_SPACE_BYTES: u64 = 64 << 20;
 /// A node that has not finished after this many steps is stuck.
@@ -36,18 +36,18 @@ const ROUNDS_MAX: usize = 4_000;
 
 /// The configuration of a simulated node and the rates of its faults.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct SimConfig {
     pub(super) shards: usize,
     /// Probability per step, in units of 1/10,000, that a client is killed.
     pub(super) kills: u32,
     /// Probability per step, in units of 1/10,000, that the slot table is replaced.
-    pub(super) swaps: u32,
+    pub(super) route_swaps: u32,
     /// Probability per step, in units of 1/10,000, that a client half-closes its connection.
     pub(super) half_closes: u32,
     /// Capacity of a mailbox, in message batches.
-    pub(super) mailbox_parcels: usize,
+    pub(super) mailbox_batches: usize,
     /// Multiplier for unread output bytes. Above 1, slow readers hit backpressure sooner.
-    pub(super) weight: usize,
+    pub(super) unread_weight: usize,
     /// Maximum number of waiters for slot locks on a shard.
     pub(super) waiters_max: usize,
     /// Longest time that passes in one step, in milliseconds.
@@ -59,24 +59,24 @@ pub(super) struct Weather {
     /// How values are compressed.
     pub(super) compression: Compression,
     /// Offset of the wall clock when the node starts.
-    pub(super) ahead_ms: i64,
+    pub(super) wall_offset_ms: i64,
 }
 
-impl Default for Weather {
+impl Default for SimConfig {
     fn default() -> Self {
         Self {
             shards: 4,
             kills: 0,
-            swaps: 0,
+            route_swaps: 0,
             half_closes: 0,
-            mailbox_parcels: 2,
-            weight: 1,
+            mailbox_batches: 2,
+            unread_weight: 1,
             waiters_max: 4096,
             step_ms_max: 20,
             quota_bytes: 2 << 20,
             items_max: None,
             compression: Compression::default(),
-            ahead_ms: 0,
+            wall_offset_ms: 0,
         }
     }
 }
@@ -84,7 +84,7 @@ impl Default for Weather {
 /// The routes of a standalone node with this many shards.
 pub(super) fn routes_of(shards: usize) -> Arc<Routes> {
     static ALL: OnceLock<Vec<Arc<Routes>>> = OnceLock::new();
-    let all = ALL.get_or_init(|| (1..=8).map(|n| Arc::new(Routes::alone(n))).collect());
+    let all = ALL.get_or_init(|| (1..=8).map(|n| Arc::new(Routes::standalone(n))).collect());
     all[shards - 1].clone()
 }
 
@@ -102,77 +102,79 @@ pub(super) struct Node<A> {
     pub(super) turns: Vec<Turn<SimulatedWire>>,
     pub(super) clients: Vec<Client<A>>,
     pub(super) steps: u64,
-    weather: Weather,
-    free_places: Vec<Vec<u32>>,
+    sim_config: SimConfig,
+    free_conn_indexes: Vec<Vec<u32>>,
     generation: u32,
     /// Milliseconds since the start.
     now_ms: u64,
     routes: Arc<Routes>,
     mailboxes: Arc<Mailboxes>,
-    packing: Arc<PackingWorker>,
-    packer: Packer,
+    compression_worker: Arc<CompressionWorker>,
+    compressor: Compressor,
 }
 
 /// The shards of a node, ready to run.
 pub(super) struct Shards {
     pub(super) turns: Vec<Turn<SimulatedWire>>,
     pub(super) mailboxes: Arc<Mailboxes>,
-    pub(super) packing: Arc<PackingWorker>,
+    pub(super) compression_worker: Arc<CompressionWorker>,
 }
 
 impl Shards {
-    pub(super) fn new(seed: u64, weather: &Weather) -> Self {
-        let count = weather.shards;
-        let started_ms = START_MS.saturating_add_signed(weather.ahead_ms);
-        let mut facts = Facts::new(count, started_ms);
-        facts.memory_bytes_max = (weather.quota_bytes * count as u64).into();
-        facts.machine_memory_bytes = ADDRESS_SPACE_BYTES;
-        let (facts, routes) = (Arc::new(facts), routes_of(count));
-        let mailboxes = Arc::new(Mailboxes::with_room(count, weather.mailbox_parcels));
-        let packing = PackingWorker::without_thread(count, Arc::clone(&mailboxes));
+    pub(super) fn new(seed: u64, sim_config: &SimConfig) -> Self {
+        let count = sim_config.shards;
+        let started_ms = START_MS.saturating_add_signed(sim_config.wall_offset_ms);
+        let mut node_state = NodeState::new(count, started_ms);
+        node_state.memory_bytes_max = (sim_config.quota_bytes * count as u64).into();
+        node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
+        let (node_state, routes) = (Arc::new(node_state), routes_of(count));
+        let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.mailbox_batches));
+        let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
         let turn = |id: usize| {
             let hasher = KeyHasher::new([seed, 9]);
             let mut config = velodrome_engine::Config::for_memory(
-                weather.quota_bytes,
+                sim_config.quota_bytes,
                 hasher,
                 velodrome_ring::slot,
             );
             config.address_space_bytes = ADDRESS_SPACE_BYTES;
             let share = |items: u64| (items + (count - 1 - id) as u64) / count as u64;
-            config.limits.items_max = weather.items_max.map(share);
-            config.compression = weather.compression;
+            config.limits.items_max = sim_config.items_max.map(share);
+            config.compression = sim_config.compression;
             let engine = Engine::new(config, Consumers::default()).expect("2 MiB are enough");
-            let config = Config { max_items: weather.items_max, ..Config::default() };
-            let mut shard = Shard::new(id as u16, engine, config, facts.clone(), routes.clone());
-            shard.moment.now_ms = started_ms;
-            shard.set_hold_waiters_max(weather.waiters_max);
+            let config = Config { max_items: sim_config.items_max, ..Config::default() };
+            let mut shard =
+                Shard::new(id as u16, engine, config, node_state.clone(), routes.clone());
+            shard.ctx.now_ms = started_ms;
+            shard.set_lock_waiters_max(sim_config.waiters_max);
             shard.publish();
-            let mut wire = SimulatedWire::new(weather.weight).with_pace(id as u64 * PACE_NS);
-            wire.ahead_ms = weather.ahead_ms;
+            let mut wire = SimulatedWire::new(sim_config.unread_weight)
+                .with_clock_step(id as u64 * CLOCK_STEP_NS);
+            wire.wall_offset_ms = sim_config.wall_offset_ms;
             let clock = Clock::anchored(started_ms, 0);
-            Turn::new(shard, wire, mailboxes.clone(), packing.clone(), clock)
+            Turn::new(shard, wire, mailboxes.clone(), compression_worker.clone(), clock)
         };
-        Self { turns: (0..count).map(turn).collect(), mailboxes, packing }
+        Self { turns: (0..count).map(turn).collect(), mailboxes, compression_worker }
     }
 }
 
 impl<A: Actor> Node<A> {
-    pub(super) fn new(seed: u64, weather: Weather) -> Self {
-        let Shards { turns, mailboxes, packing } = Shards::new(seed, &weather);
-        let count = weather.shards;
+    pub(super) fn new(seed: u64, sim_config: SimConfig) -> Self {
+        let Shards { turns, mailboxes, compression_worker } = Shards::new(seed, &sim_config);
+        let count = sim_config.shards;
         Self {
             rng: SmallRng::seed_from_u64(seed),
             turns,
             clients: Vec::new(),
             steps: 0,
-            weather,
-            free_places: (0..count).map(|_| (0..64).rev().collect()).collect(),
+            sim_config,
+            free_conn_indexes: (0..count).map(|_| (0..64).rev().collect()).collect(),
             generation: 0,
             now_ms: 0,
             routes: routes_of(count),
             mailboxes,
-            packing,
-            packer: Packer::default(),
+            compression_worker,
+            compressor: Compressor::default(),
         }
     }
 
@@ -192,9 +194,9 @@ impl<A: Actor> Node<A> {
     }
 
     fn open(&mut self, shard: usize) -> ConnId {
-        let place = self.free_places[shard].pop().expect("a free connection index");
+        let conn_index = self.free_conn_indexes[shard].pop().expect("a free connection index");
         self.generation += 1;
-        let conn = ConnId::new(self.generation, place);
+        let conn = ConnId::new(self.generation, conn_index);
         let Turn { wire, shard, .. } = &mut self.turns[shard];
         wire.open(conn);
         shard.open(conn, Profile::default(), Scope::Cluster);
@@ -203,26 +205,26 @@ impl<A: Actor> Node<A> {
 
     /// Runs until every client has all its replies, then disconnects them and checks for leaks.
     pub(super) fn run(&mut self) {
-        self.work();
-        self.hang_up();
+        self.run_clients();
+        self.disconnect_all();
     }
 
     /// Runs until every client has all its replies.
-    pub(super) fn work(&mut self) {
-        while !self.clients.iter().all(|client| client.done && client.line != Line::Cut) {
+    pub(super) fn run_clients(&mut self) {
+        while !self.clients.iter().all(|client| client.done && client.state != ConnState::Dropped) {
             self.step();
-            assert!(self.steps < STEPS_MAX, "the clients did not finish: {}", self.state());
+            assert!(self.steps < STEPS_MAX, "the clients did not finish: {}", self.describe());
         }
         // Stop injecting faults, so that every outstanding request gets its reply.
-        self.weather = Weather { kills: 0, swaps: 0, half_closes: 0, ..self.weather };
+        self.sim_config = SimConfig { kills: 0, route_swaps: 0, half_closes: 0, ..self.sim_config };
         for _ in 0..ROUNDS_MAX {
-            if self.at_rest() {
+            if self.is_quiescent() {
                 break;
             }
             self.round();
         }
         for (number, client) in self.clients.iter().enumerate() {
-            assert!(client.actor.satisfied(), "client {number} waits: {}", self.state());
+            assert!(client.actor.has_all_replies(), "client {number} waits: {}", self.describe());
         }
     }
 
@@ -235,9 +237,10 @@ impl<A: Actor> Node<A> {
         self.shards_mut().for_each(|shard| shard.routes = routes.clone());
     }
 
-    fn at_rest(&self) -> bool {
-        let heard = |client: &Client<A>| client.outgoing.is_empty() && client.actor.satisfied();
-        self.clients.iter().all(heard) && self.idle()
+    fn is_quiescent(&self) -> bool {
+        let is_served =
+            |client: &Client<A>| client.outgoing.is_empty() && client.actor.has_all_replies();
+        self.clients.iter().all(is_served) && self.idle()
     }
 
     /// Whether no shard has anything to do or to send.
@@ -259,7 +262,7 @@ impl<A: Actor> Node<A> {
     }
 
     /// Advances the clock and runs enough rounds to process the consequences.
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance_time(&mut self, ms: u64) {
         self.now_ms += ms;
         (0..50).for_each(|_| self.round());
     }
@@ -269,26 +272,26 @@ impl<A: Actor> Node<A> {
         self.mailboxes.stop();
         for client in &mut self.clients {
             client.done = true;
-            if client.line == Line::HalfClosed {
+            if client.state == ConnState::HalfClosed {
                 // During shutdown it is no longer guaranteed all its replies.
-                client.line = Line::Open;
+                client.state = ConnState::Open;
             }
         }
         let mut running: Vec<usize> = (0..self.turns.len()).collect();
         while !running.is_empty() {
             self.steps += 1;
-            assert!(self.steps < STEPS_MAX, "shards {running:?} did not stop: {}", self.state());
+            assert!(self.steps < STEPS_MAX, "shards {running:?} did not stop: {}", self.describe());
             let client = self.rng.random_range(0..self.clients.len());
             self.read(client, usize::MAX);
-            let place = self.rng.random_range(0..running.len());
-            match self.turns[running[place]].stopped() {
-                true => _ = running.swap_remove(place),
-                false => self.turn(running[place], false),
+            let position = self.rng.random_range(0..running.len());
+            match self.turns[running[position]].stopped() {
+                true => _ = running.swap_remove(position),
+                false => self.turn(running[position], false),
             }
         }
     }
 
-    fn hang_up(&mut self) {
+    fn disconnect_all(&mut self) {
         for client in &mut self.clients {
             client.half_close(&mut self.turns);
         }
@@ -299,32 +302,32 @@ impl<A: Actor> Node<A> {
             self.round();
         }
         for shard in self.shards_mut() {
-            let left = shard.leftovers();
-            assert!(left.is_empty(), "shard {} leaked {left:?}", shard.id);
+            let leaked = shard.leaked_state();
+            assert!(leaked.is_empty(), "shard {} leaked {leaked:?}", shard.id);
         }
         assert!(self.turns.iter().all(|turn| turn.wire.len() == 0), "connections are left open");
-        assert!(self.idle(), "{}", self.state());
+        assert!(self.idle(), "{}", self.describe());
     }
 
     /// Describes a stuck node.
-    fn state(&mut self) -> String {
-        let lines = self.clients.iter().map(|client| (client.line, client.done));
-        let lines: Vec<_> = lines.collect();
-        let left: Vec<_> = self.shards_mut().map(Shard::leftovers).collect();
-        format!("step {}, clients {lines:?}, shards {left:?}", self.steps)
+    fn describe(&mut self) -> String {
+        let states = self.clients.iter().map(|client| (client.state, client.done));
+        let states: Vec<_> = states.collect();
+        let leaked: Vec<_> = self.shards_mut().map(Shard::leaked_state).collect();
+        format!("step {}, clients {states:?}, shards {leaked:?}", self.steps)
     }
 
     /// Performs one random action.
     pub(super) fn step(&mut self) {
         self.steps += 1;
         let client = self.rng.random_range(0..self.clients.len());
-        if self.rng.random_ratio(self.weather.kills, 10_000) {
+        if self.rng.random_ratio(self.sim_config.kills, 10_000) {
             self.kill(client);
         }
-        if self.rng.random_ratio(self.weather.half_closes, 10_000) {
+        if self.rng.random_ratio(self.sim_config.half_closes, 10_000) {
             self.half_close(client);
         }
-        if self.rng.random_ratio(self.weather.swaps, 10_000) {
+        if self.rng.random_ratio(self.sim_config.route_swaps, 10_000) {
             self.swap_routes();
         }
         match self.rng.random_range(0..100) {
@@ -332,20 +335,20 @@ impl<A: Actor> Node<A> {
                 let shard = self.rng.random_range(0..self.turns.len());
                 self.turn(shard, false);
             }
-            55..80 => self.clients[client].speak(&mut self.rng, self.steps),
+            55..80 => self.clients[client].send_requests(&mut self.rng, self.steps),
             80..98 => {
                 let len = self.rng.random_range(1..600);
                 self.read(client, len);
             }
-            _ => self.now_ms += self.rng.random_range(0..=self.weather.step_ms_max),
+            _ => self.now_ms += self.rng.random_range(0..=self.sim_config.step_ms_max),
         }
     }
 
     fn kill(&mut self, at: usize) {
         let client = &mut self.clients[at];
-        if matches!(client.line, Line::Open | Line::HalfClosed) && !client.done {
-            client.line = Line::Cut;
-            client.cut(self.steps);
+        if matches!(client.state, ConnState::Open | ConnState::HalfClosed) && !client.done {
+            client.state = ConnState::Dropped;
+            client.disconnect(self.steps);
             self.turns[client.shard].wire.abort(client.conn);
         }
     }
@@ -374,9 +377,9 @@ impl<A: Actor> Node<A> {
             }
         };
         self.routes = Arc::new(next);
-        let by = self.rng.random_range(0..self.turns.len());
+        let sender = self.rng.random_range(0..self.turns.len());
         for to in 0..self.turns.len() as u16 {
-            self.turns[by].shard.send(to, Note::Routes(self.routes.clone()));
+            self.turns[sender].shard.send(to, Message::Routes(self.routes.clone()));
         }
     }
 
@@ -385,7 +388,7 @@ impl<A: Actor> Node<A> {
         let client = &mut self.clients[at];
         let bytes = self.turns[client.shard].wire.take(client.conn, len_max);
         if !bytes.is_empty() {
-            client.hear(&bytes, self.steps);
+            client.receive(&bytes, self.steps);
         }
     }
 
@@ -393,26 +396,27 @@ impl<A: Actor> Node<A> {
     fn turn(&mut self, at: usize, all: bool) {
         for number in 0..self.clients.len() {
             if self.clients[number].shard == at && (all || self.rng.random_ratio(1, 2)) {
-                self.take_bytes(number, all);
+                self.deliver_input(number, all);
             }
         }
         let timers = self.rng.random_ratio(1, 50);
         let wire = &mut self.turns[at].wire;
-        wire.tell_sent();
+        wire.report_sent();
         wire.set_time(self.now_ms * 1_000_000, timers);
-        let ended: Vec<usize> = (0..self.clients.len()).filter(|it| self.ends(*it, at)).collect();
+        let ended: Vec<usize> =
+            (0..self.clients.len()).filter(|it| self.report_closed(*it, at)).collect();
         self.turns[at].turn();
-        ended.into_iter().for_each(|number| self.connect_again(number));
+        ended.into_iter().for_each(|number| self.reconnect(number));
         if self.rng.random_ratio(1, 3) {
-            self.packing.work(&mut self.packer);
+            self.compression_worker.work(&mut self.compressor);
         }
     }
 
     /// Delivers bytes of a client, split at a random position unless `all`.
-    fn take_bytes(&mut self, number: usize, all: bool) {
+    fn deliver_input(&mut self, number: usize, all: bool) {
         let client = &mut self.clients[number];
         let (wire, conn) = (&mut self.turns[client.shard].wire, client.conn);
-        while !client.outgoing.is_empty() && wire.reads(conn) {
+        while !client.outgoing.is_empty() && wire.is_reading(conn) {
             let len = match self.rng.random_range(0..4) {
                 0 => self.rng.random_range(1..=client.outgoing.len().min(8)),
                 1 => self.rng.random_range(1..=client.outgoing.len()),
@@ -428,10 +432,10 @@ impl<A: Actor> Node<A> {
     }
 
     /// Reports a client's connection to shard `at` if it has closed. Returns whether it has.
-    fn ends(&mut self, number: usize, at: usize) -> bool {
+    fn report_closed(&mut self, number: usize, at: usize) -> bool {
         let client = &self.clients[number];
         let (wire, conn) = (&mut self.turns[at].wire, client.conn);
-        let ended = client.shard == at && client.line != Line::Over && wire.reap(conn);
+        let ended = client.shard == at && client.state != ConnState::Closed && wire.reap(conn);
         if ended {
             wire.events.push_back(Event::Closed { conn });
         }
@@ -439,21 +443,24 @@ impl<A: Actor> Node<A> {
     }
 
     /// Reconnects a client whose connection has closed, if it has more requests.
-    fn connect_again(&mut self, number: usize) {
+    fn reconnect(&mut self, number: usize) {
         let client = &mut self.clients[number];
-        self.free_places[client.shard].push(client.conn.index() as u32);
-        if client.line != Line::Cut {
-            let orderly = client.line == Line::HalfClosed;
-            assert!(!orderly || client.actor.satisfied(), "closed before reply {number}");
-            client.cut(self.steps);
+        self.free_conn_indexes[client.shard].push(client.conn.index() as u32);
+        if client.state != ConnState::Dropped {
+            let is_half_closed = client.state == ConnState::HalfClosed;
+            assert!(
+                !is_half_closed || client.actor.has_all_replies(),
+                "closed before reply {number}"
+            );
+            client.disconnect(self.steps);
         }
         if client.done {
-            client.line = Line::Over;
+            client.state = ConnState::Closed;
             return;
         }
         let shard = self.rng.random_range(0..self.turns.len());
         let conn = self.open(shard);
         let client = &mut self.clients[number];
-        (client.shard, client.conn, client.line) = (shard, conn, Line::Open);
+        (client.shard, client.conn, client.state) = (shard, conn, ConnState::Open);
     }
 }

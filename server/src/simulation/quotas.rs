@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::actor::{Actor, Answer, Words, words};
-use super::node::{Node, Weather, key_on};
+use super::actor::{Actor, Argv, Reply, argv};
+use super::node::{Node, SimConfig, key_on};
 use super::seeds::each_seed;
 use crate::shard::Shard;
 
@@ -20,10 +20,10 @@ const SHARDS: usize = 4;
 /// Sends the writes it was given, a few at a time, and expects no error.
 #[derive(Default)]
 struct Writer {
-    requests: VecDeque<Words>,
-    owed: usize,
+    requests: VecDeque<Argv>,
+    outstanding: usize,
     /// The integer replies received.
-    lens: Vec<i64>,
+    integer_replies: Vec<i64>,
 }
 
 impl Writer {
@@ -32,52 +32,55 @@ impl Writer {
         let tag = key_on(SHARDS, shard, "flood");
         for number in 0..count {
             let value = "v".repeat(len * 3 / 4 + number * 7919 % (len / 2 + 1));
-            self.requests.push_back(words(&format!("SET {{{tag}}}:{number} {value}")));
+            self.requests.push_back(argv(&format!("SET {{{tag}}}:{number} {value}")));
         }
     }
 
-    fn say(&mut self, request: &str) {
-        self.requests.push_back(words(request));
+    fn enqueue(&mut self, request: &str) {
+        self.requests.push_back(argv(request));
     }
 }
 
 impl Actor for Writer {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
-        if self.owed > 0 {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
+        if self.outstanding > 0 {
             return Some(Vec::new());
         }
         if self.requests.is_empty() {
             return None;
         }
         let count = rng.random_range(1..=8).min(self.requests.len());
-        self.owed = count;
+        self.outstanding = count;
         Some(self.requests.drain(..count).collect())
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        match answer {
-            Answer::Integer(len) => self.lens.push(len),
-            Answer::Array(answers) => self.lens.extend(answers.iter().map(|answer| match answer {
-                Answer::Integer(len) => *len,
-                other => panic!("{other:?}"),
-            })),
-            other => assert!(matches!(other, Answer::Simple(_)), "{other:?}"),
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        match reply {
+            Reply::Integer(len) => self.integer_replies.push(len),
+            Reply::Array(replies) => {
+                self.integer_replies.extend(replies.iter().map(|reply| match reply {
+                    Reply::Integer(len) => *len,
+                    other => panic!("{other:?}"),
+                }))
+            }
+            other => assert!(matches!(other, Reply::Simple(_)), "{other:?}"),
         }
-        self.owed -= 1;
+        self.outstanding -= 1;
     }
 
-    fn cut_off(&mut self, _: u64) {}
+    fn on_disconnect(&mut self, _: u64) {}
 
-    fn satisfied(&self) -> bool {
-        self.owed == 0
+    fn has_all_replies(&self) -> bool {
+        self.outstanding == 0
     }
 }
 
 /// The sum of all shards' quotas and the unassigned memory.
 fn quotas(node: &Node<Writer>) -> u64 {
-    let unheld = node.shards().map(|shard| shard.engine.effects().memory.unheld_bytes()).max();
+    let unassigned =
+        node.shards().map(|shard| shard.engine.effects().memory.unassigned_bytes()).max();
     let quotas = node.shards().map(|shard| shard.engine.limits().memory_bytes_max);
-    quotas.sum::<u64>() + unheld.unwrap_or(0)
+    quotas.sum::<u64>() + unassigned.unwrap_or(0)
 }
 
 fn evicted(node: &Node<Writer>) -> u64 {
@@ -88,7 +91,7 @@ fn item_quotas(node: &Node<Writer>) -> u64 {
     node.shards().filter_map(|shard| shard.engine.limits().items_max).sum()
 }
 
-fn held(node: &Node<Writer>) -> u64 {
+fn used_bytes(node: &Node<Writer>) -> u64 {
     node.shards().map(|shard| shard.engine.accounted_bytes()).sum()
 }
 
@@ -97,8 +100,8 @@ fn items(node: &Node<Writer>) -> u64 {
 }
 
 /// Runs until the writer has all its replies, with a check after every step.
-fn work(node: &mut Node<Writer>, check: impl Fn(&Node<Writer>)) {
-    while !(node.clients.iter().all(|client| client.done && client.actor.satisfied())) {
+fn run_checked(node: &mut Node<Writer>, check: impl Fn(&Node<Writer>)) {
+    while !(node.clients.iter().all(|client| client.done && client.actor.has_all_replies())) {
         node.step();
         check(node);
     }
@@ -109,7 +112,7 @@ fn work(node: &mut Node<Writer>, check: impl Fn(&Node<Writer>)) {
     }
 }
 
-fn again(node: &mut Node<Writer>, script: impl Fn(&mut Writer)) {
+fn enqueue_more(node: &mut Node<Writer>, script: impl Fn(&mut Writer)) {
     let client = &mut node.clients[0];
     script(&mut client.actor);
     client.done = false;
@@ -119,26 +122,26 @@ fn again(node: &mut Node<Writer>, script: impl Fn(&mut Writer)) {
 fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
     each_seed("quotas", 6, |seed| {
         let quota = 8 << 20;
-        let weather = Weather { shards: SHARDS, quota_bytes: quota, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config = SimConfig { shards: SHARDS, quota_bytes: quota, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         let limit = quota * SHARDS as u64;
         node.connect(Writer::default());
-        let within = |node: &Node<Writer>| {
+        let within_limit = |node: &Node<Writer>| {
             assert!(quotas(node) <= limit, "{} bytes of quota", quotas(node));
-            assert!(held(node) <= limit, "{} bytes are used", held(node));
+            assert!(used_bytes(node) <= limit, "{} bytes are used", used_bytes(node));
         };
-        again(&mut node, |writer| writer.flood(0, 1900, 10_000));
-        work(&mut node, within);
+        enqueue_more(&mut node, |writer| writer.flood(0, 1900, 10_000));
+        run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), limit, "quota was lost");
         assert_eq!(evicted(&node), 0, "the others had free memory");
         let grown = node.turns[0].shard.engine.limits().memory_bytes_max;
         assert!(grown >= 2 * quota, "the flooded shard has {grown} bytes");
         // Quota that a shard no longer needs moves to one that is short of memory.
-        again(&mut node, |writer| {
-            writer.say("FLUSHALL");
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue("FLUSHALL");
             writer.flood(2, 2400, 10_000);
         });
-        work(&mut node, within);
+        run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), limit);
         let other = node.turns[2].shard.engine.limits().memory_bytes_max;
         assert!(other >= 2 * quota, "the second flooded shard has {other} bytes");
@@ -149,29 +152,30 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
 fn write_is_not_rejected_while_other_shards_have_free_memory() {
     each_seed("unevicted quotas", 6, |seed| {
         let (quota_bytes, step_ms_max) = (16 << 20, 2);
-        let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config =
+            SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        again(&mut node, |writer| {
-            writer.say("CONFIG SET maxmemory-policy noeviction");
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue("CONFIG SET maxmemory-policy noeviction");
             (0..SHARDS).for_each(|shard| writer.flood(shard, 700, 10_000));
             writer.flood(1, 3500, 10_000);
         });
-        work(&mut node, |node| assert!(quotas(node) <= 64 << 20));
-        assert!(held(&node) > 52 << 20, "{} bytes are used", held(&node));
+        run_checked(&mut node, |node| assert!(quotas(node) <= 64 << 20));
+        assert!(used_bytes(&node) > 52 << 20, "{} bytes are used", used_bytes(&node));
     });
 }
 
 #[test]
 fn value_may_exceed_the_quota_of_a_shard() {
     each_seed("large values", 2, |seed| {
-        let weather = Weather { shards: SHARDS, quota_bytes: 4 << 20, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config = SimConfig { shards: SHARDS, quota_bytes: 4 << 20, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        again(&mut node, |writer| {
-            writer.say(&format!("SET {} {}", key_on(SHARDS, 2, "long"), "v".repeat(6 << 20)));
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue(&format!("SET {} {}", key_on(SHARDS, 2, "long"), "v".repeat(6 << 20)));
         });
-        work(&mut node, |node| assert!(quotas(node) <= 16 << 20));
+        run_checked(&mut node, |node| assert!(quotas(node) <= 16 << 20));
         assert_eq!((items(&node), evicted(&node)), (1, 0));
     });
 }
@@ -180,27 +184,30 @@ fn value_may_exceed_the_quota_of_a_shard() {
 fn full_node_evicts_for_a_value_larger_than_the_quota_of_a_shard() {
     each_seed("large values in a full node", 4, |seed| {
         let (quota_bytes, step_ms_max) = (6 << 20, 5);
-        let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config =
+            SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        again(&mut node, |writer| {
+        enqueue_more(&mut node, |writer| {
             (0..SHARDS).for_each(|shard| writer.flood(shard, 700, 10_000));
         });
-        work(&mut node, |node| assert!(held(node) <= 24 << 20));
+        run_checked(&mut node, |node| assert!(used_bytes(node) <= 24 << 20));
         let before = items(&node);
-        again(&mut node, |writer| {
+        enqueue_more(&mut node, |writer| {
             for shard in [2, 3] {
                 let key = key_on(SHARDS, shard, "long");
-                writer.say(&format!("SET {key} {}", "v".repeat(9 << 20)));
+                writer.enqueue(&format!("SET {key} {}", "v".repeat(9 << 20)));
             }
         });
-        work(&mut node, |node| assert!(quotas(node) <= 24 << 20 && held(node) <= 24 << 20));
+        run_checked(&mut node, |node| {
+            assert!(quotas(node) <= 24 << 20 && used_bytes(node) <= 24 << 20)
+        });
         assert!(items(&node) > before / 8, "{} of {before} items are left", items(&node));
         // With noeviction no memory can be freed, so a write must not wait for it.
-        again(&mut node, |writer| writer.say("CONFIG SET maxmemory-policy noeviction"));
-        work(&mut node, |_| {});
+        enqueue_more(&mut node, |writer| writer.enqueue("CONFIG SET maxmemory-policy noeviction"));
+        run_checked(&mut node, |_| {});
         let shard = &mut node.turns[0].shard;
-        assert!(shard.engine.lacks_for(20 << 20) > 0 && !shard.awaits_room(20 << 20));
+        assert!(shard.engine.shortfall_for(20 << 20) > 0 && !shard.awaits_room(20 << 20));
     });
 }
 
@@ -209,21 +216,21 @@ fn cold_items_are_evicted_for_fresh_items_of_other_shards() {
     let policies = ["allkeys-lru", "allkeys-lfu", "fifo", "allkeys-random", "s3fifo", "ttl"];
     each_seed("starved shards", 6, |seed| {
         let (quota_bytes, policy) = (4 << 20, policies[seed as usize % policies.len()]);
-        let weather = Weather { shards: SHARDS, quota_bytes, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config = SimConfig { shards: SHARDS, quota_bytes, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        let within = |node: &Node<Writer>| {
-            assert!(quotas(node) <= 16 << 20 && held(node) <= 16 << 20);
+        let within_limit = |node: &Node<Writer>| {
+            assert!(quotas(node) <= 16 << 20 && used_bytes(node) <= 16 << 20);
         };
-        again(&mut node, |writer| {
-            writer.say(&format!("CONFIG SET maxmemory-policy {policy}"));
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue(&format!("CONFIG SET maxmemory-policy {policy}"));
             writer.flood(0, 1900, 10_000);
         });
-        work(&mut node, within);
+        run_checked(&mut node, within_limit);
         assert!(evicted(&node) > 0, "the first shard has filled the node");
-        node.pass(300_000);
-        again(&mut node, |writer| writer.flood(2, 900, 10_000));
-        work(&mut node, within);
+        node.advance_time(300_000);
+        enqueue_more(&mut node, |writer| writer.flood(2, 900, 10_000));
+        run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), 16 << 20, "quota was lost");
         let kept = node.turns[2].shard.engine.stats().items;
         assert!(kept > 700, "{policy}: {kept} of 900 fresh items are left");
@@ -235,35 +242,38 @@ fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
     let policies = ["allkeys-lru", "allkeys-lfu", "fifo", "allkeys-random", "s3fifo", "ttl"];
     each_seed("busy lists", 6, |seed| {
         let (quota_bytes, policy) = (6 << 20, policies[seed as usize % policies.len()]);
-        let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max: 2, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config =
+            SimConfig { shards: SHARDS, quota_bytes, step_ms_max: 2, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
         let push = format!("RPUSH queue {}", "v".repeat(8_000));
-        again(&mut node, |writer| {
-            writer.say(&format!("CONFIG SET maxmemory-policy {policy}"));
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue(&format!("CONFIG SET maxmemory-policy {policy}"));
             (0..SHARDS).for_each(|shard| writer.flood(shard, 650, 10_000));
-            (0..900).for_each(|_| writer.say(&push));
+            (0..900).for_each(|_| writer.enqueue(&push));
             for _ in 0..200 {
-                ["MULTI", &push, &push, &push, "EXEC"].iter().for_each(|it| writer.say(it));
+                ["MULTI", &push, &push, &push, "EXEC"].iter().for_each(|it| writer.enqueue(it));
             }
         });
-        work(&mut node, |node| assert!(quotas(node) <= 24 << 20 && held(node) <= 24 << 20));
-        assert!(node.clients[0].actor.lens.iter().copied().eq(1..=1500), "{policy}");
+        run_checked(&mut node, |node| {
+            assert!(quotas(node) <= 24 << 20 && used_bytes(node) <= 24 << 20)
+        });
+        assert!(node.clients[0].actor.integer_replies.iter().copied().eq(1..=1500), "{policy}");
         assert_eq!(quotas(&node), 24 << 20, "quota was lost");
         if !matches!(policy, "allkeys-lru" | "allkeys-lfu" | "s3fifo") {
             return;
         }
         // Policies that track accesses keep the list even if it exceeds its shard's share of a
         // lowered limit.
-        again(&mut node, |writer| {
-            writer.say(&push);
-            writer.say("CONFIG SET maxmemory 19mb");
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue(&push);
+            writer.enqueue("CONFIG SET maxmemory 19mb");
         });
-        work(&mut node, |_| {});
-        again(&mut node, |writer| writer.say("LLEN queue"));
-        work(&mut node, |_| {});
-        assert_eq!(node.clients[0].actor.lens.last(), Some(&1501), "{policy}");
-        assert!(held(&node) <= 19 << 20, "{} bytes are used", held(&node));
+        run_checked(&mut node, |_| {});
+        enqueue_more(&mut node, |writer| writer.enqueue("LLEN queue"));
+        run_checked(&mut node, |_| {});
+        assert_eq!(node.clients[0].actor.integer_replies.last(), Some(&1501), "{policy}");
+        assert!(used_bytes(&node) <= 19 << 20, "{} bytes are used", used_bytes(&node));
     });
 }
 
@@ -271,25 +281,30 @@ fn a_busy_list_grows_at_the_cost_of_the_keys_of_all_shards() {
 fn equally_loaded_shards_keep_equal_quotas() {
     each_seed("equal loads", 2, |seed| {
         let (quota_bytes, step_ms_max) = (4 << 20, 300);
-        let weather = Weather { shards: SHARDS, quota_bytes, step_ms_max, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config =
+            SimConfig { shards: SHARDS, quota_bytes, step_ms_max, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        again(&mut node, |writer| {
+        enqueue_more(&mut node, |writer| {
             let tags = [0, 1, 2, 3].map(|shard| key_on(SHARDS, shard, "even"));
             for number in 0..900 {
                 for tag in &tags {
-                    writer.say(&format!("SET {{{tag}}}:{number} {}", "v".repeat(10_000)));
+                    writer.enqueue(&format!("SET {{{tag}}}:{number} {}", "v".repeat(10_000)));
                 }
             }
         });
-        work(&mut node, |node| assert!(quotas(node) <= 16 << 20 && held(node) <= 16 << 20));
+        run_checked(&mut node, |node| {
+            assert!(quotas(node) <= 16 << 20 && used_bytes(node) <= 16 << 20)
+        });
         for shard in node.shards() {
             let bytes = shard.engine.limits().memory_bytes_max;
             assert!((3 << 20..5 << 20).contains(&bytes), "shard {} has {bytes}", shard.id);
         }
         // Their earlier memory requests failed, which must not prevent later ones.
-        again(&mut node, |writer| writer.flood(1, 1400, 10_000));
-        work(&mut node, |node| assert!(quotas(node) <= 16 << 20 && held(node) <= 16 << 20));
+        enqueue_more(&mut node, |writer| writer.flood(1, 1400, 10_000));
+        run_checked(&mut node, |node| {
+            assert!(quotas(node) <= 16 << 20 && used_bytes(node) <= 16 << 20)
+        });
         let bytes = node.turns[1].shard.engine.limits().memory_bytes_max;
         assert!(bytes > 8 << 20, "the shard that needs more has {bytes}");
     });
@@ -298,30 +313,30 @@ fn equally_loaded_shards_keep_equal_quotas() {
 #[test]
 fn a_lowered_limit_is_reached_while_quota_moves() {
     each_seed("lowered quotas", 6, |seed| {
-        let weather = Weather { shards: SHARDS, quota_bytes: 8 << 20, ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config = SimConfig { shards: SHARDS, quota_bytes: 8 << 20, ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         let (high, low) = (32 << 20, 16 << 20);
         node.connect(Writer::default());
-        again(&mut node, |writer| {
+        enqueue_more(&mut node, |writer| {
             writer.flood(1, 1600, 10_000);
             writer.flood(3, 900, 10_000);
-            writer.say("CONFIG SET maxmemory 16mb");
+            writer.enqueue("CONFIG SET maxmemory 16mb");
         });
-        work(&mut node, |node| {
-            assert!(quotas(node) <= high && held(node) <= high);
+        run_checked(&mut node, |node| {
+            assert!(quotas(node) <= high && used_bytes(node) <= high);
         });
         // Each turn frees a bounded part of the excess, regardless of concurrent writes.
-        again(&mut node, |writer| writer.flood(2, 400, 10_000));
-        work(&mut node, |node| assert!(quotas(node) <= low && held(node) <= high));
+        enqueue_more(&mut node, |writer| writer.flood(2, 400, 10_000));
+        run_checked(&mut node, |node| assert!(quotas(node) <= low && used_bytes(node) <= high));
         assert!(quotas(&node) + 16 > low, "{} bytes of quota", quotas(&node));
-        assert!(held(&node) <= low, "{} bytes are used", held(&node));
-        again(&mut node, |writer| writer.flood(1, 400, 10_000));
-        work(&mut node, |node| assert!(quotas(node) <= low && held(node) <= low));
-        again(&mut node, |writer| {
-            writer.say("CONFIG SET maxmemory 32mb");
+        assert!(used_bytes(&node) <= low, "{} bytes are used", used_bytes(&node));
+        enqueue_more(&mut node, |writer| writer.flood(1, 400, 10_000));
+        run_checked(&mut node, |node| assert!(quotas(node) <= low && used_bytes(node) <= low));
+        enqueue_more(&mut node, |writer| {
+            writer.enqueue("CONFIG SET maxmemory 32mb");
             writer.flood(1, 1600, 10_000);
         });
-        work(&mut node, |node| assert!(quotas(node) <= high && held(node) <= high));
+        run_checked(&mut node, |node| assert!(quotas(node) <= high && used_bytes(node) <= high));
         assert!(quotas(&node) + 32 > high, "{} bytes of quota", quotas(&node));
     });
 }
@@ -330,22 +345,23 @@ fn a_lowered_limit_is_reached_while_quota_moves() {
 fn item_quota_moves_to_where_it_is_needed() {
     each_seed("item quotas", 10, |seed| {
         let limit = 403;
-        let weather = Weather { shards: SHARDS, items_max: Some(limit), ..Weather::default() };
-        let mut node = Node::new(seed, weather);
+        let sim_config =
+            SimConfig { shards: SHARDS, items_max: Some(limit), ..SimConfig::default() };
+        let mut node = Node::new(seed, sim_config);
         node.connect(Writer::default());
-        let within = |node: &Node<Writer>| {
+        let within_limit = |node: &Node<Writer>| {
             assert!(item_quotas(node) <= limit && items(node) <= limit, "{}", items(node));
         };
-        again(&mut node, |writer| writer.flood(0, 900, 20));
-        work(&mut node, within);
+        enqueue_more(&mut node, |writer| writer.flood(0, 900, 20));
+        run_checked(&mut node, within_limit);
         assert_eq!(item_quotas(&node), limit, "quota was lost");
-        let most = |shard: &Shard| shard.engine.limits().items_max.unwrap_or(0);
-        assert!(most(&node.turns[0].shard) > 250, "{}", most(&node.turns[0].shard));
-        again(&mut node, |writer| {
+        let items_max = |shard: &Shard| shard.engine.limits().items_max.unwrap_or(0);
+        assert!(items_max(&node.turns[0].shard) > 250, "{}", items_max(&node.turns[0].shard));
+        enqueue_more(&mut node, |writer| {
             writer.flood(3, 900, 20);
-            writer.say("CONFIG SET max-items 200");
+            writer.enqueue("CONFIG SET max-items 200");
         });
-        work(&mut node, within);
+        run_checked(&mut node, within_limit);
         assert!(item_quotas(&node) > 196, "{} items", item_quotas(&node));
         assert!(items(&node) <= 200, "{}", items(&node));
     });

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::actor::{Actor, Answer, Words, words};
-use super::cluster::World;
+use super::actor::{Actor, Argv, Reply, argv};
+use super::cluster::SimCluster;
 use super::seeds::each_seed;
 
 const KEYS: usize = 150;
@@ -17,38 +17,38 @@ struct Scanner {
     cursor: String,
     found: BTreeSet<String>,
     scans_left: usize,
-    awaits: bool,
+    is_waiting: bool,
 }
 
 impl Scanner {
     fn new() -> Self {
         let found = BTreeSet::new();
-        Self { cursor: "0".into(), found, scans_left: SCANS, awaits: false }
+        Self { cursor: "0".into(), found, scans_left: SCANS, is_waiting: false }
     }
 }
 
 impl Actor for Scanner {
-    fn speak(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Words>> {
-        if self.awaits {
+    fn next_requests(&mut self, rng: &mut SmallRng, _: u64) -> Option<Vec<Argv>> {
+        if self.is_waiting {
             return Some(Vec::new());
         }
         if self.scans_left == 0 {
             return None;
         }
-        self.awaits = true;
+        self.is_waiting = true;
         let count = [1, 10, 70][rng.random_range(0..3)];
-        Some(vec![words(&format!("SCAN {} COUNT {count}", self.cursor))])
+        Some(vec![argv(&format!("SCAN {} COUNT {count}", self.cursor))])
     }
 
-    fn hear(&mut self, answer: Answer, _: u64) {
-        self.awaits = false;
-        let Answer::Array(page) = answer else {
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        self.is_waiting = false;
+        let Reply::Array(page) = reply else {
             // After an error the client retries with the same cursor.
-            return assert!(answer.is_error(), "{answer:?}");
+            return assert!(reply.is_error(), "{reply:?}");
         };
-        let [Answer::Bulk(cursor), Answer::Array(keys)] = &page[..] else { panic!("{page:?}") };
+        let [Reply::Bulk(cursor), Reply::Array(keys)] = &page[..] else { panic!("{page:?}") };
         for key in keys {
-            let Answer::Bulk(key) = key else { panic!("{key:?}") };
+            let Reply::Bulk(key) = key else { panic!("{key:?}") };
             self.found.insert(key.clone());
         }
         self.cursor.clone_from(cursor);
@@ -59,25 +59,25 @@ impl Actor for Scanner {
         }
     }
 
-    fn cut_off(&mut self, _: u64) {
-        self.awaits = false;
+    fn on_disconnect(&mut self, _: u64) {
+        self.is_waiting = false;
     }
 
-    fn satisfied(&self) -> bool {
-        !self.awaits
+    fn has_all_replies(&self) -> bool {
+        !self.is_waiting
     }
 }
 
 #[test]
 fn scan_finds_all_keys_under_faults() {
     each_seed("scans", 15, |seed| {
-        let mut world = World::new(seed);
+        let mut sim = SimCluster::new(seed);
         // The previous release does not report which slots it has lost.
-        world.old = None;
-        world.run_until("cluster formation", World::is_whole);
+        sim.old_node = None;
+        sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         let sets: String = (0..KEYS).map(|key| format!("SET key:{key} 1\r\n")).collect();
-        world.exchange(0, false, &sets, &"+OK\r\n".repeat(KEYS));
-        (0..3).for_each(|_| world.connect(Scanner::new()));
-        world.work_amid_troubles(8_000);
+        sim.exchange(0, false, &sets, &"+OK\r\n".repeat(KEYS));
+        (0..3).for_each(|_| sim.connect(Scanner::new()));
+        sim.run_with_faults(8_000);
     });
 }

@@ -8,14 +8,14 @@
 
 use std::collections::HashSet;
 
-use super::actor::Answer;
+use super::actor::Reply;
 
 /// The integer value of each key: first the clients' database, then the other one.
 pub(super) type State = Vec<Option<i64>>;
 
 /// An operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum Operation {
     Get(usize),
     Set(usize, i64),
     Increment(usize),
@@ -31,62 +31,62 @@ pub(super) enum Deed {
     Move(usize),
     /// SWAPDB of both databases.
     Swap,
-    Exec(Vec<Deed>),
+    Exec(Vec<Operation>),
 }
 
 /// One operation of a history.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
-    pub(super) deed: Deed,
-    pub(super) asked_at: u64,
+    pub(super) operation: Operation,
+    pub(super) invoked_at: u64,
     /// When the reply arrived and what it was, if one did.
-    pub(super) heard: Option<(u64, Answer)>,
+    pub(super) response: Option<(u64, Reply)>,
 }
 
-impl Deed {
+impl Operation {
     /// Runs the operation in the model.
-    fn apply(&self, state: &mut State) -> Answer {
+    fn apply(&self, state: &mut State) -> Reply {
         let value = |value: Option<i64>| {
-            value.map_or(Answer::Null, |number| Answer::Bulk(number.to_string()))
+            value.map_or(Reply::Null, |number| Reply::Bulk(number.to_string()))
         };
         match self {
             Self::Get(key) => value(state[*key]),
             Self::Set(key, number) => {
                 state[*key] = Some(*number);
-                Answer::ok()
+                Reply::ok()
             }
             Self::Increment(key) => {
                 let sum = state[*key].unwrap_or(0) + 1;
                 state[*key] = Some(sum);
-                Answer::Integer(sum)
+                Reply::Integer(sum)
             }
             Self::GetMany(keys) => {
-                Answer::Array(keys.iter().map(|key| value(state[*key])).collect())
+                Reply::Array(keys.iter().map(|key| value(state[*key])).collect())
             }
             Self::SetMany(pairs) => {
                 pairs.iter().for_each(|(key, number)| state[*key] = Some(*number));
-                Answer::ok()
+                Reply::ok()
             }
             Self::SetIfNone(pairs) => {
                 let free = pairs.iter().all(|(key, _)| state[*key].is_none());
                 if free {
                     pairs.iter().for_each(|(key, number)| state[*key] = Some(*number));
                 }
-                Answer::Integer(free.into())
+                Reply::Integer(free.into())
             }
             Self::Delete(keys) => {
                 let gone = keys.iter().filter(|key| state[**key].take().is_some()).count();
-                Answer::Integer(gone as i64)
+                Reply::Integer(gone as i64)
             }
             Self::Count => {
                 let own = &state[..state.len() / 2];
-                Answer::Integer(own.iter().flatten().count() as i64)
+                Reply::Integer(own.iter().flatten().count() as i64)
             }
             Self::Rename(from, to) => match state[*from].take() {
-                None => Answer::Error("ERR no such key".into()),
+                None => Reply::Error("ERR no such key".into()),
                 item => {
                     state[*to] = item;
-                    Answer::ok()
+                    Reply::ok()
                 }
             },
             Self::Copy(from, to) => {
@@ -94,7 +94,7 @@ impl Deed {
                 if copied {
                     state[*to] = state[*from];
                 }
-                Answer::Integer(copied.into())
+                Reply::Integer(copied.into())
             }
             Self::Move(key) => {
                 let to = key + state.len() / 2;
@@ -102,19 +102,19 @@ impl Deed {
                 if moved {
                     state[to] = state[*key].take();
                 }
-                Answer::Integer(moved.into())
+                Reply::Integer(moved.into())
             }
             Self::Swap => {
                 let own = state.len() / 2;
                 state.rotate_left(own);
-                Answer::ok()
+                Reply::ok()
             }
             Self::Flush => {
                 state.fill(None);
-                Answer::ok()
+                Reply::ok()
             }
-            Self::Exec(deeds) => {
-                Answer::Array(deeds.iter().map(|deed| deed.apply(state)).collect())
+            Self::Exec(operations) => {
+                Reply::Array(operations.iter().map(|operation| operation.apply(state)).collect())
             }
         }
     }
@@ -122,26 +122,27 @@ impl Deed {
 
 pub(super) fn is_serializable(events: &[Event], keys: usize) -> bool {
     // A rejected operation did not run.
-    let refused = |event: &&Event| !matches!(&event.heard, Some((_, answer)) if answer.is_error());
-    let events: Vec<&Event> = events.iter().filter(refused).collect();
+    let has_run = |event: &&Event| !matches!(&event.response, Some((_, reply)) if reply.is_error());
+    let events: Vec<&Event> = events.iter().filter(has_run).collect();
     assert!(events.len() <= 64, "a history has at most 64 operations");
     search(&events, 0, vec![None; 2 * keys], &mut HashSet::new())
 }
 
-fn search(events: &[&Event], done: u64, state: State, tried: &mut HashSet<(u64, State)>) -> bool {
-    let open = || events.iter().enumerate().filter(|(at, _)| done >> at & 1 == 0);
-    let Some(first_heard) = open().filter_map(|(_, event)| event.heard.as_ref()).map(|h| h.0).min()
+fn search(events: &[&Event], done: u64, state: State, visited: &mut HashSet<(u64, State)>) -> bool {
+    let remaining = || events.iter().enumerate().filter(|(at, _)| done >> at & 1 == 0);
+    let Some(first_response_at) =
+        remaining().filter_map(|(_, event)| event.response.as_ref()).map(|h| h.0).min()
     else {
         return true;
     };
-    if !tried.insert((done, state.clone())) {
+    if !visited.insert((done, state.clone())) {
         return false;
     }
-    open().filter(|(_, event)| event.asked_at <= first_heard).any(|(at, event)| {
+    remaining().filter(|(_, event)| event.invoked_at <= first_response_at).any(|(at, event)| {
         let mut next = state.clone();
-        let answer = event.deed.apply(&mut next);
-        let fits = event.heard.as_ref().is_none_or(|(_, heard)| *heard == answer);
-        fits && search(events, done | 1 << at, next, tried)
+        let reply = event.operation.apply(&mut next);
+        let matches = event.response.as_ref().is_none_or(|(_, recorded)| *recorded == reply);
+        matches && search(events, done | 1 << at, next, visited)
     })
 }
 
@@ -149,35 +150,37 @@ fn search(events: &[&Event], done: u64, state: State, tried: &mut HashSet<(u64, 
 mod tests {
     use super::*;
 
-    fn event(deed: Deed, asked_at: u64, heard: Option<(u64, Answer)>) -> Event {
-        Event { deed, asked_at, heard }
+    fn event(operation: Operation, invoked_at: u64, response: Option<(u64, Reply)>) -> Event {
+        Event { operation, invoked_at, response }
     }
 
-    fn seen(values: &[i64]) -> Answer {
+    fn seen(values: &[i64]) -> Reply {
         let bulk = |value: &i64| match value {
-            0 => Answer::Null,
-            value => Answer::Bulk(value.to_string()),
+            0 => Reply::Null,
+            value => Reply::Bulk(value.to_string()),
         };
-        Answer::Array(values.iter().map(bulk).collect())
+        Reply::Array(values.iter().map(bulk).collect())
     }
 
     #[test]
     fn partial_write_is_detected() {
-        let write = event(Deed::SetMany(vec![(0, 1), (1, 1)]), 1, Some((9, Answer::ok())));
-        let read = |values: &[i64]| event(Deed::GetMany(vec![0, 1]), 2, Some((8, seen(values))));
-        for (values, fine) in [([0, 0], true), ([1, 1], true), ([1, 0], false), ([0, 1], false)] {
-            assert_eq!(is_serializable(&[write.clone(), read(&values)], 2), fine, "{values:?}");
+        let write = event(Operation::SetMany(vec![(0, 1), (1, 1)]), 1, Some((9, Reply::ok())));
+        let read =
+            |values: &[i64]| event(Operation::GetMany(vec![0, 1]), 2, Some((8, seen(values))));
+        for (values, is_valid) in [([0, 0], true), ([1, 1], true), ([1, 0], false), ([0, 1], false)]
+        {
+            assert_eq!(is_serializable(&[write.clone(), read(&values)], 2), is_valid, "{values:?}");
         }
     }
 
     #[test]
     fn real_time_order_counts_and_unanswered_writes_may_have_run() {
-        let write = event(Deed::Set(0, 1), 1, Some((2, Answer::ok())));
-        let late = event(Deed::Get(0), 3, Some((4, Answer::Null)));
+        let write = event(Operation::Set(0, 1), 1, Some((2, Reply::ok())));
+        let late = event(Operation::Get(0), 3, Some((4, Reply::Null)));
         assert!(!is_serializable(&[write, late.clone()], 1), "the write completed before the read");
-        let unheard = event(Deed::Set(0, 1), 1, None);
-        let one = event(Deed::Get(0), 3, Some((4, Answer::Bulk("1".into()))));
-        assert!(is_serializable(&[unheard.clone(), late], 1));
-        assert!(is_serializable(&[unheard, one], 1));
+        let unanswered = event(Operation::Set(0, 1), 1, None);
+        let one = event(Operation::Get(0), 3, Some((4, Reply::Bulk("1".into()))));
+        assert!(is_serializable(&[unanswered.clone(), late], 1));
+        assert!(is_serializable(&[unanswered, one], 1));
     }
 }

@@ -16,20 +16,20 @@ use crate::session::wire::Wire;
 use crate::simulation::node::START_MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum SocketState {
     Open,
     /// Closes once its output has been read.
     Closing,
-    Gone,
+    Closed,
 }
 
 #[derive(Debug)]
 struct Connection {
-    life: Life,
+    state: SocketState,
     output: Vec<u8>,
     /// Output is corked. If a shard forgot to uncork it, the client would get no replies.
-    held: bool,
-    taken: u64,
+    corked: bool,
+    read_bytes: u64,
     paused: bool,
     notify: bool,
 }
@@ -41,22 +41,22 @@ pub(super) struct SimulatedWire {
     pub(super) events: VecDeque<Event>,
     timers: Vec<u64>,
     /// Multiplier for unread bytes, so that a few bytes act like a slow reader's megabyte.
-    weight: usize,
+    unread_weight: usize,
     /// The clock, and how far it advances on every read.
     now_ns: Cell<u64>,
-    pace_ns: u64,
+    clock_step_ns: u64,
     /// Offset of the wall clock.
-    pub(super) ahead_ms: i64,
+    pub(super) wall_offset_ms: i64,
 }
 
 impl SimulatedWire {
-    pub(super) fn new(weight: usize) -> Self {
-        Self { weight, ..Self::default() }
+    pub(super) fn new(unread_weight: usize) -> Self {
+        Self { unread_weight, ..Self::default() }
     }
 
     /// Sets how far the clock advances on every read.
-    pub(super) fn with_pace(self, pace_ns: u64) -> Self {
-        Self { pace_ns, ..self }
+    pub(super) fn with_clock_step(self, clock_step_ns: u64) -> Self {
+        Self { clock_step_ns, ..self }
     }
 
     /// Sets the clock; if `timers` is set, all timers fire.
@@ -68,41 +68,47 @@ impl SimulatedWire {
     }
 
     pub(super) fn open(&mut self, conn: ConnId) {
-        let (life, output) = (Life::Open, Vec::new());
-        let fresh =
-            Connection { life, output, held: false, taken: 0, paused: false, notify: false };
+        let (state, output) = (SocketState::Open, Vec::new());
+        let fresh = Connection {
+            state,
+            output,
+            corked: false,
+            read_bytes: 0,
+            paused: false,
+            notify: false,
+        };
         let before = self.connections.insert(conn, fresh);
         assert!(before.is_none(), "the connection id is unused");
     }
 
     /// Whether the shard reads from this peer.
-    pub(super) fn reads(&self, conn: ConnId) -> bool {
-        self.connections.get(&conn).is_some_and(|c| c.life == Life::Open && !c.paused)
+    pub(super) fn is_reading(&self, conn: ConnId) -> bool {
+        self.connections.get(&conn).is_some_and(|c| c.state == SocketState::Open && !c.paused)
     }
 
     /// Lets the peer read at most `len_max` bytes of its replies.
     pub(super) fn take(&mut self, conn: ConnId, len_max: usize) -> Vec<u8> {
         let Some(connection) = self.connections.get_mut(&conn) else { return Vec::new() };
-        let len = if connection.held { 0 } else { connection.output.len().min(len_max) };
-        connection.taken += len as u64;
+        let len = if connection.corked { 0 } else { connection.output.len().min(len_max) };
+        connection.read_bytes += len as u64;
         let bytes = connection.output.drain(..len).collect();
-        if connection.life == Life::Closing && connection.output.is_empty() {
-            connection.life = Life::Gone;
+        if connection.state == SocketState::Closing && connection.output.is_empty() {
+            connection.state = SocketState::Closed;
         }
         bytes
     }
 
     /// Removes the connection if it has closed, and returns whether it had.
     pub(super) fn reap(&mut self, conn: ConnId) -> bool {
-        let gone = self.connections.get(&conn).is_some_and(|c| c.life == Life::Gone);
-        if gone {
+        let is_closed = self.connections.get(&conn).is_some_and(|c| c.state == SocketState::Closed);
+        if is_closed {
             self.connections.remove(&conn);
         }
-        gone
+        is_closed
     }
 
     /// Emits `Sent` for each drained connection for which the shard requested it.
-    pub(super) fn tell_sent(&mut self) {
+    pub(super) fn report_sent(&mut self) {
         for (conn, connection) in &mut self.connections {
             if connection.notify && connection.output.is_empty() {
                 connection.notify = false;
@@ -112,7 +118,7 @@ impl SimulatedWire {
     }
 
     /// Whether the connection exists.
-    pub(super) fn has(&self, conn: ConnId) -> bool {
+    pub(super) fn contains(&self, conn: ConnId) -> bool {
         self.connections.contains_key(&conn)
     }
 
@@ -123,12 +129,12 @@ impl SimulatedWire {
 
 impl Wire for SimulatedWire {
     fn now_ns(&self) -> u64 {
-        self.now_ns.set(self.now_ns.get() + self.pace_ns);
+        self.now_ns.set(self.now_ns.get() + self.clock_step_ns);
         self.now_ns.get()
     }
 
     fn wall_ms(&self) -> u64 {
-        (START_MS + self.now_ns.get() / 1_000_000).saturating_add_signed(self.ahead_ms)
+        (START_MS + self.now_ns.get() / 1_000_000).saturating_add_signed(self.wall_offset_ms)
     }
 
     fn next_event(&mut self) -> Option<Event> {
@@ -151,11 +157,11 @@ impl Wire for SimulatedWire {
 
     fn wake(&mut self, _: &Waker) {}
 
-    fn receive_narrowly(&mut self, _: bool) {}
+    fn throttle_receives(&mut self, _: bool) {}
 
     fn output(&mut self, conn: ConnId) -> Option<&mut Vec<u8>> {
         let connection = self.connections.get_mut(&conn)?;
-        (connection.life == Life::Open).then_some(&mut connection.output)
+        (connection.state == SocketState::Open).then_some(&mut connection.output)
     }
 
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>) {
@@ -170,20 +176,20 @@ impl Wire for SimulatedWire {
         }
     }
 
-    fn hold(&mut self, conn: ConnId) {
+    fn cork(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(&conn) {
-            connection.held = connection.life == Life::Open;
+            connection.corked = connection.state == SocketState::Open;
         }
     }
 
-    fn release(&mut self, conn: ConnId) {
+    fn uncork(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(&conn) {
-            connection.held = false;
+            connection.corked = false;
         }
     }
 
     fn unsent_bytes(&self, conn: ConnId) -> usize {
-        self.connections.get(&conn).map_or(0, |c| c.output.len() * self.weight)
+        self.connections.get(&conn).map_or(0, |c| c.output.len() * self.unread_weight)
     }
 
     fn buffered_bytes(&self, conn: ConnId) -> usize {
@@ -191,13 +197,13 @@ impl Wire for SimulatedWire {
     }
 
     fn all_buffered_bytes(&self) -> usize {
-        self.connections.values().map(|c| c.output.len() * self.weight).sum()
+        self.connections.values().map(|c| c.output.len() * self.unread_weight).sum()
     }
 
     fn trim(&mut self, _: ConnId) {}
 
     fn sent_total(&self, conn: ConnId) -> u64 {
-        self.connections.get(&conn).map_or(0, |connection| connection.taken)
+        self.connections.get(&conn).map_or(0, |connection| connection.read_bytes)
     }
 
     fn notify_when_sent(&mut self, conn: ConnId) {
@@ -212,7 +218,7 @@ impl Wire for SimulatedWire {
     }
 
     fn has_hung_up(&self, conn: ConnId) -> bool {
-        self.connections.get(&conn).is_none_or(|connection| connection.life != Life::Open)
+        self.connections.get(&conn).is_none_or(|connection| connection.state != SocketState::Open)
     }
 
     fn resume(&mut self, conn: ConnId) {
@@ -223,16 +229,20 @@ impl Wire for SimulatedWire {
 
     fn close(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(&conn)
-            && connection.life == Life::Open
+            && connection.state == SocketState::Open
         {
-            connection.held = false;
-            connection.life = if connection.output.is_empty() { Life::Gone } else { Life::Closing };
+            connection.corked = false;
+            connection.state = if connection.output.is_empty() {
+                SocketState::Closed
+            } else {
+                SocketState::Closing
+            };
         }
     }
 
     fn abort(&mut self, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(&conn) {
-            connection.life = Life::Gone;
+            connection.state = SocketState::Closed;
             connection.output.clear();
         }
     }

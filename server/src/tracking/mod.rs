@@ -36,8 +36,8 @@
 //! a matching key. A shard that did not know C before may have missed changes, so it sends C a
 //! flush.
 
+pub(crate) mod blocking;
 mod readers;
-pub(crate) mod waiting;
 
 use std::sync::Arc;
 
@@ -75,14 +75,14 @@ impl Tracking {
     }
 
     /// Whether the key matches one of the client's BCAST prefixes.
-    pub(crate) fn listens_to(&self, key: &[u8]) -> bool {
+    pub(crate) fn matches_prefix(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 }
 
 /// An invalidation for a shard's clients.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Stale {
+pub(crate) enum Invalidation {
     /// Everything.
     All,
     /// A key that this client has read.
@@ -117,9 +117,9 @@ impl TrackingClients {
     }
 }
 
-const SWITCH: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
+const CANNOT_SWITCH_BCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
                       then re-enabling it with a different mode.";
-const SWITCH_OPT: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
+const CANNOT_SWITCH_OPT: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
                           and then re-enabling it with a different mode.";
 const NOT_TRACKING: &str = "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
                             OPTIN or OPTOUT mode enabled";
@@ -129,13 +129,16 @@ const NOT_OPT_OUT: &str =
     "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.";
 
 /// The error for invalid options, if any. The checks are in the same order as in Redis.
-pub(crate) fn refuse(before: Option<&Tracking>, wanted: &TrackingOptions<'_>) -> Option<String> {
-    let TrackingOptions { broadcast, opt_in, opt_out, .. } = *wanted;
-    if !broadcast && wanted.prefixes().next().is_some() {
+pub(crate) fn validate_options(
+    before: Option<&Tracking>,
+    options: &TrackingOptions<'_>,
+) -> Option<String> {
+    let TrackingOptions { broadcast, opt_in, opt_out, .. } = *options;
+    if !broadcast && options.prefixes().next().is_some() {
         return Some("ERR PREFIX option requires BCAST mode to be enabled".into());
     }
     if before.is_some_and(|before| before.broadcast != broadcast) {
-        return Some(SWITCH.into());
+        return Some(CANNOT_SWITCH_BCAST.into());
     }
     if broadcast && (opt_in || opt_out) {
         return Some("ERR OPTIN and OPTOUT are not compatible with BCAST".into());
@@ -144,29 +147,29 @@ pub(crate) fn refuse(before: Option<&Tracking>, wanted: &TrackingOptions<'_>) ->
         return Some("ERR You can't specify both OPTIN mode and OPTOUT mode".into());
     }
     if before.is_some_and(|before| opt_in && before.opt_out || opt_out && before.opt_in) {
-        return Some(SWITCH_OPT.into());
+        return Some(CANNOT_SWITCH_OPT.into());
     }
-    let count = before.map_or(0, |before| before.prefixes.len()) + wanted.prefixes().count();
-    if count > PREFIXES_MAX || wanted.prefixes().any(|it| it.len() > PREFIX_LEN_BYTES_MAX) {
+    let count = before.map_or(0, |before| before.prefixes.len()) + options.prefixes().count();
+    if count > PREFIXES_MAX || options.prefixes().any(|it| it.len() > PREFIX_LEN_BYTES_MAX) {
         return Some(format!(
             "ERR A client may have at most {PREFIXES_MAX} prefixes of {PREFIX_LEN_BYTES_MAX} bytes"
         ));
     }
     let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
-    let refused = |one: &[u8], what: &str, other: &[u8]| {
+    let overlap_error = |one: &[u8], what: &str, other: &[u8]| {
         let [one, other] = [one, other].map(String::from_utf8_lossy);
         format!(
             "ERR Prefix '{one}' overlaps with {what} prefix '{other}'. Prefixes for a single client must not \
              overlap."
         )
     };
-    for (at, prefix) in wanted.prefixes().enumerate() {
+    for (at, prefix) in options.prefixes().enumerate() {
         let mut known = before.into_iter().flat_map(|before| &before.prefixes);
         if let Some(other) = known.find(|other| overlap(prefix, other)) {
-            return Some(refused(prefix, "an existing", other));
+            return Some(overlap_error(prefix, "an existing", other));
         }
-        if let Some(other) = wanted.prefixes().skip(at + 1).find(|other| overlap(prefix, other)) {
-            return Some(refused(prefix, "another provided", other));
+        if let Some(other) = options.prefixes().skip(at + 1).find(|other| overlap(prefix, other)) {
+            return Some(overlap_error(prefix, "another provided", other));
         }
     }
     None
@@ -218,4 +221,4 @@ pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
 
 /// Reference-counted bytes that can be serialised inside a collection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Shared(#[serde(with = "velodrome_data::shared")] pub(crate) Arc<[u8]>);
+pub(crate) struct SharedBytes(#[serde(with = "velodrome_data::shared")] pub(crate) Arc<[u8]>);

@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use velodrome_engine::{Cause, Change, Effect};
 
 use crate::limits::READERS_SWEPT_PER_TICK;
-use crate::tracking::Stale;
+use crate::tracking::Invalidation;
 
 /// Approximate memory of a key with one reader, without the key's bytes.
 const KEY_BYTES: usize = 160;
@@ -44,17 +44,17 @@ pub(crate) struct Readers {
     /// The shards whose clients have ever read something.
     shards: HashSet<u16>,
     /// The client running the current command, if it set NOLOOP.
-    by: Option<Reader>,
+    writer: Option<Reader>,
     /// Unsent invalidations, each with its destination shard.
-    stale: Vec<(u16, Stale)>,
+    invalidations: Vec<(u16, Invalidation)>,
     /// Everything has changed.
-    all_stale: bool,
+    all_invalid: bool,
     /// Disconnected clients that are being removed from their keys. The first `sweep` keys have not
     /// been scanned yet.
-    gone: HashSet<Reader>,
+    disconnected: HashSet<Reader>,
     sweep: usize,
     /// Clients that have disconnected since that scan began.
-    gone_since: HashSet<Reader>,
+    newly_disconnected: HashSet<Reader>,
     /// Tables that are freed in steps.
     retired: Vec<Keys>,
 }
@@ -67,8 +67,8 @@ impl Readers {
     }
 
     /// Whether there are invalidations to send.
-    pub(crate) fn has_stale(&self) -> bool {
-        self.all_stale || !self.stale.is_empty()
+    pub(crate) fn has_invalidations(&self) -> bool {
+        self.all_invalid || !self.invalidations.is_empty()
     }
 
     /// Approximate memory of the table.
@@ -82,8 +82,8 @@ impl Readers {
     }
 
     /// Sets the client running the current command, if it set NOLOOP.
-    pub(crate) fn set_writer(&mut self, by: Option<Reader>) {
-        self.by = by;
+    pub(crate) fn set_writer(&mut self, writer: Option<Reader>) {
+        self.writer = writer;
     }
 
     /// Records a read. If the table is full, another key is evicted and invalidated.
@@ -103,43 +103,52 @@ impl Readers {
         while self.keys.len() > max.keys || self.bytes > max.bytes {
             self.victim = (self.victim + 1) % self.keys.len().max(1);
             let Some((key, readers)) = self.keys.swap_remove_index(self.victim) else { return };
-            self.tell(&key, readers, None);
+            self.invalidate_readers(&key, readers, None);
         }
     }
 
     /// Removes a changed key and queues its invalidations.
     pub(crate) fn changed(&mut self, effect: &Effect<'_>) {
-        let (key, by) = match effect.change {
+        let (key, writer) = match effect.change {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
-            | Change::Redated { key, .. } => (key, self.by),
-            Change::Removed { key, cause: Cause::Deleted } => (key, self.by),
+            | Change::ExpirySet { key, .. } => (key, self.writer),
+            Change::Removed { key, cause: Cause::Deleted } => (key, self.writer),
             Change::Removed { key, .. } => (key, None),
             Change::Flushed | Change::Swapped { .. } => return self.all_changed(),
         };
         if let Some((_, key, readers)) = self.keys.swap_remove_full(key) {
-            self.tell(&key, readers, by);
+            self.invalidate_readers(&key, readers, writer);
         }
         let starts = |prefixes: &[Arc<[u8]>]| prefixes.iter().any(|it| key.starts_with(it));
         for (shard, _) in self.prefixes.iter().filter(|(_, prefixes)| starts(prefixes)) {
-            let by = by.filter(|by| by.shard == *shard).map_or(0, |by| by.client);
-            self.stale.push((*shard, Stale::Prefixed { by, key: key.into() }));
+            let writer =
+                writer.filter(|writer| writer.shard == *shard).map_or(0, |writer| writer.client);
+            self.invalidations
+                .push((*shard, Invalidation::Prefixed { by: writer, key: key.into() }));
         }
     }
 
     /// Queues invalidations for a key that has been removed from the table.
-    fn tell(&mut self, key: &Arc<[u8]>, readers: Vec<Reader>, by: Option<Reader>) {
+    fn invalidate_readers(
+        &mut self,
+        key: &Arc<[u8]>,
+        readers: Vec<Reader>,
+        writer: Option<Reader>,
+    ) {
         self.bytes -= KEY_BYTES + key.len() + (readers.len() - 1) * size_of::<Reader>();
-        for reader in readers.into_iter().filter(|reader| by != Some(*reader)) {
-            self.stale
-                .push((reader.shard, Stale::Read { client: reader.client, key: key.clone() }));
+        for reader in readers.into_iter().filter(|reader| writer != Some(*reader)) {
+            self.invalidations.push((
+                reader.shard,
+                Invalidation::Read { client: reader.client, key: key.clone() },
+            ));
         }
     }
 
     /// Invalidates everything: any key may have changed, or may change on another shard from now
     /// on.
     pub(crate) fn all_changed(&mut self) {
-        self.all_stale |= !self.is_idle();
+        self.all_invalid |= !self.is_idle();
         if !self.keys.is_empty() {
             self.retired.push(std::mem::take(&mut self.keys));
         }
@@ -147,13 +156,14 @@ impl Readers {
     }
 
     /// Takes the shards whose clients must flush their caches, and the individual invalidations.
-    pub(crate) fn take_stale(&mut self) -> (Vec<u16>, Vec<(u16, Stale)>) {
-        let all = if std::mem::take(&mut self.all_stale) { self.known() } else { Vec::new() };
-        (all, std::mem::take(&mut self.stale))
+    pub(crate) fn take_invalidations(&mut self) -> (Vec<u16>, Vec<(u16, Invalidation)>) {
+        let all =
+            if std::mem::take(&mut self.all_invalid) { self.tracking_shards() } else { Vec::new() };
+        (all, std::mem::take(&mut self.invalidations))
     }
 
     /// The shards whose clients may have cached keys of this shard.
-    pub(crate) fn known(&self) -> Vec<u16> {
+    pub(crate) fn tracking_shards(&self) -> Vec<u16> {
         let listen = self.prefixes.keys().filter(|shard| !self.shards.contains(*shard));
         self.shards.iter().chain(listen).copied().collect()
     }
@@ -170,19 +180,21 @@ impl Readers {
     /// Schedules the removal of a disconnected client.
     pub(crate) fn forget(&mut self, reader: Reader) {
         if self.shards.contains(&reader.shard) {
-            self.gone_since.insert(reader);
+            self.newly_disconnected.insert(reader);
         }
     }
 
     /// Whether [`Readers::cleanup_step`] has work to do.
-    pub(crate) fn is_untidy(&self) -> bool {
-        !self.gone.is_empty() || !self.gone_since.is_empty() || !self.retired.is_empty()
+    pub(crate) fn needs_cleanup(&self) -> bool {
+        !self.disconnected.is_empty()
+            || !self.newly_disconnected.is_empty()
+            || !self.retired.is_empty()
     }
 
     /// Removes disconnected clients from a few keys, and frees a part of the retired tables.
-    pub(crate) fn tidy(&mut self) {
-        if self.gone.is_empty() {
-            self.gone = std::mem::take(&mut self.gone_since);
+    pub(crate) fn cleanup_step(&mut self) {
+        if self.disconnected.is_empty() {
+            self.disconnected = std::mem::take(&mut self.newly_disconnected);
             self.sweep = self.keys.len();
         }
         // Backwards, because a removal moves the last key into the gap.
@@ -192,7 +204,7 @@ impl Readers {
             self.sweep -= 1;
             let Some((key, readers)) = self.keys.get_index_mut(self.sweep) else { break };
             let before = readers.len();
-            readers.retain(|reader| !self.gone.contains(reader));
+            readers.retain(|reader| !self.disconnected.contains(reader));
             let left = readers.len();
             self.bytes -= (before - left.max(1)) * size_of::<Reader>();
             if left == 0 {
@@ -201,7 +213,7 @@ impl Readers {
             }
         }
         if self.sweep == 0 {
-            self.gone.clear();
+            self.disconnected.clear();
         }
         if let Some(keys) = self.retired.last_mut() {
             keys.truncate(keys.len().saturating_sub(READERS_SWEPT_PER_TICK));
@@ -222,9 +234,9 @@ mod tests {
         Reader { shard: 3, client }
     }
 
-    fn told(readers: &mut Readers) -> Vec<u64> {
-        let (_, stale) = readers.take_stale();
-        let client = |stale| if let Stale::Read { client, .. } = stale { client } else { 0 };
+    fn invalidated(readers: &mut Readers) -> Vec<u64> {
+        let (_, stale) = readers.take_invalidations();
+        let client = |stale| if let Invalidation::Read { client, .. } = stale { client } else { 0 };
         stale.into_iter().map(|(_, stale)| client(stale)).collect()
     }
 
@@ -232,10 +244,10 @@ mod tests {
     fn full_table_invalidates_evicted_keys() {
         let mut readers = Readers::default();
         (0..150u8).for_each(|key| readers.read(&[key], reader(key.into()), MAX));
-        assert_eq!((readers.len(), told(&mut readers).len()), (100, 50));
+        assert_eq!((readers.len(), invalidated(&mut readers).len()), (100, 50));
         readers.read(b"large", reader(7), ReadersMax { bytes: 10 * KEY_BYTES, ..MAX });
         assert!(readers.len() < 10 && readers.memory_bytes() <= 10 * KEY_BYTES);
-        assert_eq!(told(&mut readers).len() + readers.len(), 101);
+        assert_eq!(invalidated(&mut readers).len() + readers.len(), 101);
     }
 
     #[test]
@@ -246,11 +258,11 @@ mod tests {
         }
         readers.read(b"other", reader(1), MAX);
         readers.forget(reader(1));
-        readers.tidy();
-        assert_eq!((readers.len(), readers.is_untidy()), (90, false));
+        readers.cleanup_step();
+        assert_eq!((readers.len(), readers.needs_cleanup()), (90, false));
         readers.forget(reader(0));
-        readers.tidy();
+        readers.cleanup_step();
         assert!(readers.is_idle() && readers.memory_bytes() == 0);
-        assert!(told(&mut readers).is_empty());
+        assert!(invalidated(&mut readers).is_empty());
     }
 }

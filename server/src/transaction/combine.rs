@@ -111,7 +111,7 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
         Combine::Lcs(lcs) => answer_lcs(parts[0].bulk(), parts[1].bulk(), lcs, &mut out),
         Combine::Concat => join(parts.iter().map(|part| part.elements()), &mut out),
         Combine::Newest(count_max) => merge::newest(parts, *count_max, &mut out),
-        Combine::Denials(count_max) => merge::newest_inside(parts, *count_max, &mut out),
+        Combine::Denials(count_max) => merge::newest_unwrapped(parts, *count_max, &mut out),
         Combine::Earliest => merge::earliest(parts, &mut out),
         Combine::Latest => merge::latest(parts, &mut out),
         Combine::Text => {

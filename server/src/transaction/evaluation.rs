@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use velodrome_access::user::User;
-use velodrome_scripts::Run;
+use velodrome_scripts::ScriptRun;
 
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::transaction::undo::Undo;
 
 /// A request to run a script, whose turn has not come yet.
@@ -21,7 +21,7 @@ pub(crate) struct Wanted {
 /// A script in progress.
 #[derive(Debug)]
 pub(crate) struct Evaluation {
-    pub(crate) run: Run,
+    pub(crate) run: ScriptRun,
     /// The client, with the database that the script has selected.
     pub(crate) caller: Caller,
     pub(crate) user: Option<Arc<User>>,

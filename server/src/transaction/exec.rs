@@ -5,14 +5,14 @@ use std::sync::Arc;
 use velodrome_access::user::User;
 use velodrome_protocol::command::Spec;
 
-use crate::mail::parcel::Caller;
+use crate::mail::batch::Caller;
 use crate::mail::routes::Routes;
-use crate::session::Queued;
+use crate::session::MultiQueue;
 
 /// A transaction in progress, which runs a few commands at a time.
 #[derive(Debug)]
 pub(crate) struct Exec {
-    pub(crate) queued: Box<Queued>,
+    pub(crate) queued: Box<MultiQueue>,
     /// The first command that has not been planned.
     pub(crate) next: usize,
     /// The first command that has not been answered.
@@ -36,6 +36,6 @@ impl Exec {
     pub(crate) fn next_answered(&mut self) -> Option<&'static Spec> {
         let range = self.queued.commands.get(self.unanswered)?;
         self.unanswered += 1;
-        Spec::of_sound(self.queued.args.get(*range))
+        Spec::lookup_valid(self.queued.args.get(*range))
     }
 }

@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use velodrome_data::{Carried, OverBudget, ResultLimit, Tail};
+use velodrome_data::{ItemTransfer, OverBudget, ResultLimit, ZeroCopyValue};
 use velodrome_engine::Cursor;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Proto, Reply};
 
 use crate::mail::argument_buffer::ArgumentBuffer;
+use crate::mail::batch::{Caller, Request, SlotSet, TransactionBatch, TransactionId};
 use crate::mail::key_filter::KeyFilter;
-use crate::mail::parcel::{Batch, Caller, Request, SlotSet, TransactionId};
-use crate::session::replies::Ready;
+use crate::session::replies::ReadyReply;
 use crate::transaction::combine::Step;
 use crate::transaction::evaluation::Evaluation;
 use crate::transaction::exec::Exec;
@@ -30,7 +30,7 @@ pub(crate) struct Member {
     pub(crate) shard: u16,
     pub(crate) slots: SlotSet,
     /// What it runs; taken when it is sent.
-    pub(crate) batch: Batch,
+    pub(crate) batch: TransactionBatch,
 }
 
 /// SCAN, which goes on with further shards until it has enough keys.
@@ -137,9 +137,9 @@ pub(crate) struct Gather {
     bytes: Vec<u8>,
     missing: u32,
     /// The items that parts have fetched, with the numbers of the parts.
-    pub(crate) fetched: Vec<(u32, Carried)>,
+    pub(crate) fetched: Vec<(u32, ItemTransfer)>,
     /// The reply as far as it is complete.
-    pub(crate) reply: Ready,
+    pub(crate) reply: ReadyReply,
     /// A part's answer was dropped because memory was short.
     pub(crate) left_out: bool,
     /// Length of the large values and fetched items that it keeps in memory.
@@ -152,7 +152,7 @@ pub(crate) struct Gather {
 #[derive(Debug)]
 struct Part {
     bytes: Range<usize>,
-    value: Option<Tail>,
+    value: Option<ZeroCopyValue>,
     /// For how many parts it stands. More than one only in an MGET, where the next places stay empty.
     count: u32,
 }
@@ -166,7 +166,7 @@ impl Gather {
         work: Scattered,
     ) -> Self {
         let missing = work.part_count;
-        let mut reply = Ready::default();
+        let mut reply = ReadyReply::default();
         if let Some(exec) = &work.exec {
             let header = Reply::Array(exec.queued.commands.len());
             Encoder::new(&mut reply.bytes, proto).write(header);
@@ -207,7 +207,11 @@ impl Gather {
     }
 
     /// Accounts for a large value in an answer. The same value costs nothing again, unless a script gets copies of it.
-    pub(crate) fn keep_value(&mut self, tail: &Tail, limit: ResultLimit) -> Result<(), OverBudget> {
+    pub(crate) fn keep_value(
+        &mut self,
+        tail: &ZeroCopyValue,
+        limit: ResultLimit,
+    ) -> Result<(), OverBudget> {
         let address = Arc::as_ptr(&tail.value).addr();
         if self.work.evaluation.is_some() || !self.kept_values.contains(&address) {
             self.keep(tail.value.len(), limit)?;
@@ -236,7 +240,7 @@ impl Gather {
     }
 
     /// Stores the answer of these parts; true if it was the last one missing.
-    fn fill(&mut self, parts: Range<u32>, bytes: &[u8], value: Option<Tail>) -> bool {
+    fn fill(&mut self, parts: Range<u32>, bytes: &[u8], value: Option<ZeroCopyValue>) -> bool {
         let (start, count) = (self.bytes.len(), parts.len() as u32);
         self.bytes.extend_from_slice(bytes);
         let slot = &mut self.parts[parts.start as usize];
@@ -252,7 +256,7 @@ impl Gather {
         let whole = |part: &Part| {
             let bytes = &self.bytes[part.bytes.clone()];
             match &part.value {
-                Some(Tail { value, after }) => {
+                Some(ZeroCopyValue { value, trailing_len: after }) => {
                     let (before, after) = bytes.split_at(bytes.len() - usize::from(*after));
                     Cow::Owned([before, value, after].concat())
                 }
@@ -338,7 +342,7 @@ impl Gathers {
             (self.places.len() - 1) as u32
         });
         self.serial = self.serial.wrapping_add(1);
-        TransactionId { shard, place, serial: self.serial }
+        TransactionId { shard, table_index: place, serial: self.serial }
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
@@ -347,7 +351,7 @@ impl Gathers {
 
     /// Stores a gather under its id.
     pub(crate) fn put(&mut self, gather: Gather) {
-        let place = gather.id.place as usize;
+        let place = gather.id.table_index as usize;
         assert!(self.places[place].is_none(), "the place is free");
         self.held_bytes += gather.held_bytes();
         self.places[place] = Some(gather);
@@ -359,7 +363,7 @@ impl Gathers {
         id: TransactionId,
         parts: Range<u32>,
         bytes: &[u8],
-        value: Option<Tail>,
+        value: Option<ZeroCopyValue>,
     ) -> bool {
         let Some(gather) = self.get(id) else { return false };
         let complete = gather.fill(parts, bytes, value);
@@ -369,7 +373,7 @@ impl Gathers {
 
     /// Takes back an id that is not or no longer used.
     pub(crate) fn give_back(&mut self, id: TransactionId) {
-        self.free.push(id.place);
+        self.free.push(id.table_index);
     }
 
     /// The gathers in which one of these shards takes part.
@@ -386,13 +390,13 @@ impl Gathers {
 
     /// The gather with this id, if it is still in progress.
     pub(crate) fn get(&mut self, id: TransactionId) -> Option<&mut Gather> {
-        self.places.get_mut(id.place as usize)?.as_mut().filter(|gather| gather.id == id)
+        self.places.get_mut(id.table_index as usize)?.as_mut().filter(|gather| gather.id == id)
     }
 
     /// Takes a gather out. It, or at least its id, must be given back.
     pub(crate) fn lend(&mut self, id: TransactionId) -> Option<Gather> {
         self.get(id)?;
-        let gather = self.places[id.place as usize].take()?;
+        let gather = self.places[id.table_index as usize].take()?;
         self.held_bytes -= gather.held_bytes();
         Some(gather)
     }
@@ -436,7 +440,7 @@ mod tests {
         assert!(gathers.get(id).is_none() && gathers.held_bytes() == 0);
         gathers.give_back(id);
         let next = gathers.next_id(3);
-        assert_eq!(next.place, id.place);
+        assert_eq!(next.table_index, id.table_index);
         assert_ne!(next, id);
         assert_eq!(gathers.len(), 1);
     }

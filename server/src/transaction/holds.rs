@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::limits::HOLD_WAITERS_MAX;
+use crate::limits::LOCK_WAITERS_MAX;
+use crate::mail::batch::{SlotSet, TransactionId};
 use crate::mail::key_filter::KeyFilter;
-use crate::mail::parcel::{SlotSet, TransactionId};
 use crate::transaction::slot_bits::SlotBits;
 
 /// Too many commands are already waiting for held slots.
@@ -55,7 +55,7 @@ pub(crate) struct Holds<W> {
 
 impl<W> Default for Holds<W> {
     fn default() -> Self {
-        Self::with_waiters_max(HOLD_WAITERS_MAX)
+        Self::with_waiters_max(LOCK_WAITERS_MAX)
     }
 }
 
@@ -108,7 +108,7 @@ impl<W> Holds<W> {
         };
         let mut waiters = self.waiters.iter().filter(|waiter| overlap(&waiter.slots, slots));
         self.all.is_none()
-            && slots.named().iter().filter(|slot| self.taken.has(**slot)).all(is_spared)
+            && slots.listed().iter().filter(|slot| self.taken.has(**slot)).all(is_spared)
             && waiters.all(|waiter| filter_of(&waiter.work).is_some_and(&spares))
     }
 
@@ -146,8 +146,8 @@ impl<W> Holds<W> {
     fn give(&mut self, transaction: TransactionId, slots: &SlotSet) {
         if *slots == SlotSet::All {
             self.all = Some(transaction);
-        } else if !slots.named().is_empty() {
-            let new = slots.named().iter().filter(|slot| self.taken.add(**slot));
+        } else if !slots.listed().is_empty() {
+            let new = slots.listed().iter().filter(|slot| self.taken.add(**slot));
             self.held.entry(transaction).or_default().extend(new);
         }
     }
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     fn id(serial: u32) -> TransactionId {
-        TransactionId { shard: 0, place: 0, serial }
+        TransactionId { shard: 0, table_index: 0, serial }
     }
 
     #[test]

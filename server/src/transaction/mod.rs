@@ -19,8 +19,8 @@ use std::collections::VecDeque;
 
 use velodrome_ring::replication::Member;
 
-use crate::mail::parcel::TransactionId;
-use crate::session::Queued;
+use crate::mail::batch::TransactionId;
+use crate::session::MultiQueue;
 use crate::transaction::gather::{Gathers, KeyspaceCommand};
 use crate::transaction::holds::Holds;
 use crate::transaction::sweep::Sweep;
@@ -42,7 +42,7 @@ pub(crate) struct Transactions {
     /// Commands on all keys of the cluster that wait until every group has a primary again.
     pub(crate) keyspace_retries: Vec<KeyspaceCommand>,
     /// The empty queue of an earlier MULTI, kept for its memory.
-    pub(crate) spare_queue: Option<Box<Queued>>,
+    pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Transactions that have run a round here, and will run another or leave. Only the log needs to know.
     pub(crate) unfinished: Vec<TransactionId>,
     pub(crate) stage: Stage,

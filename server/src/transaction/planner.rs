@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use velodrome_data::{Carried, Sorting};
+use velodrome_data::{ItemTransfer, SortState};
 use velodrome_protocol::command::BitOp;
 
 use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::parcel::{
-    Batch, Caller, Deed, NO_SLOT, Piece, Request, SlotSet, Ticket, TransactionId,
+use crate::mail::batch::{
+    BatchOp, Caller, NO_SLOT, OpKind, Request, SlotSet, Ticket, TransactionBatch, TransactionId,
 };
 use crate::transaction::combine::{Combine, Step};
 use crate::transaction::evaluation::Wanted;
@@ -54,7 +54,7 @@ pub(crate) struct Arranging {
     /// The key that it writes, if there is one, and the key that it sorts.
     pub(crate) places: Vec<Place>,
     /// `None` until the collection has arrived.
-    pub(crate) sorting: Option<Sorting>,
+    pub(crate) sorting: Option<SortState>,
 }
 
 /// A command on collections of several shards.
@@ -83,7 +83,7 @@ struct Share {
     slots: Vec<u16>,
     all: bool,
     grows: bool,
-    batch: Batch,
+    batch: TransactionBatch,
 }
 
 #[derive(Debug)]
@@ -143,7 +143,7 @@ impl Planner {
         args: impl Iterator<Item = &'a [u8]>,
     ) {
         self.touch(shard, slot);
-        self.add(shard, slot, caller, args, Deed::Run);
+        self.add(shard, slot, caller, args, OpKind::Run);
     }
 
     /// Adds a piece that runs a command on one key.
@@ -161,20 +161,20 @@ impl Planner {
 
     /// Adds a piece that fetches the item of a key.
     pub(crate) fn fetch(&mut self, place: &Place) {
-        self.carry(place, Deed::Fetch, None);
+        self.carry(place, OpKind::Fetch, None);
     }
 
     /// Adds a piece that stores an item under a key, for the command of this name.
-    pub(crate) fn put(&mut self, place: &Place, item: Carried, command: &[u8]) {
-        self.carry(place, Deed::Put(item), Some(command));
+    pub(crate) fn put(&mut self, place: &Place, item: ItemTransfer, command: &[u8]) {
+        self.carry(place, OpKind::Put(item), Some(command));
     }
 
     /// Adds a piece that removes an item which has got a new name.
     pub(crate) fn remove(&mut self, place: &Place) {
-        self.carry(place, Deed::Remove, Some(b"rename"));
+        self.carry(place, OpKind::Remove, Some(b"rename"));
     }
 
-    fn carry(&mut self, place: &Place, deed: Deed, command: Option<&[u8]>) {
+    fn carry(&mut self, place: &Place, deed: OpKind, command: Option<&[u8]>) {
         let Place { shard, slot, caller, key } = place;
         self.touch(*shard, *slot);
         let args = [&key[..]].into_iter().chain(command);
@@ -188,12 +188,12 @@ impl Planner {
         caller: Caller,
         args: impl Iterator<Item = &'a [u8]>,
     ) {
-        self.add(shard, NO_SLOT, caller, args, Deed::Run);
+        self.add(shard, NO_SLOT, caller, args, OpKind::Run);
     }
 
     /// Adds a piece that fails unless the shard is the primary of exactly these groups, in these epochs.
     pub(crate) fn check_primary(&mut self, shard: u16, caller: Caller, epochs: Vec<(u16, u32)>) {
-        self.add(shard, NO_SLOT, caller, [&b""[..]].into_iter(), Deed::CheckPrimary(epochs));
+        self.add(shard, NO_SLOT, caller, [&b""[..]].into_iter(), OpKind::CheckPrimary(epochs));
     }
 
     /// Adds a piece that reads the values of keys whose slots have already been added; `slot` is that of the first.
@@ -210,7 +210,7 @@ impl Planner {
         let args = batch.args.push([&b"MGET"[..]].into_iter().chain(keys));
         let ticket = Ticket::Values { transaction: self.id, first, count };
         let request = Request { ticket, caller, slot, args };
-        batch.pieces.push(Piece { request, deed: Deed::Run });
+        batch.ops.push(BatchOp { request, kind: OpKind::Run });
         self.part_count += u32::from(count);
     }
 
@@ -220,12 +220,12 @@ impl Planner {
         slot: u16,
         caller: Caller,
         args: impl Iterator<Item = &'a [u8]>,
-        deed: Deed,
+        deed: OpKind,
     ) {
         let batch = &mut self.shares.entry(shard).or_default().batch;
         let args = batch.args.push(args);
-        let ticket = Ticket::Part { transaction: self.id, part: self.part_count };
-        batch.pieces.push(Piece { request: Request { ticket, caller, slot, args }, deed });
+        let ticket = Ticket::TransactionPart { transaction: self.id, part: self.part_count };
+        batch.ops.push(BatchOp { request: Request { ticket, caller, slot, args }, kind: deed });
         self.part_count += 1;
     }
 

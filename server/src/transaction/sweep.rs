@@ -6,7 +6,7 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use crate::mail::parcel::Request;
+use crate::mail::batch::Request;
 use crate::transaction::work::Running;
 
 /// A command in progress that looks at every item of this shard, a few in each turn.
@@ -57,7 +57,7 @@ impl Found {
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Keys { elements, .. } => elements.len(),
-            Self::Tree(level) => level.held_bytes(),
+            Self::Tree(level) => level.memory_bytes(),
         }
     }
 
@@ -67,7 +67,7 @@ impl Found {
                 out.array(*count);
                 out.encoded(elements);
             }
-            Self::Tree(level) => level.answer(now_ms, out),
+            Self::Tree(level) => level.write_reply(now_ms, out),
         }
     }
 }

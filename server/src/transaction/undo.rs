@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hashbrown::HashMap;
-use velodrome_data::{Carried, Listener, Moment};
+use velodrome_data::{CommandEffects, ExecContext, ItemTransfer};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{Command, Route};
 
@@ -14,17 +14,17 @@ const KEPT_LEN_MAX: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Undo {
     /// By database and key.
-    before: BTreeMap<u8, HashMap<Vec<u8>, Option<Carried>>>,
+    before: BTreeMap<u8, HashMap<Vec<u8>, Option<ItemTransfer>>>,
 }
 
 impl Undo {
     /// Keeps what a command may change. Returns false if that is too much.
     pub(crate) fn keep(
         &mut self,
-        engine: &Engine<impl Listener>,
+        engine: &Engine<impl CommandEffects>,
         command: &Command<'_>,
         db: u8,
-        moment: &Moment,
+        moment: &ExecContext,
     ) -> bool {
         if let Command::Move { .. } | Command::Copy { db: Some(_), .. } = command {
             return false;
@@ -38,10 +38,10 @@ impl Undo {
 
     pub(crate) fn keep_key(
         &mut self,
-        engine: &Engine<impl Listener>,
+        engine: &Engine<impl CommandEffects>,
         db: u8,
         bytes: &[u8],
-        moment: &Moment,
+        moment: &ExecContext,
     ) -> bool {
         let before = self.before.entry(db).or_default();
         if before.contains_key(bytes) {
@@ -52,7 +52,7 @@ impl Undo {
         if item.as_ref().is_some_and(|item| item.value.len() > KEPT_LEN_MAX) {
             return false;
         }
-        before.insert(bytes.to_vec(), item.map(Carried::of_item));
+        before.insert(bytes.to_vec(), item.map(ItemTransfer::from_item));
         true
     }
 
@@ -60,7 +60,7 @@ impl Undo {
     /// system had no memory for something.
     pub(crate) fn put_back(
         &mut self,
-        engine: &mut Engine<impl Listener>,
+        engine: &mut Engine<impl CommandEffects>,
         is_wanted: impl Fn(u16) -> bool,
         now_ms: u64,
     ) -> bool {
@@ -82,6 +82,6 @@ impl Undo {
     }
 }
 
-fn key_of<'a>(engine: &Engine<impl Listener>, db: u8, bytes: &'a [u8]) -> Key<'a> {
+fn key_of<'a>(engine: &Engine<impl CommandEffects>, db: u8, bytes: &'a [u8]) -> Key<'a> {
     engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
 }

@@ -1,14 +1,14 @@
 //! What one shard does for transactions: batches in progress, and work that waits for held slots.
 
 use crate::mail::argument_buffer::ArgumentBuffer;
+use crate::mail::batch::{LockRequest, Request, TransactionBatch, TransactionId};
 use crate::mail::key_filter::KeyFilter;
-use crate::mail::parcel::{Batch, Enter, Request, TransactionId};
 
 /// Work that waits for held slots.
 #[derive(Debug)]
 pub(crate) enum Work {
     Request { from: u16, request: Request, args: ArgumentBuffer },
-    Enter { from: u16, enter: Enter },
+    Enter { from: u16, enter: LockRequest },
 }
 
 impl Work {
@@ -26,7 +26,7 @@ impl Work {
 pub(crate) struct Running {
     pub(crate) from: u16,
     pub(crate) transaction: TransactionId,
-    pub(crate) batch: Batch,
+    pub(crate) batch: TransactionBatch,
     pub(crate) next: usize,
     pub(crate) keep: bool,
     /// Since when it has waited.

@@ -15,7 +15,7 @@ use glommio::io::{DmaFile, OpenOptions};
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use rustix::io::Errno;
 
-use crate::disk::{Disk, Folder};
+use crate::disk::{DataDir, Disk};
 use crate::limits::DIRECT_WRITE_BYTES;
 
 /// Direct I/O writes whole blocks of this length.
@@ -25,8 +25,8 @@ const BLOCK_BYTES: usize = 4096;
 const RING_ENTRIES: usize = 16;
 
 /// A data directory whose new files must be written sequentially, and may be padded with zeros.
-pub struct DirectFolder {
-    folder: Folder,
+pub struct DirectDataDir {
+    dir: DataDir,
     is_allowed: Cell<bool>,
     /// Started for the first file and then kept, because each executor leaks a file descriptor when
     /// it ends.
@@ -46,14 +46,14 @@ struct Direct {
     /// `None` while it is being closed.
     file: Option<DmaFile>,
     /// The last block, unless it is full. The next write completes it.
-    begun: RefCell<Vec<u8>>,
+    partial_block: RefCell<Vec<u8>>,
 }
 
-impl DirectFolder {
+impl DirectDataDir {
     /// Wraps a data directory. `has_io_uring` must be accurate, because glommio panics without
     /// io_uring.
-    pub fn new(folder: Folder, has_io_uring: bool) -> Self {
-        Self { folder, is_allowed: Cell::new(has_io_uring), executor: RefCell::default() }
+    pub fn new(dir: DataDir, has_io_uring: bool) -> Self {
+        Self { dir, is_allowed: Cell::new(has_io_uring), executor: RefCell::default() }
     }
 
     fn open_direct(&self, name: &str, plain: &File) -> io::Result<Direct> {
@@ -69,14 +69,14 @@ impl DirectFolder {
                 executor.insert(Rc::new(started))
             }
         };
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         // Write-only, so that glommio sleeps until the disk is done. If its first file is readable,
         // it polls the disk instead and takes a core from the shards.
         // Writing 680 MB takes 0.4 s of CPU time this way, and 1.8 s with polling.
         let mut options = OpenOptions::new();
         let file = executor.run(options.read(false).write(true).dma_open(&path))?;
         let executor = Rc::clone(executor);
-        Ok(Direct { executor, file: Some(file), begun: RefCell::default() })
+        Ok(Direct { executor, file: Some(file), partial_block: RefCell::default() })
     }
 }
 
@@ -96,42 +96,42 @@ fn is_known_disk(file: &File) -> io::Result<bool> {
     }
 }
 
-impl Disk for DirectFolder {
+impl Disk for DirectDataDir {
     type File = DirectFile;
 
     fn names(&self) -> io::Result<Vec<String>> {
-        self.folder.names()
+        self.dir.names()
     }
 
     fn create(&self, name: &str) -> io::Result<DirectFile> {
-        let plain = self.folder.create(name)?;
+        let plain = self.dir.create(name)?;
         let direct = self.is_allowed.get().then(|| self.open_direct(name, &plain));
         let direct = direct.and_then(|opened| {
-            let refused = |error: &_| {
+            let disable = |error: &_| {
                 self.is_allowed.set(false);
                 tracing::warn!(%error, "no direct I/O: snapshots go through the page cache");
             };
-            opened.inspect_err(refused).ok()
+            opened.inspect_err(disable).ok()
         });
         Ok(DirectFile { plain, direct })
     }
 
     fn open(&self, name: &str) -> io::Result<DirectFile> {
-        Ok(DirectFile { plain: self.folder.open(name)?, direct: None })
+        Ok(DirectFile { plain: self.dir.open(name)?, direct: None })
     }
 
     fn len(&self, file: &DirectFile) -> io::Result<u64> {
-        self.folder.len(&file.plain)
+        self.dir.len(&file.plain)
     }
 
     fn read(&self, file: &DirectFile, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.folder.read(&file.plain, offset, bytes)
+        self.dir.read(&file.plain, offset, bytes)
     }
 
     fn write(&self, file: &DirectFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match &file.direct {
             Some(direct) => direct.append(offset, bytes),
-            None => self.folder.write(&file.plain, offset, bytes),
+            None => self.dir.write(&file.plain, offset, bytes),
         }
     }
 
@@ -141,23 +141,23 @@ impl Disk for DirectFolder {
     }
 
     fn sync(&self, file: &DirectFile) -> io::Result<()> {
-        self.folder.sync(&file.plain)
+        self.dir.sync(&file.plain)
     }
 
     fn truncate(&self, file: &DirectFile, len: u64) -> io::Result<()> {
-        self.folder.truncate(&file.plain, len)
+        self.dir.truncate(&file.plain, len)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.folder.rename(from, to)
+        self.dir.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.folder.remove(name)
+        self.dir.remove(name)
     }
 
-    fn sync_names(&self) -> io::Result<()> {
-        self.folder.sync_names()
+    fn sync_dir(&self) -> io::Result<()> {
+        self.dir.sync_dir()
     }
 }
 
@@ -165,24 +165,25 @@ impl Direct {
     /// Appends to the file, padding its last block with zeros.
     fn append(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let mut begun = self.begun.borrow_mut();
+        let mut partial_block = self.partial_block.borrow_mut();
         self.executor.run(async {
             while !bytes.is_empty() {
-                let at = offset - begun.len() as u64;
+                let at = offset - partial_block.len() as u64;
                 let (now, later) =
-                    bytes.split_at(bytes.len().min(DIRECT_WRITE_BYTES - begun.len()));
-                begun.extend_from_slice(now);
-                let mut buffer = file.alloc_dma_buffer(begun.len().next_multiple_of(BLOCK_BYTES));
-                let (filled, padding) = buffer.as_bytes_mut().split_at_mut(begun.len());
-                filled.copy_from_slice(&begun);
+                    bytes.split_at(bytes.len().min(DIRECT_WRITE_BYTES - partial_block.len()));
+                partial_block.extend_from_slice(now);
+                let mut buffer =
+                    file.alloc_dma_buffer(partial_block.len().next_multiple_of(BLOCK_BYTES));
+                let (filled, padding) = buffer.as_bytes_mut().split_at_mut(partial_block.len());
+                filled.copy_from_slice(&partial_block);
                 padding.fill(0);
-                let whole = buffer.len();
-                if file.write_at(buffer, at).await? != whole {
+                let len = buffer.len();
+                if file.write_at(buffer, at).await? != len {
                     // A short write means that the disk is full.
                     return Err(Errno::NOSPC.into());
                 }
-                let full = begun.len() / BLOCK_BYTES * BLOCK_BYTES;
-                begun.drain(..full);
+                let full = partial_block.len() / BLOCK_BYTES * BLOCK_BYTES;
+                partial_block.drain(..full);
                 (offset, bytes) = (offset + now.len() as u64, later);
             }
             Ok(())
@@ -222,9 +223,9 @@ mod tests {
     #[test]
     fn appends_are_read_back_with_and_without_direct_io() {
         for is_allowed in [true, false] {
-            let folder = tempfile::tempdir().expect("a directory");
-            let plain = Folder::open(folder.path()).expect("it is unlocked");
-            let disk = DirectFolder::new(plain.clone(), is_allowed);
+            let dir = tempfile::tempdir().expect("a directory");
+            let plain = DataDir::open(dir.path()).expect("it is unlocked");
+            let disk = DirectDataDir::new(plain.clone(), is_allowed);
             let (file, mut expected) = (disk.create("a").unwrap(), Vec::new());
             for (at, len) in LENS.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..len).map(|byte| (byte * 31 + at) as u8).collect();
@@ -234,7 +235,7 @@ mod tests {
             disk.sync(&file).unwrap();
             disk.rename("a", "b").unwrap();
             drop(file);
-            let mut found = fs::read(folder.path().join("b")).unwrap();
+            let mut found = fs::read(dir.path().join("b")).unwrap();
             assert!(found.len() - expected.len() < BLOCK_BYTES);
             // The last block is padded.
             let rest = found.split_off(expected.len());

@@ -16,7 +16,7 @@ use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use velodrome_process::failure::{Failure, IN_USE, UNUSABLE};
 
 /// The extension of append-only log files.
-pub const LOG: &str = "log";
+pub const AOF: &str = "log";
 /// The extension of complete snapshots.
 pub const SNAPSHOT: &str = "snapshot";
 /// The extension of a snapshot that is being written.
@@ -25,14 +25,14 @@ pub const NEW: &str = "new";
 pub const END: &str = "end";
 
 /// The name of the file with this first frame and extension.
-pub fn name_of(first: u64, kind: &str) -> String {
+pub fn file_name(first: u64, kind: &str) -> String {
     format!("{first:020}.{kind}")
 }
 
 /// Parses the first frame from a file name, if it has this extension.
-pub fn first_of(name: &str, kind: &str) -> Option<u64> {
+pub fn first_frame_of(name: &str, kind: &str) -> Option<u64> {
     let first = name.split_once('.')?.0.parse().ok()?;
-    (first > 0 && name_of(first, kind) == name).then_some(first)
+    (first > 0 && file_name(first, kind) == name).then_some(first)
 }
 
 /// A directory of files.
@@ -63,12 +63,12 @@ pub trait Disk {
     /// Deletes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes file creations, renames and deletions durable.
-    fn sync_names(&self) -> io::Result<()>;
+    fn sync_dir(&self) -> io::Result<()>;
 }
 
 /// A node's data directory, locked against other nodes.
 #[derive(Clone, Debug)]
-pub struct Folder {
+pub struct DataDir {
     path: PathBuf,
     handle: Arc<File>,
     is_read_only: bool,
@@ -78,7 +78,7 @@ pub struct Folder {
 
 const LOCK: &str = "lock";
 
-impl Folder {
+impl DataDir {
     /// Opens and locks the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, Failure> {
         let shown = path.display();
@@ -133,7 +133,7 @@ impl Folder {
     }
 }
 
-impl Disk for Folder {
+impl Disk for DataDir {
     type File = File;
 
     fn names(&self) -> io::Result<Vec<String>> {
@@ -199,7 +199,7 @@ impl Disk for Folder {
         fs::remove_file(self.path.join(name))
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         self.handle.sync_all()
     }
 }
@@ -210,25 +210,25 @@ mod tests {
 
     #[test]
     fn data_dir_is_locked_exclusively() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("data");
-        let first = Folder::open(&path).expect("it is unlocked");
-        let refused = Folder::open(&path).expect_err("it is in use");
-        assert_eq!(refused.code, IN_USE);
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("data");
+        let first = DataDir::open(&path).expect("it is unlocked");
+        let error = DataDir::open(&path).expect_err("it is in use");
+        assert_eq!(error.code, IN_USE);
         drop(first);
-        assert!(Folder::open(&path).is_ok());
+        assert!(DataDir::open(&path).is_ok());
     }
 
     #[test]
     fn writes_are_read_back() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let disk = Folder::open(folder.path()).expect("it is unlocked");
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = DataDir::open(dir.path()).expect("it is unlocked");
         let file = disk.create("a").unwrap();
         disk.write(&file, 3, b"def").unwrap();
         disk.write_through(&file, 0, b"abc").unwrap();
         disk.sync(&file).unwrap();
         disk.rename("a", "b").unwrap();
-        disk.sync_names().unwrap();
+        disk.sync_dir().unwrap();
         let (file, mut bytes) = (disk.open("b").unwrap(), [0; 6]);
         disk.read(&file, 0, &mut bytes).unwrap();
         assert_eq!((&bytes, disk.len(&file).unwrap()), (b"abcdef", 6));

@@ -7,7 +7,7 @@ pub const FILL_BYTES: u64 = 1 << 20;
 pub const READ_BYTES: usize = 4 << 20;
 
 /// Buffer capacity for changes that is kept for reuse.
-pub const LOG_BUFFER_KEPT_BYTES: usize = 1 << 20;
+pub const AOF_BUFFER_KEPT_BYTES: usize = 1 << 20;
 
 /// The size of one direct write of a snapshot. An fsync of the append-only log may queue behind it.
 pub const DIRECT_WRITE_BYTES: usize = 128 << 10;

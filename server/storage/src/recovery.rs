@@ -9,27 +9,29 @@ use std::io;
 use std::ops::Range;
 
 use velodrome_engine::Effect;
-use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead, Found};
+use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader, FrameRead};
 
-use crate::disk::{Disk, END, LOG, NEW, SNAPSHOT, first_of, name_of};
+use crate::disk::{AOF, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of};
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
 
 /// Consecutive frames from one read.
 #[derive(Debug)]
-pub struct Piece {
+pub struct FrameChunk {
     bytes: Vec<u8>,
     /// The records of each frame.
     frames: Vec<Range<usize>>,
 }
 
-impl Piece {
+impl FrameChunk {
     /// The changes in order, with `None` for a record that cannot be decoded. Metadata records are
     /// passed to `on_metadata`.
     pub fn effects<'a>(
         &'a self,
-        note: &'a dyn Fn(&'a [u8]),
+        on_metadata: &'a dyn Fn(&'a [u8]),
     ) -> impl Iterator<Item = Option<Effect<'a>>> {
-        self.frames.iter().flat_map(move |frame| log::effects(&self.bytes[frame.clone()], note))
+        self.frames
+            .iter()
+            .flat_map(move |frame| aof::effects(&self.bytes[frame.clone()], on_metadata))
     }
 }
 
@@ -39,7 +41,7 @@ pub struct Recovered {
     /// The number of the next frame.
     pub next: u64,
     /// The size of the append-only log since the last snapshot.
-    pub log_bytes: u64,
+    pub aof_bytes: u64,
     /// The size of the last snapshot.
     pub snapshot_bytes: u64,
     /// Bytes of a torn write at the end of the append-only log.
@@ -49,7 +51,7 @@ pub struct Recovered {
     /// Obsolete append-only log files that a crash left behind, oldest first.
     replaced: Vec<String>,
     /// What must be removed before appending can continue.
-    rest: Option<Rest>,
+    truncation: Option<Truncation>,
 }
 
 /// A file is missing frames that had been synced.
@@ -66,7 +68,7 @@ pub struct Damage {
 
 /// Everything after the last valid frame.
 #[derive(Debug)]
-struct Rest {
+struct Truncation {
     name: String,
     /// The length to truncate this file to; `None` to remove it.
     len: Option<u64>,
@@ -74,46 +76,47 @@ struct Rest {
     later: Vec<String>,
 }
 
-type Take<'a> = dyn FnMut(Piece, u64) -> io::Result<()> + 'a;
+type ChunkSink<'a> = dyn FnMut(FrameChunk, u64) -> io::Result<()> + 'a;
 
 /// Reads the last snapshot and the append-only log after it, without modifying either. `on_chunk`
 /// receives the frames and the bytes read so far; an error from it aborts recovery.
-pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> {
+pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Recovered> {
     let names = disk.names()?;
     let mut found = Recovered::default();
-    let saved = names.iter().filter_map(|name| first_of(name, SNAPSHOT)).max();
+    let saved = names.iter().filter_map(|name| first_frame_of(name, SNAPSHOT)).max();
     let from = saved.unwrap_or(1);
     let needed = match saved {
-        Some(first) => read_snapshot(disk, first, &mut found, take)?,
+        Some(first) => read_snapshot(disk, first, &mut found, on_chunk)?,
         None => 0,
     };
-    let mut files: Vec<u64> = names.iter().filter_map(|name| first_of(name, LOG)).collect();
+    let mut files: Vec<u64> = names.iter().filter_map(|name| first_frame_of(name, AOF)).collect();
     files.sort_unstable();
     // The last file that begins before the snapshot may extend past it. Older ones are obsolete.
     let replaced = files.drain(..files.iter().rposition(|first| *first <= from).unwrap_or(0));
-    found.replaced = replaced.map(|first| name_of(first, LOG)).collect();
+    found.replaced = replaced.map(|first| file_name(first, AOF)).collect();
     files.retain(|first| first / FRAMES_PER_ERA == from / FRAMES_PER_ERA);
     let mut next = files.first().map_or(from, |first| from.min(*first));
     let (mut lost, mut run) = (false, None);
     for (index, first) in files.iter().enumerate() {
-        let name = name_of(*first, LOG);
+        let name = file_name(*first, AOF);
         let file = disk.open(&name)?;
         let mut reader = Reader::new(disk, &file)?;
-        let head = reader.head()?.filter(|head| head.first == *first && next == *first);
-        run = head.map(|head| head.run);
+        let header =
+            reader.header()?.filter(|header| header.first_frame == *first && next == *first);
+        run = header.map(|header| header.run_id);
         let is_last = index + 1 == files.len();
-        if let Some(head) = head {
-            let before = found.snapshot_bytes + found.log_bytes;
-            reader.read_frames(head.run, from, &mut next, &mut |piece, bytes| {
-                take(piece, before + bytes)
+        if let Some(header) = header {
+            let before = found.snapshot_bytes + found.aof_bytes;
+            reader.read_frames(header.run_id, from, &mut next, &mut |chunk, bytes| {
+                on_chunk(chunk, before + bytes)
             })?;
             // The snapshot covers all earlier frames, so damage among them can be skipped.
-            while next < from && reader.pass_over(head.run, from, &mut next)? {
-                reader.read_frames(head.run, from, &mut next, &mut |piece, bytes| {
-                    take(piece, before + bytes)
+            while next < from && reader.skip_damage(header.run_id, from, &mut next)? {
+                reader.read_frames(header.run_id, from, &mut next, &mut |chunk, bytes| {
+                    on_chunk(chunk, before + bytes)
                 })?;
             }
-            found.log_bytes += reader.offset;
+            found.aof_bytes += reader.offset;
             if files.get(index + 1) == Some(&next) {
                 continue;
             }
@@ -121,14 +124,14 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
         let rest = reader.rest()?;
         let torn_len = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         lost = !is_last
-            || match head {
-                Some(head) => log::was_synced(head.run, next.max(from), &rest),
+            || match header {
+                Some(header) => aof::was_synced(header.run_id, next.max(from), &rest),
                 // The header is synced before the first frame is written.
                 None => next != *first || torn_len > 0,
             };
         found.torn_bytes = torn_len as u64;
-        let later = files[index + 1..].iter().map(|later| name_of(*later, LOG)).collect();
-        found.rest = Some(Rest { name, len: head.map(|_| reader.offset), later });
+        let later = files[index + 1..].iter().map(|later| file_name(*later, AOF)).collect();
+        found.truncation = Some(Truncation { name, len: header.map(|_| reader.offset), later });
         break;
     }
     // Everything up to `needed` had been synced. If that precedes the snapshot, there may be no log
@@ -138,23 +141,27 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
     let last = files.last().copied();
     if let Some(end) = read_end(disk, &names)?.filter(|end| {
         // A later run may have continued from a different frame.
-        let is_latest = run.map_or(last.is_none_or(|last| last < end.first), |run| run == end.run);
-        is_latest && end.first > needed && end.first / FRAMES_PER_ERA == from / FRAMES_PER_ERA
+        let is_latest =
+            run.map_or(last.is_none_or(|last| last < end.first_frame), |run| run == end.run_id);
+        is_latest
+            && end.first_frame > needed
+            && end.first_frame / FRAMES_PER_ERA == from / FRAMES_PER_ERA
     }) {
         let had_data = saved.is_some() || !files.is_empty();
-        lost = end.first > from && (lost || end.first > next && had_data);
+        lost = end.first_frame > from && (lost || end.first_frame > next && had_data);
     }
     if next < from && !files.is_empty() {
         // Keeping frames that the snapshot covers would leave a gap before the next file.
         found.torn_bytes = 0;
-        let mut names = files.iter().map(|first| name_of(*first, LOG));
-        found.rest = names.next().map(|name| Rest { name, len: None, later: names.collect() });
+        let mut names = files.iter().map(|first| file_name(*first, AOF));
+        found.truncation =
+            names.next().map(|name| Truncation { name, len: None, later: names.collect() });
     }
     next = next.max(from);
     if lost && found.damage.is_none() {
-        let name = match &found.rest {
+        let name = match &found.truncation {
             Some(rest) => rest.name.clone(),
-            None => name_of(last.unwrap_or(from), LOG),
+            None => file_name(last.unwrap_or(from), AOF),
         };
         found.damage = Some(Damage { name, frame: next, is_of_snapshot: is_mixed });
     }
@@ -164,12 +171,12 @@ pub fn recover<D: Disk>(disk: &D, take: &mut Take<'_>) -> io::Result<Recovered> 
 
 /// Reads the end marker of a clean shutdown, in which `first` is the frame that would have
 /// followed.
-fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHead>> {
+fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHeader>> {
     if !names.iter().any(|name| name == END) {
         return Ok(None);
     }
     let file = disk.open(END)?;
-    Reader::new(disk, &file)?.head()
+    Reader::new(disk, &file)?.header()
 }
 
 /// Reads the snapshot taken at frame `first`. Returns the last frame that must be replayed to make
@@ -178,19 +185,19 @@ fn read_snapshot<D: Disk>(
     disk: &D,
     first: u64,
     found: &mut Recovered,
-    take: &mut Take<'_>,
+    on_chunk: &mut ChunkSink<'_>,
 ) -> io::Result<u64> {
-    let name = name_of(first, SNAPSHOT);
+    let name = file_name(first, SNAPSHOT);
     let file = disk.open(&name)?;
     let mut reader = Reader::new(disk, &file)?;
     found.snapshot_bytes = reader.len;
     let (mut next, mut last) = (1, None);
-    if let Some(head) = reader.head()?.filter(|head| head.first == first) {
-        last = reader.read_frames(head.run, 1, &mut next, take)?;
+    if let Some(header) = reader.header()?.filter(|header| header.first_frame == first) {
+        last = reader.read_frames(header.run_id, 1, &mut next, on_chunk)?;
     }
     match last {
         // An empty frame ends it.
-        Some(End { is_empty: true, synced }) => Ok(synced),
+        Some(LastFrame { is_empty: true, synced }) => Ok(synced),
         _ => {
             found.damage = Some(Damage { name, frame: next, is_of_snapshot: true });
             Ok(0)
@@ -202,42 +209,43 @@ fn read_snapshot<D: Disk>(
 pub fn clean<D: Disk>(disk: &D, found: &Recovered) -> io::Result<()> {
     // Files from enabling the append-only log, whose first snapshot was never finished.
     let is_later = |first: u64| first / FRAMES_PER_ERA > found.next / FRAMES_PER_ERA;
-    let is_unfinished =
-        |name: &&String| first_of(name, NEW).is_some() || first_of(name, LOG).is_some_and(is_later);
+    let is_unfinished = |name: &&String| {
+        first_frame_of(name, NEW).is_some() || first_frame_of(name, AOF).is_some_and(is_later)
+    };
     for unfinished in disk.names()?.iter().filter(is_unfinished) {
         disk.remove(unfinished)?;
     }
     if found.damage.is_some() && disk.names()?.iter().any(|name| name == END) {
         // The end marker points past the truncation.
         disk.remove(END)?;
-        disk.sync_names()?;
+        disk.sync_dir()?;
     }
     if !found.replaced.is_empty() {
         // Without their successors, they would look like a log that has lost its tail.
         found.replaced.iter().try_for_each(|name| disk.remove(name))?;
-        disk.sync_names()?;
+        disk.sync_dir()?;
     }
-    let Some(rest) = &found.rest else { return Ok(()) };
+    let Some(truncation) = &found.truncation else { return Ok(()) };
     // Newest first, so that a crash leaves no gap.
-    for later in rest.later.iter().rev() {
+    for later in truncation.later.iter().rev() {
         disk.remove(later)?;
-        disk.sync_names()?;
+        disk.sync_dir()?;
     }
-    match rest.len {
+    match truncation.len {
         Some(len) => {
-            let file = disk.open(&rest.name)?;
+            let file = disk.open(&truncation.name)?;
             disk.truncate(&file, len)?;
             disk.sync(&file)
         }
         None => {
-            disk.remove(&rest.name)?;
-            disk.sync_names()
+            disk.remove(&truncation.name)?;
+            disk.sync_dir()
         }
     }
 }
 
 /// The last frame of a file.
-struct End {
+struct LastFrame {
     is_empty: bool,
     synced: u64,
 }
@@ -256,12 +264,12 @@ impl<'a, D: Disk> Reader<'a, D> {
         Ok(Self { disk, file, len: disk.len(file)?, offset: 0 })
     }
 
-    fn head(&mut self) -> io::Result<Option<FileHead>> {
-        let mut bytes = vec![0; self.len.min(FileHead::LEN as u64) as usize];
+    fn header(&mut self) -> io::Result<Option<FileHeader>> {
+        let mut bytes = vec![0; self.len.min(FileHeader::LEN as u64) as usize];
         self.disk.read(self.file, 0, &mut bytes)?;
-        let head = FileHead::decode(&bytes);
-        self.offset = if head.is_some() { FileHead::LEN as u64 } else { 0 };
-        Ok(head)
+        let header = FileHeader::decode(&bytes);
+        self.offset = if header.is_some() { FileHeader::LEN as u64 } else { 0 };
+        Ok(header)
     }
 
     /// Reads frames while their number matches `next`, incrementing it. Only frames from `from` on
@@ -271,8 +279,8 @@ impl<'a, D: Disk> Reader<'a, D> {
         run: u64,
         from: u64,
         next: &mut u64,
-        take: &mut Take<'_>,
-    ) -> io::Result<Option<End>> {
+        on_chunk: &mut ChunkSink<'_>,
+    ) -> io::Result<Option<LastFrame>> {
         let mut last = None;
         let mut bytes: Vec<u8> = Vec::new();
         let mut wanted = READ_BYTES;
@@ -282,25 +290,27 @@ impl<'a, D: Disk> Reader<'a, D> {
             self.disk.read(self.file, self.offset + had as u64, &mut bytes[had..])?;
             let (mut at, mut frames) = (0, Vec::new());
             let needed = loop {
-                match Found::read(run, &bytes[at..]) {
-                    Found::Frame(frame) if frame.number == *next => {
-                        let start = at + FRAME_HEAD_LEN;
+                match FrameRead::read(run, &bytes[at..]) {
+                    FrameRead::Frame(frame) if frame.number == *next => {
+                        let start = at + FRAME_HEADER_LEN;
                         if *next >= from {
                             frames.push(start..start + frame.records.len());
                         }
-                        last =
-                            Some(End { is_empty: frame.records.is_empty(), synced: frame.synced });
+                        last = Some(LastFrame {
+                            is_empty: frame.records.is_empty(),
+                            synced: frame.synced,
+                        });
                         at += frame.len;
                         *next += 1;
                     }
-                    Found::Part(needed) => break needed,
-                    Found::Frame(_) | Found::Nothing => break usize::MAX,
+                    FrameRead::Incomplete(needed) => break needed,
+                    FrameRead::Frame(_) | FrameRead::Invalid => break usize::MAX,
                 }
             };
             let rest = bytes.split_off(at);
             self.offset += at as u64;
             if !frames.is_empty() {
-                take(Piece { bytes, frames }, self.offset)?;
+                on_chunk(FrameChunk { bytes, frames }, self.offset)?;
             }
             if needed > left - at {
                 return Ok(last);
@@ -311,8 +321,8 @@ impl<'a, D: Disk> Reader<'a, D> {
     }
 
     /// Skips to the next readable frame, unless that is after `last`.
-    fn pass_over(&mut self, run: u64, last: u64, next: &mut u64) -> io::Result<bool> {
-        let found = log::find(run, *next + 1..=last, &self.rest()?);
+    fn skip_damage(&mut self, run: u64, last: u64, next: &mut u64) -> io::Result<bool> {
+        let found = aof::find(run, *next + 1..=last, &self.rest()?);
         if let Some((at, number)) = found {
             (self.offset, *next) = (self.offset + at as u64, number);
         }

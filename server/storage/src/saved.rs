@@ -10,17 +10,17 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use velodrome_engine::log::{FRAME_HEAD_LEN, FileHead, Found};
+use velodrome_engine::aof::{FRAME_HEADER_LEN, FileHeader, FrameRead};
 
-use crate::disk::{LOG, SNAPSHOT, first_of};
+use crate::disk::{AOF, SNAPSHOT, first_frame_of};
 
 /// The directory of named snapshots.
-pub fn folder(directory: &Path) -> PathBuf {
+pub fn saved_dir(directory: &Path) -> PathBuf {
     directory.join("saved")
 }
 
 /// A snapshot in a data directory.
-pub struct Saved {
+pub struct SnapshotInfo {
     /// `None` for the latest one, which the node replaces.
     pub name: Option<String>,
     /// The size of the file.
@@ -30,17 +30,17 @@ pub struct Saved {
 }
 
 /// Lists the latest snapshot, if there is one, and then the named ones.
-pub fn list(directory: &Path) -> io::Result<Vec<Saved>> {
+pub fn list(directory: &Path) -> io::Result<Vec<SnapshotInfo>> {
     let mut found = Vec::new();
     if let Some(path) = latest(directory)? {
         found.push((None, path));
     }
-    for name in names(&folder(directory))? {
-        found.push((Some(name.clone()), folder(directory).join(name)));
+    for name in names(&saved_dir(directory))? {
+        found.push((Some(name.clone()), saved_dir(directory).join(name)));
     }
     let saved = found.into_iter().map(|(name, path)| {
         let file = fs::metadata(path)?;
-        Ok(Saved { name, bytes: file.len(), at: file.modified()? })
+        Ok(SnapshotInfo { name, bytes: file.len(), at: file.modified()? })
     });
     saved.collect()
 }
@@ -48,37 +48,39 @@ pub fn list(directory: &Path) -> io::Result<Vec<Saved>> {
 /// When the latest snapshot was written, if there is one, and the size of the append-only log.
 pub fn state(directory: &Path) -> io::Result<(Option<SystemTime>, u64)> {
     let saved = latest(directory)?.map(|path| fs::metadata(path)?.modified()).transpose()?;
-    let mut log_bytes = 0;
-    for name in names(directory)?.iter().filter(|name| first_of(name, LOG).is_some()) {
-        log_bytes += fs::metadata(directory.join(name))?.len();
+    let mut aof_bytes = 0;
+    for name in names(directory)?.iter().filter(|name| first_frame_of(name, AOF).is_some()) {
+        aof_bytes += fs::metadata(directory.join(name))?.len();
     }
-    Ok((saved, log_bytes))
+    Ok((saved, aof_bytes))
 }
 
 /// Saves the latest snapshot under a name, replacing any of that name. Returns its path.
-pub fn keep(directory: &Path, name: &str) -> io::Result<PathBuf> {
-    let folder = folder(directory);
-    DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-    let (snapshot, new) = (latest(directory)?.ok_or(io::ErrorKind::NotFound)?, folder.join(".new"));
+pub fn save_as(directory: &Path, name: &str) -> io::Result<PathBuf> {
+    let saved_dir = saved_dir(directory);
+    DirBuilder::new().recursive(true).mode(0o700).create(&saved_dir)?;
+    let (snapshot, new) =
+        (latest(directory)?.ok_or(io::ErrorKind::NotFound)?, saved_dir.join(".new"));
     // A crash may have left it behind, as does renaming a link onto the same file.
     let _ = fs::remove_file(&new);
     fs::hard_link(snapshot, &new)?;
-    let path = folder.join(name);
+    let path = saved_dir.join(name);
     fs::rename(&new, &path)?;
     let _ = fs::remove_file(&new);
-    File::open(folder)?.sync_all()?;
+    File::open(saved_dir)?.sync_all()?;
     File::open(directory)?.sync_all()?;
     Ok(path)
 }
 
 fn latest(directory: &Path) -> io::Result<Option<PathBuf>> {
-    let snapshots = names(directory)?.into_iter().filter(|name| first_of(name, SNAPSHOT).is_some());
+    let snapshots =
+        names(directory)?.into_iter().filter(|name| first_frame_of(name, SNAPSHOT).is_some());
     Ok(snapshots.max().map(|name| directory.join(name)))
 }
 
 /// The files in a directory, if it exists, except hidden ones, which are unfinished.
-fn names(folder: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(folder) {
+fn names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -90,42 +92,44 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Reads a snapshot frame by frame.
-pub struct Items {
+pub struct SnapshotReader {
     file: File,
     run: u64,
     next: u64,
 }
 
-impl Items {
+impl SnapshotReader {
     /// Opens the snapshot of this name, or the latest.
     pub fn open(directory: &Path, name: Option<&str>) -> io::Result<Self> {
         let path = match name {
-            Some(name) => folder(directory).join(name),
+            Some(name) => saved_dir(directory).join(name),
             None => latest(directory)?.ok_or(io::ErrorKind::NotFound)?,
         };
-        let (mut file, mut head) = (File::open(path)?, [0; FileHead::LEN]);
-        file.read_exact(&mut head)?;
-        let head = FileHead::decode(&head).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self { file, run: head.run, next: 1 })
+        let (mut file, mut header) = (File::open(path)?, [0; FileHeader::LEN]);
+        file.read_exact(&mut header)?;
+        let header = FileHeader::decode(&header).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(Self { file, run: header.run_id, next: 1 })
     }
 
     /// The records of the next frame, for `aof::effects`; `None` at the end.
     pub fn read(mut self) -> io::Result<Option<(Vec<u8>, Self)>> {
         let mut frame = Vec::new();
         let records = loop {
-            match Found::read(self.run, &frame) {
-                Found::Part(len) => {
-                    let had = frame.len();
+            match FrameRead::read(self.run, &frame) {
+                FrameRead::Incomplete(len) => {
+                    let read_len = frame.len();
                     frame.resize(len, 0);
-                    self.file.read_exact(&mut frame[had..])?;
+                    self.file.read_exact(&mut frame[read_len..])?;
                 }
-                Found::Frame(found) if found.number == self.next => break found.records.len(),
-                Found::Frame(_) | Found::Nothing => return Err(io::ErrorKind::InvalidData.into()),
+                FrameRead::Frame(found) if found.number == self.next => break found.records.len(),
+                FrameRead::Frame(_) | FrameRead::Invalid => {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
             }
         };
         self.next += 1;
-        frame.truncate(FRAME_HEAD_LEN + records);
-        frame.drain(..FRAME_HEAD_LEN);
+        frame.truncate(FRAME_HEADER_LEN + records);
+        frame.drain(..FRAME_HEADER_LEN);
         // An empty frame ends a snapshot.
         Ok((records > 0).then_some((frame, self)))
     }

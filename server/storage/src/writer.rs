@@ -6,26 +6,26 @@
 use std::io;
 
 use rustix::io::Errno;
-use velodrome_engine::log::{self, FRAME_HEAD_LEN, FileHead};
+use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
 
-use crate::disk::{Disk, END, LOG, name_of};
-use crate::limits::{FILL_BYTES, FRAMES_PER_ERA, LOG_BUFFER_KEPT_BYTES};
+use crate::disk::{AOF, Disk, END, file_name};
+use crate::limits::{AOF_BUFFER_KEPT_BYTES, FILL_BYTES, FRAMES_PER_ERA};
 
 /// Why a write or sync failed.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum WriteError {
     /// The disk is full. Retrying is safe.
-    Full,
+    DiskFull,
     /// The state of the disk is unknown. Retrying would hide the loss, because the kernel reports a
     /// failed writeback only once.
-    Broken(io::Error),
+    Io(io::Error),
 }
 
-impl From<io::Error> for Trouble {
+impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> Self {
         match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(Errno::NOSPC | Errno::DQUOT) => Self::Full,
-            _ => Self::Broken(error),
+            Some(Errno::NOSPC | Errno::DQUOT) => Self::DiskFull,
+            _ => Self::Io(error),
         }
     }
 }
@@ -35,7 +35,7 @@ pub struct Writer<D: Disk> {
     /// The directory that contains the files.
     pub disk: D,
     run: u64,
-    file: Option<Open<D::File>>,
+    file: Option<OpenFile<D::File>>,
     /// The number of the next frame.
     next: u64,
     /// The last synced frame.
@@ -46,7 +46,7 @@ pub struct Writer<D: Disk> {
     file_bytes_max: u64,
 }
 
-struct Open<F> {
+struct OpenFile<F> {
     file: F,
     end: u64,
     /// Zeros have been written up to here.
@@ -79,84 +79,92 @@ impl<D: Disk> Writer<D> {
     pub fn append<'a>(
         &mut self,
         records: impl Iterator<Item = &'a [u8]>,
-        through: bool,
-    ) -> Result<(), Trouble> {
+        write_through: bool,
+    ) -> Result<(), WriteError> {
         self.frame.clear();
-        self.frame.shrink_to(LOG_BUFFER_KEPT_BYTES);
-        self.frame.resize(FRAME_HEAD_LEN, 0);
+        self.frame.shrink_to(AOF_BUFFER_KEPT_BYTES);
+        self.frame.resize(FRAME_HEADER_LEN, 0);
         records.for_each(|records| self.frame.extend_from_slice(records));
         let len = self.frame.len() as u64;
-        let fits = |open: &Open<_>| open.end + len <= self.file_bytes_max;
+        let fits = |open: &OpenFile<_>| open.end + len <= self.file_bytes_max;
         if !self.file.as_ref().is_some_and(fits) {
             self.begin_file()?;
         }
-        log::seal(&mut self.frame, self.run, self.next, self.synced);
+        aof::seal(&mut self.frame, self.run, self.next, self.synced);
         let unsynced = self.is_unsynced();
         let Self { disk, file: Some(open), frame, file_bytes_max, .. } = self else {
             return Ok(());
         };
-        if through {
+        if write_through {
             open.fill(disk, frame.len() as u64, *file_bytes_max)?;
         }
-        match through && !unsynced {
+        match write_through && !unsynced {
             true => disk.write_through(&open.file, open.end, frame)?,
             false => disk.write(&open.file, open.end, frame)?,
         }
         open.end += frame.len() as u64;
         self.next += 1;
-        match through && unsynced {
+        match write_through && unsynced {
             true => self.sync()?,
-            false if through => self.synced = self.next - 1,
+            false if write_through => self.synced = self.next - 1,
             false => {}
         }
         Ok(())
     }
 
     /// Continues in a new file, accepting that the last frames may be lost.
-    pub fn begin_anew(&mut self) {
+    pub fn start_new_file(&mut self) {
         (self.file, self.synced, self.first) = (None, self.next - 1, self.next);
     }
 
     /// Continues after a period in which changes were not logged.
     pub fn begin_era(&mut self) {
         self.next = (self.next / FRAMES_PER_ERA + 1) * FRAMES_PER_ERA;
-        self.begin_anew();
+        self.start_new_file();
     }
 
     /// Makes all frames durable.
-    pub fn sync(&mut self) -> Result<(), Trouble> {
+    pub fn sync(&mut self) -> Result<(), WriteError> {
         if let Some(open) = &self.file {
             // Even ENOSPC is not retryable here: earlier writes may have been lost.
-            self.disk.sync(&open.file).map_err(Trouble::Broken)?;
+            self.disk.sync(&open.file).map_err(WriteError::Io)?;
         }
         self.synced = self.next - 1;
         Ok(())
     }
 
     /// Records where the append-only log ends, so that recovery can detect a lost tail.
-    pub fn note_end(&self) -> io::Result<()> {
+    pub fn write_end_marker(&self) -> io::Result<()> {
         let file = self.disk.create(END)?;
-        self.disk.write(&file, 0, &FileHead { run: self.run, first: self.next }.encode())?;
+        self.disk.write(
+            &file,
+            0,
+            &FileHeader { run_id: self.run, first_frame: self.next }.encode(),
+        )?;
         self.disk.sync(&file)?;
-        self.disk.sync_names()
+        self.disk.sync_dir()
     }
 
-    fn begin_file(&mut self) -> Result<(), Trouble> {
+    fn begin_file(&mut self) -> Result<(), WriteError> {
         if self.is_unsynced() {
             self.sync()?;
         }
         self.file = None;
-        let file = self.disk.create(&name_of(self.next, LOG))?;
-        self.disk.write(&file, 0, &FileHead { run: self.run, first: self.next }.encode())?;
+        let file = self.disk.create(&file_name(self.next, AOF))?;
+        self.disk.write(
+            &file,
+            0,
+            &FileHeader { run_id: self.run, first_frame: self.next }.encode(),
+        )?;
         self.disk.sync(&file)?;
-        self.disk.sync_names()?;
-        let end = FileHead::LEN as u64;
-        self.file = Some(Open { file, end, filled: end });
+        self.disk.sync_dir()?;
+        let end = FileHeader::LEN as u64;
+        self.file = Some(OpenFile { file, end, filled: end });
         Ok(())
     }
 }
 
-impl<F> Open<F> {
+impl<F> OpenFile<F> {
     /// Preallocates the next `len` bytes with zeros. A synchronous overwrite is faster than a write
     /// that extends the file.
     fn fill<D: Disk<File = F>>(

@@ -13,16 +13,16 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use velodrome_config::{ClientCertificates, TlsFiles};
 
 use super::Identity;
-use super::peers::{AnyName, Peers, Trusted};
+use super::peers::{AnyNameVerifier, PeerConfig, Trusted};
 
 /// Detects file changes by ctime and inode; `None` for a missing file. Uses ctime because copying
 /// tools can preserve mtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stamps([Option<(i64, i64, u64)>; 3]);
+pub(super) struct FileStamps([Option<(i64, i64, u64)>; 3]);
 
-impl Stamps {
+impl FileStamps {
     pub(super) fn of(files: &TlsFiles) -> Self {
-        Self([&files.certificate, &files.key, &files.authorities].map(|path| {
+        Self([&files.certificate, &files.key, &files.ca_certificates].map(|path| {
             let file = std::fs::metadata(path.as_ref()?).ok()?;
             Some((file.ctime(), file.ctime_nsec(), file.ino()))
         }))
@@ -35,7 +35,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let chain = certificates("tls-cert-file", certificate)?;
     let expires_s = expires_s(&chain[0], certificate)?;
     let key = private_key("tls-key-file", key)?;
-    let authorities = files.authorities.as_deref();
+    let authorities = files.ca_certificates.as_deref();
     let authorities =
         authorities.map(|path| self::authorities("tls-ca-cert-file", path)).transpose()?;
     let provider = Arc::new(provider());
@@ -46,7 +46,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
         error => format!("tls-cert-file: {error}"),
     };
     let peers = authorities.clone().map(|authorities| {
-        Peers::new(chain.clone(), key.clone_key(), authorities, provider.clone())
+        PeerConfig::new(chain.clone(), key.clone_key(), authorities, provider.clone())
     });
     let peers = peers.transpose().map_err(|error| failed(&error))?;
     let builder = ServerConfig::builder_with_provider(provider.clone());
@@ -54,9 +54,9 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let builder = match (authorities, files.client_certificates()) {
         (_, ClientCertificates::No) => builder.with_no_client_auth(),
         (None, _) => return Err("tls-auth-clients: set tls-ca-cert-file too".to_owned()),
-        (Some(authorities), wanted) => {
+        (Some(authorities), policy) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider);
-            let verifier = match wanted {
+            let verifier = match policy {
                 ClientCertificates::Optional => verifier.allow_unauthenticated(),
                 _ => verifier,
             };
@@ -96,14 +96,16 @@ fn expires_s(certificate: &CertificateDer<'_>, path: &Path) -> Result<u64, Strin
 /// client certificate and key.
 pub fn client_config(
     authorities: &Path,
-    own: Option<(&Path, &Path)>,
+    client_cert: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
     let roots = self::authorities("--cacert", authorities)?;
     let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.with_root_certificates(roots);
-    let Some((certificate, key)) = own else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let Some((certificate, key)) = client_cert else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
     let (chain, key) = (certificates("--cert", certificate)?, private_key("--key", key)?);
     let config = builder.with_client_auth_cert(chain, key);
     config.map(Arc::new).map_err(|error| format!("--cert: {error}"))
@@ -118,8 +120,10 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
     let chain = certificates("tls-cert-file", certificate)?;
     let key = private_key("tls-key-file", key)?;
     let provider = Arc::new(provider());
-    let verifier =
-        AnyName { trusted: Trusted::Certificate(chain[0].clone()), provider: provider.clone() };
+    let verifier = AnyNameVerifier {
+        trusted: Trusted::Certificate(chain[0].clone()),
+        provider: provider.clone(),
+    };
     let builder = ClientConfig::builder_with_provider(provider);
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
@@ -160,26 +164,26 @@ fn authorities(setting: &str, path: &Path) -> Result<Arc<RootCertStore>, String>
 }
 
 fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let needs = "certificates in PEM";
+    let expected = "certificates in PEM";
     let found =
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match found {
         Ok(found) if found.is_empty() => {
-            Err(wrong(setting, path, needs, &pem::Error::NoItemsFound))
+            Err(pem_error(setting, path, expected, &pem::Error::NoItemsFound))
         }
-        found => found.map_err(|error| wrong(setting, path, needs, &error)),
+        found => found.map_err(|error| pem_error(setting, path, expected, &error)),
     }
 }
 
 fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let needs = "a private key in PEM without a password (`openssl pkey` removes one)";
-    PrivateKeyDer::from_pem_file(path).map_err(|error| wrong(setting, path, needs, &error))
+    let expected = "a private key in PEM without a password (`openssl pkey` removes one)";
+    PrivateKeyDer::from_pem_file(path).map_err(|error| pem_error(setting, path, expected, &error))
 }
 
-fn wrong(setting: &str, path: &Path, needs: &str, error: &pem::Error) -> String {
+fn pem_error(setting: &str, path: &Path, expected: &str, error: &pem::Error) -> String {
     let path = path.display();
     match error {
         pem::Error::Io(error) => format!("{setting}: {path}: {error}"),
-        error => format!("{setting}: {path}: {error}: expected {needs}"),
+        error => format!("{setting}: {path}: {error}: expected {expected}"),
     }
 }

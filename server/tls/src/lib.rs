@@ -15,13 +15,13 @@ use std::time::Duration;
 use rustls::{ServerConfig, ServerConnection};
 use velodrome_config::{Config, TlsFiles};
 
-use self::files::Stamps;
+use self::files::FileStamps;
 
 pub use self::files::{client_config, own_client_config};
-use self::peers::Peers;
+use self::peers::PeerConfig;
 
 /// How often the files are checked for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The TLS configuration for each kind of connection.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct Identity {
     /// For HTTP clients.
     pub http: Arc<ServerConfig>,
     /// For other nodes; `None` if no CA is configured.
-    peers: Option<Peers>,
+    peers: Option<PeerConfig>,
     /// The certificate's expiry as Unix time in seconds.
     expires_s: u64,
 }
@@ -43,7 +43,7 @@ pub struct Certificates(Mutex<Current>);
 #[derive(Debug, Default)]
 struct Current {
     files: TlsFiles,
-    stamps: Stamps,
+    stamps: FileStamps,
     /// `None` as long as no certificate is configured.
     identity: Option<Identity>,
 }
@@ -59,7 +59,7 @@ impl Certificates {
         if current.files == config.tls {
             return Ok(());
         }
-        let stamps = Stamps::of(&config.tls);
+        let stamps = FileStamps::of(&config.tls);
         let identity = files::read(&config.tls)?;
         *current = Current { files: config.tls.clone(), stamps, identity };
         Ok(())
@@ -82,18 +82,18 @@ impl Certificates {
     }
 
     /// The configuration for new connections between nodes.
-    fn peers(&self) -> io::Result<Peers> {
+    fn peers(&self) -> io::Result<PeerConfig> {
         let peers = self.identity().map_err(io::Error::other)?.peers;
         peers.ok_or_else(|| io::Error::other("tls-cluster: set tls-ca-cert-file"))
     }
 
     /// Reloads the files if they have changed. `previous` has the stamps of the last check.
-    fn look(&self, before: &mut Stamps) {
+    fn reload_if_changed(&self, previous: &mut FileStamps) {
         let files = self.lock().files.clone();
-        let stamps = Stamps::of(&files);
+        let stamps = FileStamps::of(&files);
         // Several files are not replaced atomically, so wait until they are stable for one
         // interval.
-        let is_settled = std::mem::replace(before, stamps.clone()) == stamps;
+        let is_settled = std::mem::replace(previous, stamps.clone()) == stamps;
         if !is_settled || self.lock().stamps == stamps {
             return;
         }
@@ -119,11 +119,11 @@ impl Certificates {
 }
 
 /// Watches the certificate files until it is dropped.
-pub struct Watch {
+pub struct CertificateWatcher {
     _stop: Sender<()>,
 }
 
-impl Watch {
+impl CertificateWatcher {
     /// Starts watching the files.
     ///
     /// # Errors
@@ -131,9 +131,9 @@ impl Watch {
     pub fn start(certificates: Arc<Certificates>) -> Result<Self, String> {
         let (stop, stopped) = channel::<()>();
         let body = move || {
-            let mut before = certificates.lock().stamps.clone();
-            while stopped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-                certificates.look(&mut before);
+            let mut previous = certificates.lock().stamps.clone();
+            while stopped.recv_timeout(RELOAD_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                certificates.reload_if_changed(&mut previous);
             }
         };
         let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(body);

@@ -28,12 +28,12 @@ pub type PeerStream = Either<TcpStream, TlsStream<TcpStream>>;
 
 /// The TLS configuration for connections between nodes.
 #[derive(Clone, Debug)]
-pub struct Peers {
+pub struct PeerConfig {
     accept: Arc<ServerConfig>,
     connect: Arc<ClientConfig>,
 }
 
-impl Peers {
+impl PeerConfig {
     pub(super) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -49,7 +49,7 @@ impl Peers {
         accept.session_storage = Arc::new(NoServerSessionStorage {});
         accept.send_tls13_tickets = 0;
         let trusted = Trusted::Authorities(authorities);
-        let verifier = Arc::new(AnyName { trusted, provider: provider.clone() });
+        let verifier = Arc::new(AnyNameVerifier { trusted, provider: provider.clone() });
         let connect =
             ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         let connect = connect.dangerous().with_custom_certificate_verifier(verifier);
@@ -76,9 +76,9 @@ pub async fn connect(
     certificates: Option<&Certificates>,
 ) -> io::Result<PeerStream> {
     let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
-    let anybody = ServerName::try_from("node.invalid").expect("a valid DNS name");
+    let placeholder_name = ServerName::try_from("node.invalid").expect("a valid DNS name");
     let connector = TlsConnector::from(certificates.peers()?.connect);
-    let stream = connector.connect(anybody, stream).await.map_err(|error| {
+    let stream = connector.connect(placeholder_name, stream).await.map_err(|error| {
         let text =
             format!("{error}: give all nodes --tls-cluster and certificates signed by the same CA");
         io::Error::new(error.kind(), text)
@@ -136,12 +136,12 @@ pub(super) enum Trusted {
 
 /// Accepts any trusted certificate, without hostname verification.
 #[derive(Debug)]
-pub(super) struct AnyName {
+pub(super) struct AnyNameVerifier {
     pub(super) trusted: Trusted,
     pub(super) provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for AnyName {
+impl ServerCertVerifier for AnyNameVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

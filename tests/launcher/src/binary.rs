@@ -21,17 +21,17 @@ pub fn binary() -> Command {
 }
 
 /// A command that runs the binary from a shell, after a `prelude` such as `ulimit -n 40`.
-pub fn binary_after(prepare: &str) -> Command {
+pub fn binary_with_prelude(prelude: &str) -> Command {
     let mut shell = Command::new("/bin/sh");
-    let script = format!("{prepare} && exec \"$0\" \"$@\"");
+    let script = format!("{prelude} && exec \"$0\" \"$@\"");
     shell.args(["-c", &script]).arg(binary_path());
     shell
 }
 
 /// Like [`binary_with_prelude`], but drops a capability such as `sys_resource` with which root
 /// could lift the restriction.
-pub fn binary_without(capability: &str, prepare: &str) -> Command {
-    let shell = binary_after(prepare);
+pub fn binary_without_capability(capability: &str, prelude: &str) -> Command {
+    let shell = binary_with_prelude(prelude);
     if !rustix::process::geteuid().is_root() {
         return shell;
     }

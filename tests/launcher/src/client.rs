@@ -4,23 +4,23 @@ use std::collections::HashMap;
 
 use redis::{Connection, ConnectionLike, Value};
 
-use crate::wait::DEADLINE;
+use crate::wait::TIMEOUT;
 
 /// Connects with a timeout on every operation.
 pub fn connect(url: &str) -> Connection {
     let client = redis::Client::open(url).expect("a URL");
-    let connection = client.get_connection_with_timeout(DEADLINE);
+    let connection = client.get_connection_with_timeout(TIMEOUT);
     let connection = connection.unwrap_or_else(|error| panic!("{url}: {error}"));
-    connection.set_read_timeout(Some(DEADLINE)).expect("a timeout");
-    connection.set_write_timeout(Some(DEADLINE)).expect("a timeout");
+    connection.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    connection.set_write_timeout(Some(TIMEOUT)).expect("a timeout");
     connection
 }
 
 /// Sends a command, split at whitespace, and returns the formatted reply.
-pub fn say(connection: &mut Connection, words: &str) -> String {
+pub fn send_command(connection: &mut Connection, line: &str) -> String {
     // `query` would turn an array that contains an error into an error.
-    match connection.req_command(&command(words)) {
-        Ok(value) => text_of(&value),
+    match connection.req_command(&command(line)) {
+        Ok(value) => format_reply(&value),
         Err(error) => match (error.code(), error.detail()) {
             (Some(code), detail) => format!("-{code} {}", detail.unwrap_or_default()),
             (None, _) => format!("broken: {error}"),
@@ -28,18 +28,19 @@ pub fn say(connection: &mut Connection, words: &str) -> String {
     }
 }
 
-fn command(words: &str) -> redis::Cmd {
-    let mut words = words.split_whitespace();
-    let mut command = redis::cmd(words.next().expect("a command"));
-    words.for_each(|word| {
-        command.arg(word);
+fn command(args: &str) -> redis::Cmd {
+    let mut args = args.split_whitespace();
+    let mut command = redis::cmd(args.next().expect("a command"));
+    args.for_each(|arg| {
+        command.arg(arg);
     });
     command
 }
 
 /// Formats a reply: `+OK`, `:1`, `nil`, `"bytes"`, `[1 2]`, `{k v}`, `-ERR …`.
-pub fn text_of(value: &Value) -> String {
-    let all = |values: &[Value]| values.iter().map(text_of).collect::<Vec<_>>().join(" ");
+pub fn format_reply(value: &Value) -> String {
+    let format_all =
+        |values: &[Value]| values.iter().map(format_reply).collect::<Vec<_>>().join(" ");
     match value {
         Value::Nil => "nil".into(),
         Value::Int(number) => format!(":{number}"),
@@ -47,11 +48,12 @@ pub fn text_of(value: &Value) -> String {
         Value::VerbatimString { text, .. } => format!("\"{}\"", text.as_bytes().escape_ascii()),
         Value::Okay => "+OK".into(),
         Value::SimpleString(text) => format!("+{text}"),
-        Value::Array(values) => format!("[{}]", all(values)),
-        Value::Set(values) => format!("<{}>", all(values)),
+        Value::Array(values) => format!("[{}]", format_all(values)),
+        Value::Set(values) => format!("<{}>", format_all(values)),
         Value::Map(pairs) => {
-            let pair =
-                |(key, value): &(Value, Value)| format!("{} {}", text_of(key), text_of(value));
+            let pair = |(key, value): &(Value, Value)| {
+                format!("{} {}", format_reply(key), format_reply(value))
+            };
             format!("{{{}}}", pairs.iter().map(pair).collect::<Vec<_>>().join(" "))
         }
         Value::Boolean(flag) => format!("#{flag}"),

@@ -21,7 +21,7 @@ impl LocalCluster {
         let args = ["local", "--nodes", &count_text, "--port", &first_port, "--"];
         // Parallel tests would compete for the default ports.
         let other_ports = ["--http-port", "0", "--memcached-port", "0"];
-        let parent = Node::bare(&[&args[..], &other_ports, flags].concat());
+        let parent = Node::spawn_with_args(&[&args[..], &other_ports, flags].concat());
         parent.wait_for_log("Ctrl-C ends all nodes");
         let port = |number: usize| {
             let line = parent.wait_for_log(&format!("node-{number}  127.0.0.1:"));

@@ -10,13 +10,15 @@ mod node;
 mod output;
 mod ports;
 pub mod raw;
-mod shape;
+mod topology;
 mod wait;
 
-pub use binary::{binary, binary_after, binary_path, binary_without, new_api_key};
-pub use client::{connect, info, info_number, say, text_of};
+pub use binary::{
+    binary, binary_path, binary_with_prelude, binary_without_capability, new_api_key,
+};
+pub use client::{connect, format_reply, info, info_number, send_command};
 pub use cluster::LocalCluster;
-pub use node::{Ended, Node};
+pub use node::{ExitOutput, Node};
 pub use ports::free_port;
-pub use shape::{Shape, io_uring_allowed, run_on};
-pub use wait::{DEADLINE, eventually};
+pub use topology::{Topology, io_uring_allowed, run_on};
+pub use wait::{TIMEOUT, eventually};

@@ -15,15 +15,15 @@ use crate::binary::binary;
 use crate::client::connect;
 use crate::output::Output;
 use crate::ports::free_port;
-use crate::shape::Shape;
-use crate::wait::DEADLINE;
+use crate::topology::Topology;
+use crate::wait::TIMEOUT;
 
 /// Number of ports to try, since another process may bind a free port first.
-const PORTS_TRIED_MAX: usize = 8;
+const PORT_ATTEMPTS_MAX: usize = 8;
 
 /// The exit code and output of a process.
 #[derive(Debug)]
-pub struct Ended {
+pub struct ExitOutput {
     /// `None` if a signal killed the process.
     pub code: Option<i32>,
     /// All of its standard output.
@@ -32,19 +32,19 @@ pub struct Ended {
     pub stderr: String,
 }
 
-impl Ended {
+impl ExitOutput {
     /// Asserts exit code 1 and a single line on standard error that contains all `needles`.
-    pub fn check_refused(&self, parts: &[&str]) {
-        self.check_failed(1, parts);
+    pub fn assert_startup_error(&self, needles: &[&str]) {
+        self.assert_failed(1, needles);
     }
 
     /// Asserts exit code `code` and a single line on standard error that contains all `needles`.
-    pub fn check_failed(&self, code: i32, parts: &[&str]) {
+    pub fn assert_failed(&self, code: i32, needles: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         assert_eq!(self.stderr.lines().count(), 1, "{self:?}");
         assert!(self.stderr.starts_with("velodrome: "), "{self:?}");
-        for part in parts {
-            assert!(self.stderr.contains(part), "{part} is not in {self:?}");
+        for needle in needles {
+            assert!(self.stderr.contains(needle), "{needle} is not in {self:?}");
         }
     }
 }
@@ -53,7 +53,7 @@ impl Ended {
 pub struct Node {
     child: Child,
     exited: Option<ExitStatus>,
-    folder: TempDir,
+    dir: TempDir,
     stdout: Arc<Output>,
     stderr: Arc<Output>,
     /// The RESP port; 0 for [`Node::spawn_with_args`].
@@ -62,54 +62,54 @@ pub struct Node {
 
 impl Node {
     /// Starts a node and waits until it is ready.
-    pub fn start(shape: Shape, args: &[&str]) -> Node {
-        Node::start_as(&binary, shape, args)
+    pub fn start(topology: Topology, args: &[&str]) -> Node {
+        Node::start_with(&binary, topology, args)
     }
 
     /// Starts a node on a given port, such as that of a stopped node, and waits until it is ready.
-    pub fn start_at(shape: Shape, port: u16) -> Node {
-        let node = Node::spawn(binary(), shape, &[], port);
+    pub fn start_on_port(topology: Topology, port: u16) -> Node {
+        let node = Node::spawn(binary(), topology, &[], port);
         node.wait_for_log("is ready");
         node
     }
 
     /// Starts a node with a custom command, such as one that sets resource limits.
-    pub fn start_as(command: &dyn Fn() -> Command, shape: Shape, args: &[&str]) -> Node {
-        for _ in 0..PORTS_TRIED_MAX {
-            let mut node = Node::spawn(command(), shape, args, free_port());
+    pub fn start_with(command: &dyn Fn() -> Command, topology: Topology, args: &[&str]) -> Node {
+        for _ in 0..PORT_ATTEMPTS_MAX {
+            let mut node = Node::spawn(command(), topology, args, free_port());
             let Err(log) = node.stdout.wait_for("is ready") else { return node };
-            let ended = node.ended();
-            let port_lost = ended.stderr.contains(&node.port.to_string());
-            assert!(port_lost, "the node failed to start: {ended:?}\n{log}");
+            let output = node.wait_with_output();
+            let port_lost = output.stderr.contains(&node.port.to_string());
+            assert!(port_lost, "the node failed to start: {output:?}\n{log}");
         }
         panic!("other processes bound every port that was tried");
     }
 
     /// Starts a node without waiting for it.
-    pub fn spawn(mut command: Command, shape: Shape, args: &[&str], port: u16) -> Node {
-        let folder = tempfile::tempdir().expect("a temporary directory");
+    pub fn spawn(mut command: Command, topology: Topology, args: &[&str], port: u16) -> Node {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         command
-            .args(["--shards", &shape.shards.to_string(), "--driver", shape.driver])
+            .args(["--shards", &topology.shards.to_string(), "--driver", topology.driver])
             .args(["--resp-port", &port.to_string()])
             .arg("--unix-socket")
-            .arg(folder.path().join("socket"))
+            .arg(dir.path().join("socket"))
             .args(["--log-format", "json"])
             .args(args);
-        Node::around(command, folder, port)
+        Node::launch(command, dir, port)
     }
 
     /// Runs the binary with only these arguments, without waiting for it.
-    pub fn bare(args: &[&str]) -> Node {
+    pub fn spawn_with_args(args: &[&str]) -> Node {
         let mut command = binary();
         command.args(args);
-        Node::around(command, tempfile::tempdir().expect("a temporary directory"), 0)
+        Node::launch(command, tempfile::tempdir().expect("a temporary directory"), 0)
     }
 
-    fn around(mut command: Command, folder: TempDir, port: u16) -> Node {
+    fn launch(mut command: Command, dir: TempDir, port: u16) -> Node {
         // A test that needs one of these ports passes the flag, which overrides the variable.
         command
             .env_clear()
-            .env("TMPDIR", folder.path())
+            .env("TMPDIR", dir.path())
             .env("VELODROME_HTTP_PORT", "0")
             .env("VELODROME_MEMCACHED_PORT", "0")
             .stdin(Stdio::null())
@@ -118,7 +118,7 @@ impl Node {
         let mut child = command.spawn().expect("the binary starts");
         let stdout = Output::collect(child.stdout.take().expect("piped"));
         let stderr = Output::collect(child.stderr.take().expect("piped"));
-        Node { child, exited: None, folder, stdout, stderr, port }
+        Node { child, exited: None, dir, stdout, stderr, port }
     }
 
     /// The address for RESP clients.
@@ -133,7 +133,7 @@ impl Node {
 
     /// The path of its Unix socket.
     pub fn unix_socket(&self) -> PathBuf {
-        self.folder.path().join("socket")
+        self.dir.path().join("socket")
     }
 
     /// Opens a RESP2 connection.
@@ -147,9 +147,9 @@ impl Node {
     }
 
     /// Waits for the first line of the server log that contains `needle`.
-    pub fn wait_for_log(&self, part: &str) -> String {
-        let found = self.stdout.wait_for(part);
-        found.unwrap_or_else(|log| panic!("{part} is not in the server log:\n{log}"))
+    pub fn wait_for_log(&self, needle: &str) -> String {
+        let found = self.stdout.wait_for(needle);
+        found.unwrap_or_else(|log| panic!("{needle} is not in the server log:\n{log}"))
     }
 
     /// Sends the process a signal.
@@ -158,9 +158,9 @@ impl Node {
     }
 
     /// Waits for the process to exit and returns its exit code and output.
-    pub fn ended(&mut self) -> Ended {
+    pub fn wait_with_output(&mut self) -> ExitOutput {
         let code = self.wait_for_exit().code();
-        Ended { code, stdout: self.stdout.all(), stderr: self.stderr.all() }
+        ExitOutput { code, stdout: self.stdout.wait_for_eof(), stderr: self.stderr.wait_for_eof() }
     }
 
     /// Waits for the process to exit and returns the signal that killed it.
@@ -185,9 +185,9 @@ impl Node {
     }
 
     /// How many file descriptors the node has open.
-    pub fn descriptors(&self) -> usize {
-        let folder = format!("/proc/{}/fd", self.child.id());
-        std::fs::read_dir(folder).expect("the node runs").count()
+    pub fn open_fd_count(&self) -> usize {
+        let dir = format!("/proc/{}/fd", self.child.id());
+        std::fs::read_dir(dir).expect("the node runs").count()
     }
 
     fn pid(&self) -> Pid {
@@ -199,9 +199,9 @@ impl Node {
             return status;
         }
         let process = pidfd_open(self.pid(), PidfdFlags::empty()).expect("a child of this process");
-        let timeout = Timespec { tv_sec: DEADLINE.as_secs() as i64, tv_nsec: 0 };
-        let mut ends = [PollFd::new(&process, PollFlags::IN)];
-        let count = poll(&mut ends, Some(&timeout)).expect("poll");
+        let timeout = Timespec { tv_sec: TIMEOUT.as_secs() as i64, tv_nsec: 0 };
+        let mut fds = [PollFd::new(&process, PollFlags::IN)];
+        let count = poll(&mut fds, Some(&timeout)).expect("poll");
         assert_eq!(count, 1, "the node did not exit in time");
         let status = self.child.wait().expect("the process has exited");
         self.exited = Some(status);
@@ -223,9 +223,9 @@ impl Drop for Node {
         // A Rust panic exits with 101.
         let crashed = status.is_some_and(|status| !matches!(status.code(), Some(0..=100)));
         if std::thread::panicking() || crashed {
-            println!("the node printed:\n{}\n{}", self.stdout.so_far(), self.stderr.so_far());
+            println!("the node printed:\n{}\n{}", self.stdout.snapshot(), self.stderr.snapshot());
         }
-        let ended = status.map(|status| (status.code(), status.signal()));
-        assert!(!crashed || std::thread::panicking(), "the node has crashed: {ended:?}");
+        let exit = status.map(|status| (status.code(), status.signal()));
+        assert!(!crashed || std::thread::panicking(), "the node has crashed: {exit:?}");
     }
 }

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Returns an unused port. It is below the ephemeral range (32,768), so the kernel cannot assign it
 /// to an outgoing connection before the server binds it.
 pub fn free_port() -> u16 {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
+    static ATTEMPTS: AtomicU32 = AtomicU32::new(0);
     // Concurrent test processes start at different ports. The stride leaves space for a cluster,
     // which also binds the following ports.
     let first = std::process::id().wrapping_mul(97);
     let ports = std::iter::repeat_with(|| {
-        let port = first.wrapping_add(TRIED.fetch_add(1, Relaxed).wrapping_mul(41)) % 20_000;
+        let port = first.wrapping_add(ATTEMPTS.fetch_add(1, Relaxed).wrapping_mul(41)) % 20_000;
         11_000 + u16::try_from(port).expect("below 20,000")
     });
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();

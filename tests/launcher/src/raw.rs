@@ -3,24 +3,24 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use crate::wait::DEADLINE;
+use crate::wait::TIMEOUT;
 
 /// A TCP connection with a timeout on every read and write.
-pub struct Peer(TcpStream);
+pub struct RawClient(TcpStream);
 
-impl Peer {
+impl RawClient {
     /// Connects to a node.
-    pub fn connect(address: SocketAddr) -> Peer {
-        let stream = TcpStream::connect_timeout(&address, DEADLINE).expect("the node listens");
-        Peer::of(stream)
+    pub fn connect(address: SocketAddr) -> RawClient {
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("the node listens");
+        RawClient::from_stream(stream)
     }
 
     /// Wraps a connected socket.
-    pub fn of(stream: TcpStream) -> Peer {
+    pub fn from_stream(stream: TcpStream) -> RawClient {
         stream.set_nodelay(true).expect("a socket option");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
-        stream.set_write_timeout(Some(DEADLINE)).expect("a timeout");
-        Peer(stream)
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout");
+        RawClient(stream)
     }
 
     /// Sends all of these bytes.
@@ -34,12 +34,12 @@ impl Peer {
     }
 
     /// Shuts down the write half; reading remains possible.
-    pub fn shut_down_sending(&mut self) {
+    pub fn shutdown_write(&mut self) {
         self.0.shutdown(Shutdown::Write).expect("a connected socket");
     }
 
     /// Sends bytes from a separate thread, then shuts down the write half.
-    pub fn send_beside(&mut self, bytes: Vec<u8>) {
+    pub fn send_in_background(&mut self, bytes: Vec<u8>) {
         let mut stream = self.0.try_clone().expect("a descriptor");
         std::thread::spawn(move || {
             stream.write_all(&bytes).expect("the node accepts the bytes");
@@ -49,22 +49,22 @@ impl Peer {
 
     /// Expects exactly these bytes next.
     pub fn expect(&mut self, expected: &[u8]) {
-        let found = self.take(expected.len());
-        assert_eq!(found.escape_ascii().to_string(), expected.escape_ascii().to_string());
+        let actual = self.read(expected.len());
+        assert_eq!(actual.escape_ascii().to_string(), expected.escape_ascii().to_string());
     }
 
     /// Reads the next `len` bytes; fewer if the node closes the connection.
-    pub fn take(&mut self, len: usize) -> Vec<u8> {
-        let mut found = Vec::with_capacity(len);
-        (&mut self.0).take(len as u64).read_to_end(&mut found).expect("bytes in time");
-        found
+    pub fn read(&mut self, len: usize) -> Vec<u8> {
+        let mut actual = Vec::with_capacity(len);
+        (&mut self.0).take(len as u64).read_to_end(&mut actual).expect("bytes in time");
+        actual
     }
 
     /// Reads the next line without its CRLF; empty if the node has closed the connection.
-    pub fn line(&mut self) -> String {
+    pub fn read_line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            let byte = self.take(1);
+            let byte = self.read(1);
             if byte.is_empty() {
                 break;
             }
@@ -74,17 +74,17 @@ impl Peer {
     }
 
     /// Expects these bytes, followed by the connection closing.
-    pub fn expect_last(&mut self, expected: &[u8]) {
-        let mut found = Vec::new();
+    pub fn expect_then_close(&mut self, expected: &[u8]) {
+        let mut actual = Vec::new();
         // If the client was still sending, the last bytes are followed by a reset.
-        let end = self.0.read_to_end(&mut found);
-        assert_eq!(found.escape_ascii().to_string(), expected.escape_ascii().to_string());
+        let end = self.0.read_to_end(&mut actual);
+        assert_eq!(actual.escape_ascii().to_string(), expected.escape_ascii().to_string());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
         assert!(end.as_ref().err().is_none_or(reset), "{end:?}");
     }
 
     /// Waits until the node closes the connection, discarding any output.
-    pub fn wait_for_end(&mut self) {
+    pub fn wait_for_close(&mut self) {
         let end = std::io::copy(&mut self.0, &mut std::io::sink());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
         assert!(end.as_ref().err().is_none_or(reset), "{end:?}");

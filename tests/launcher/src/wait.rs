@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 /// Timeout of every wait, generous enough for two busy cores.
-pub const DEADLINE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Retries until `done` returns true. It does not sleep, so each attempt should wait for a reply
 /// from the node.
 pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < until, "timed out: {what}");
+        assert!(Instant::now() < deadline, "timed out: {what}");
     }
 }

@@ -1,8 +1,8 @@
 //! Checks of the kernel: its version, io_uring, resource limits and control groups.
 
-use super::{Check, IoUring, Sight};
+use super::{Check, Context, IoUring};
 use crate::cpuset::CpuSet;
-use crate::finding::Look;
+use crate::finding::Assessment;
 use crate::host::memory_default;
 use crate::kernel::Limit;
 
@@ -13,28 +13,28 @@ pub(super) const KERNEL: &[Check] = &[
         why: "Linux 6.1 defers io_uring completion work until a shard polls, without which a \
               request costs about twice as much; 6.12 adds incremental receive buffers and batched \
               waits",
-        look: release,
+        assess: release,
     },
     Check {
         name: "io_uring switch",
         wanted: "0: enabled",
         why: "if kernel.io_uring_disabled blocks io_uring, the node falls back to epoll; enabling \
               it is a security decision, so tune apply does not change it",
-        look: switch,
+        assess: switch,
     },
     Check {
         name: "io_uring",
         wanted: "works",
         why: "one ring per shard handles sockets, the append-only log and wake-ups with one system \
               call per event-loop iteration; without it the node falls back to epoll",
-        look: probe,
+        assess: probe,
     },
     Check {
         name: "seccomp",
         wanted: "none, or one that allows io_uring",
         why: "the default seccomp profiles of container runtimes block io_uring_setup, \
               io_uring_enter and io_uring_register; a custom profile can allow these three",
-        look: seccomp,
+        assess: seccomp,
     },
     Check {
         name: "memlock",
@@ -42,14 +42,14 @@ pub(super) const KERNEL: &[Check] = &[
         why: "buffers registered with io_uring count as locked memory. With a low limit, file \
               writes use slower system calls, and before Linux 5.12 the shards cannot create their \
               rings",
-        look: memlock,
+        assess: memlock,
     },
     Check {
         name: "nofile",
         wanted: "10128 or more",
         why: "each connection needs a file descriptor: --maxclients defaults to 10000, and the \
               node needs 128 for itself; with a lower limit it accepts fewer clients",
-        look: nofile,
+        assess: nofile,
     },
 ];
 
@@ -59,14 +59,14 @@ pub(super) const GROUP: &[Check] = &[
         wanted: "none; whole CPUs instead",
         why: "a cgroup that has used up its quota is throttled for the rest of the period, up to \
               100 ms; a cpuset gives the same share without the stalls",
-        look: quota,
+        assess: quota,
     },
     Check {
         name: "memory bound",
         wanted: "none, or 128 MiB or more",
         why: "the kernel OOM-kills a node that exceeds its cgroup's memory limit; --max-memory \
               defaults to 75 % of that limit",
-        look: memory,
+        assess: memory,
     },
 ];
 
@@ -79,55 +79,57 @@ const RELEASE_WANTED: (u32, u32) = (6, 12);
 /// Since this release, there is a setting that disables io_uring.
 const RELEASE_OF_SWITCH: (u32, u32) = (6, 6);
 
-fn release(sight: &Sight) -> Look {
-    let kernel = &sight.host.kernel;
+fn release(context: &Context) -> Assessment {
+    let kernel = &context.host.kernel;
     let (Some(version), Some(release)) = (kernel.version, kernel.release.clone()) else {
-        return Look::unknown();
+        return Assessment::unknown();
     };
-    let look = match version {
-        version if version < RELEASE_MIN => Look::important(release),
-        version if version < RELEASE_WANTED => Look::advice(release),
-        _ => Look::good(release),
+    let assessment = match version {
+        version if version < RELEASE_MIN => Assessment::important(release),
+        version if version < RELEASE_WANTED => Assessment::advice(release),
+        _ => Assessment::good(release),
     };
-    look.fix("install Linux 6.12 or newer and reboot")
+    assessment.fix("install Linux 6.12 or newer and reboot")
 }
 
-fn switch(sight: &Sight) -> Look {
-    let setting = sight.setting(SWITCH_PATH, "0");
-    let look = match sight.host.kernel.io_uring_disabled {
-        None if sight.host.kernel.version.is_some_and(|version| version < RELEASE_OF_SWITCH) => {
-            return Look::good("not in this kernel");
+fn switch(context: &Context) -> Assessment {
+    let setting = context.setting(SWITCH_PATH, "0");
+    let assessment = match context.host.kernel.io_uring_disabled {
+        None if context.host.kernel.version.is_some_and(|version| version < RELEASE_OF_SWITCH) => {
+            return Assessment::good("not in this kernel");
         }
-        None => return Look::unknown(),
-        Some(0) => Look::good("0: enabled"),
-        Some(1) if sight.io_uring == IoUring::Works => Look::advice("1: privileged processes only"),
-        Some(1) => Look::important("1: privileged processes only"),
-        Some(other) => Look::important(format!("{other}: disabled")),
+        None => return Assessment::unknown(),
+        Some(0) => Assessment::good("0: enabled"),
+        Some(1) if context.io_uring == IoUring::Works => {
+            Assessment::advice("1: privileged processes only")
+        }
+        Some(1) => Assessment::important("1: privileged processes only"),
+        Some(other) => Assessment::important(format!("{other}: disabled")),
     };
-    look.setting(setting)
+    assessment.setting(setting)
 }
 
-fn probe(sight: &Sight) -> Look {
-    match &sight.io_uring {
-        IoUring::Works => Look::good("works"),
+fn probe(context: &Context) -> Assessment {
+    match &context.io_uring {
+        IoUring::Works => Assessment::good("works"),
         // The reason names the system calls to allow after a colon. They have their own rows here.
         IoUring::Refused(reason) => {
-            Look::important(reason.split(':').next().unwrap_or(reason).to_owned())
+            Assessment::important(reason.split(':').next().unwrap_or(reason).to_owned())
                 .fix("see the rows for kernel release, io_uring switch, seccomp and memlock")
         }
-        IoUring::NotTried => Look::unknown().wanted("works"),
+        IoUring::NotTried => Assessment::unknown().wanted("works"),
     }
 }
 
-fn seccomp(sight: &Sight) -> Look {
+fn seccomp(context: &Context) -> Assessment {
     let fix = "docker run --security-opt seccomp=PROFILE.json IMAGE";
-    match (sight.status("Seccomp"), &sight.io_uring) {
-        (None, _) => Look::unknown(),
-        (Some(0), _) => Look::good("none"),
-        (Some(2), IoUring::Works) => Look::good("a filter that allows io_uring"),
-        (Some(2), IoUring::NotTried) => Look::advice("a filter").fix(fix),
-        (Some(2), IoUring::Refused(_)) => Look::important("a filter").fix(fix),
-        (Some(mode), _) => Look::important(format!("mode {mode}")).fix(fix),
+    match (context.status("Seccomp"), &context.io_uring) {
+        (None, _) => Assessment::unknown(),
+        (Some(0), _) => Assessment::good("none"),
+        (Some(2), IoUring::Works) => Assessment::good("a filter that allows io_uring"),
+        (Some(2), IoUring::NotTried) => Assessment::advice("a filter").fix(fix),
+        (Some(2), IoUring::Refused(_)) => Assessment::important("a filter").fix(fix),
+        (Some(mode), _) => Assessment::important(format!("mode {mode}")).fix(fix),
     }
 }
 
@@ -140,47 +142,58 @@ const MEMLOCK_MIN: u64 = 64 << 20;
 /// Since this release, rings no longer count against the limit.
 const RELEASE_OF_FREE_RINGS: (u32, u32) = (5, 12);
 
-fn memlock(sight: &Sight) -> Look {
-    let kernel = &sight.host.kernel;
-    let Some(Limit { hard, .. }) = kernel.memlock_bytes else { return Look::unknown() };
+fn memlock(context: &Context) -> Assessment {
+    let kernel = &context.host.kernel;
+    let Some(Limit { hard, .. }) = kernel.memlock_bytes else { return Assessment::unknown() };
     let charged = kernel.version.is_some_and(|version| version < RELEASE_OF_FREE_RINGS);
     let found = match hard {
         u64::MAX => "unlimited".to_owned(),
         bytes => format!("{} KiB", bytes >> 10),
     };
-    let look = match hard {
-        hard if hard >= MEMLOCK_MIN => Look::good(found),
-        _ if charged => Look::important(found),
-        _ => Look::advice(found),
+    let assessment = match hard {
+        hard if hard >= MEMLOCK_MIN => Assessment::good(found),
+        _ if charged => Assessment::important(found),
+        _ => Assessment::advice(found),
     };
-    look.unit("LimitMEMLOCK=infinity")
+    assessment
+        .unit("LimitMEMLOCK=infinity")
         .fix("ulimit -l unlimited   # as root; in a unit: LimitMEMLOCK=infinity")
 }
 
-fn nofile(sight: &Sight) -> Look {
-    let Some(Limit { soft, hard }) = sight.host.kernel.nofile else { return Look::unknown() };
+fn nofile(context: &Context) -> Assessment {
+    let Some(Limit { soft, hard }) = context.host.kernel.nofile else {
+        return Assessment::unknown();
+    };
     let found = if hard == u64::MAX { "unlimited".to_owned() } else { format!("{soft} to {hard}") };
-    let look = if hard >= NOFILE_MIN { Look::good(found) } else { Look::important(found) };
-    look.unit(format!("LimitNOFILE={NOFILE_UNIT}"))
+    let assessment =
+        if hard >= NOFILE_MIN { Assessment::good(found) } else { Assessment::important(found) };
+    assessment
+        .unit(format!("LimitNOFILE={NOFILE_UNIT}"))
         .fix(format!("ulimit -n {NOFILE_UNIT}   # as root; in a unit: LimitNOFILE={NOFILE_UNIT}"))
 }
 
 /// Below this limit, a node has no memory left for data.
 const MEMORY_MIN_BYTES: u64 = 128 << 20;
 
-fn quota(sight: &Sight) -> Look {
-    let Some(milli) = sight.host.cgroup.cpu_quota_milli else { return Look::good("none") };
-    let cpus = sight.host.allowed();
+fn quota(context: &Context) -> Assessment {
+    let Some(milli) = context.host.cgroup.cpu_quota_milli else { return Assessment::good("none") };
+    let cpus = context.host.allowed();
     let whole: CpuSet = cpus.iter().take((milli / 1000).max(1) as usize).collect();
     let found = format!("{} of {} CPUs", milli as f64 / 1000.0, cpus.len());
-    let look = if milli < 1000 { Look::important(found) } else { Look::advice(found) };
-    look.fix(format!("docker run --cpuset-cpus {whole} IMAGE   # in a unit: AllowedCPUs={whole}"))
+    let assessment =
+        if milli < 1000 { Assessment::important(found) } else { Assessment::advice(found) };
+    assessment
+        .fix(format!("docker run --cpuset-cpus {whole} IMAGE   # in a unit: AllowedCPUs={whole}"))
 }
 
-fn memory(sight: &Sight) -> Look {
-    let Some(bytes) = sight.host.cgroup.memory_bytes_max else { return Look::good("none") };
-    let default = memory_default(&sight.host) >> 20;
+fn memory(context: &Context) -> Assessment {
+    let Some(bytes) = context.host.cgroup.memory_bytes_max else { return Assessment::good("none") };
+    let default = memory_default(&context.host) >> 20;
     let found = format!("{} MiB; --max-memory {default} MiB", bytes >> 20);
-    let look = if bytes < MEMORY_MIN_BYTES { Look::important(found) } else { Look::good(found) };
-    look.fix("docker run --memory 1g IMAGE   # in a unit: MemoryMax=1G")
+    let assessment = if bytes < MEMORY_MIN_BYTES {
+        Assessment::important(found)
+    } else {
+        Assessment::good(found)
+    };
+    assessment.fix("docker run --memory 1g IMAGE   # in a unit: MemoryMax=1G")
 }

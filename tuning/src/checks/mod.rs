@@ -8,7 +8,7 @@ mod network;
 use std::path::Path;
 
 use crate::cpuset::CpuSet;
-use crate::finding::{Finding, Look, Setting};
+use crate::finding::{Assessment, Finding, Setting};
 use crate::host::Host;
 use crate::plan::{Plan, plan_shards};
 use crate::tree::Tree;
@@ -19,7 +19,7 @@ pub(crate) struct Check {
     /// The wanted state, if it does not depend on the host.
     wanted: &'static str,
     why: &'static str,
-    look: fn(&Sight) -> Look,
+    assess: fn(&Context) -> Assessment,
 }
 
 const AREAS: [(&str, &[Check]); 5] = [
@@ -34,19 +34,19 @@ const AREAS: [(&str, &[Check]); 5] = [
 /// of trying to set one up.
 #[must_use]
 pub fn findings(root: &Path, io_uring: IoUring) -> Vec<Finding> {
-    let sight = Sight::new(root, io_uring);
+    let context = Context::new(root, io_uring);
     let finding = |area, check: &Check| {
-        let look = (check.look)(&sight);
+        let assessment = (check.assess)(&context);
         Finding {
             check: check.name,
             area,
-            verdict: look.verdict,
-            fix: look.command(),
-            found: look.found,
-            wanted: look.wanted.unwrap_or_else(|| check.wanted.to_owned()),
+            verdict: assessment.verdict,
+            fix: assessment.command(),
+            found: assessment.found,
+            wanted: assessment.wanted.unwrap_or_else(|| check.wanted.to_owned()),
             why: check.why,
-            settings: look.settings,
-            unit: look.unit,
+            settings: assessment.settings,
+            unit: assessment.unit,
         }
     };
     let of_area =
@@ -66,7 +66,7 @@ pub enum IoUring {
 }
 
 /// The data that checks use.
-pub(crate) struct Sight {
+pub(crate) struct Context {
     tree: Tree,
     host: Host,
     io_uring: IoUring,
@@ -74,12 +74,12 @@ pub(crate) struct Sight {
     plan: Option<Plan>,
 }
 
-impl Sight {
-    fn new(root: &Path, io_uring: IoUring) -> Sight {
+impl Context {
+    fn new(root: &Path, io_uring: IoUring) -> Context {
         let here = root == Path::new("/");
         let host = if here { Host::read_here() } else { Host::read(root, None) };
         let plan = plan_shards(&host, None, None).ok();
-        Sight { tree: Tree::new(root), host, io_uring, plan }
+        Context { tree: Tree::new(root), host, io_uring, plan }
     }
 
     /// The CPUs of the shards, for a node without flags.
@@ -100,31 +100,31 @@ impl Sight {
     }
 
     /// The setting at `path`, with its current value as the wanted one.
-    fn kept(&self, path: &str) -> Option<Setting> {
+    fn unchanged(&self, path: &str) -> Option<Setting> {
         let found = self.setting(path, "").found?;
         Some(self.setting(path, &found))
     }
 
     /// Checks that the number at `path` is at least `least`.
-    fn at_least(&self, path: &str, least: u64, off: fn(String) -> Look) -> Look {
-        self.number(path, |number| number >= least, least, off)
+    fn at_least(&self, path: &str, least: u64, on_failure: fn(String) -> Assessment) -> Assessment {
+        self.number(path, |number| number >= least, least, on_failure)
     }
 
     /// Checks the number at `path` with `is_ok`, and recommends `wanted` if that fails.
     fn number(
         &self,
         path: &str,
-        right: impl Fn(u64) -> bool,
+        is_ok: impl Fn(u64) -> bool,
         wanted: u64,
-        off: fn(String) -> Look,
-    ) -> Look {
+        on_failure: fn(String) -> Assessment,
+    ) -> Assessment {
         let setting = self.setting(path, &wanted.to_string());
-        match (self.tree.number(path), self.kept(path)) {
-            (Some(number), Some(kept)) if right(number) => {
-                Look::good(number.to_string()).setting(kept)
+        match (self.tree.number(path), self.unchanged(path)) {
+            (Some(number), Some(unchanged)) if is_ok(number) => {
+                Assessment::good(number.to_string()).setting(unchanged)
             }
-            (Some(number), _) => off(number.to_string()).setting(setting),
-            (None, _) => Look::unknown().setting(setting),
+            (Some(number), _) => on_failure(number.to_string()).setting(setting),
+            (None, _) => Assessment::unknown().setting(setting),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Checks of the network: backlogs, ports, and how queues are spread over CPUs.
 
-use super::{Check, Sight};
+use super::{Check, Context};
 use crate::cpuset::CpuSet;
-use crate::finding::{Look, Setting, Verdict};
+use crate::finding::{Assessment, Setting, Verdict};
 use crate::limits::{INTERFACES_MAX, QUEUES_MAX};
 
 pub(super) const NETWORK: &[Check] = &[
@@ -11,21 +11,21 @@ pub(super) const NETWORK: &[Check] = &[
         wanted: "4096 or more",
         why: "it caps the listen backlog; when many clients reconnect at once, excess connections \
               are dropped and retried a second later",
-        look: somaxconn,
+        assess: somaxconn,
     },
     Check {
         name: "tcp_max_syn_backlog",
         wanted: "4096 or more",
         why: "it limits half-open connections; beyond it the kernel drops SYNs or falls back to \
               SYN cookies, which lose window scaling",
-        look: syn_backlog,
+        assess: syn_backlog,
     },
     Check {
         name: "port range",
         wanted: "28000 ports, excluding the node's",
         why: "local clients and load generators use one ephemeral port per connection, and an \
               outgoing connection from port 6379, 8080 or 11211 prevents the node from starting",
-        look: range,
+        assess: range,
     },
     Check {
         name: "busy poll",
@@ -33,7 +33,7 @@ pub(super) const NETWORK: &[Check] = &[
         why: "busy polling spins on the device for this long before sleeping, which saves a few \
               microseconds at light load but keeps the CPU busy. tune apply leaves this trade-off \
               to you. It affects only epoll; with io_uring, use --busy-poll-us",
-        look: busy_poll,
+        assess: busy_poll,
     },
     Check {
         name: "network queues",
@@ -41,14 +41,14 @@ pub(super) const NETWORK: &[Check] = &[
         why: "one CPU processes each receive queue, and it saturates long before the shards that \
               it feeds. If the device supports more hardware queues (ethtool -L), prefer them to \
               RPS",
-        look: spread,
+        assess: spread,
     },
     Check {
         name: "network interrupts",
         wanted: "spread over CPUs",
         why: "queues whose interrupts all go to one CPU behave like a single queue; irqbalance \
               spreads them dynamically, or set a fixed IRQ affinity and disable irqbalance",
-        look: interrupts,
+        assess: interrupts,
     },
 ];
 
@@ -57,16 +57,17 @@ const BACKLOG: u64 = 4096;
 /// With a shorter backlog, many clients that reconnect at once would be refused.
 const BACKLOG_TOLERABLE: u64 = 1024;
 
-fn somaxconn(sight: &Sight) -> Look {
-    let mut look = sight.at_least("proc/sys/net/core/somaxconn", BACKLOG, Look::advice);
-    if look.found.parse().is_ok_and(|found: u64| found < BACKLOG_TOLERABLE) {
-        look.verdict = Verdict::Important;
+fn somaxconn(context: &Context) -> Assessment {
+    let mut assessment =
+        context.at_least("proc/sys/net/core/somaxconn", BACKLOG, Assessment::advice);
+    if assessment.found.parse().is_ok_and(|found: u64| found < BACKLOG_TOLERABLE) {
+        assessment.verdict = Verdict::Important;
     }
-    look
+    assessment
 }
 
-fn syn_backlog(sight: &Sight) -> Look {
-    sight.at_least("proc/sys/net/ipv4/tcp_max_syn_backlog", BACKLOG, Look::advice)
+fn syn_backlog(context: &Context) -> Assessment {
+    context.at_least("proc/sys/net/ipv4/tcp_max_syn_backlog", BACKLOG, Assessment::advice)
 }
 
 const RANGE_PATH: &str = "proc/sys/net/ipv4/ip_local_port_range";
@@ -78,23 +79,23 @@ const PORTS_MIN: u64 = 28_000;
 /// The default ports for RESP, HTTP and memcached.
 const LISTENING: [u64; 3] = [6379, 8080, 11211];
 
-fn range(sight: &Sight) -> Look {
-    let setting = sight.setting(RANGE_PATH, RANGE_WANTED);
-    let Some(found) = setting.found.clone() else { return Look::unknown().setting(setting) };
+fn range(context: &Context) -> Assessment {
+    let setting = context.setting(RANGE_PATH, RANGE_WANTED);
+    let Some(found) = setting.found.clone() else { return Assessment::unknown().setting(setting) };
     let bounds = found.split_once(' ').and_then(|(low, high)| {
         Some((low.parse::<u64>().ok()?, high.parse::<u64>().ok()?)).filter(|(l, h)| l <= h)
     });
-    let Some((low, high)) = bounds else { return Look::unknown() };
-    let reserved = sight.tree.read(RESERVED_PATH).unwrap_or_default();
+    let Some((low, high)) = bounds else { return Assessment::unknown() };
+    let reserved = context.tree.read(RESERVED_PATH).unwrap_or_default();
     let taken = |port: &u64| (low..=high).contains(port) && !is_listed(&reserved, *port);
     if let Some(port) = LISTENING.iter().find(|port| taken(port)) {
-        return Look::advice(format!("{low} to {high}, with {port}")).setting(setting);
+        return Assessment::advice(format!("{low} to {high}, with {port}")).setting(setting);
     }
     if high - low < PORTS_MIN - 1 {
-        return Look::advice(format!("{low} to {high}")).setting(setting);
+        return Assessment::advice(format!("{low} to {high}")).setting(setting);
     }
-    let look = Look::good(format!("{low} to {high}"));
-    sight.kept(RANGE_PATH).into_iter().fold(look, Look::setting)
+    let assessment = Assessment::good(format!("{low} to {high}"));
+    context.unchanged(RANGE_PATH).into_iter().fold(assessment, Assessment::setting)
 }
 
 /// Whether a list such as `8080,9000-9100` contains `port`.
@@ -109,19 +110,22 @@ fn is_listed(list: &str, port: u64) -> bool {
 /// Busy polling lowers latency up to this many microseconds.
 const POLL_US_MAX: u64 = 100;
 
-fn busy_poll(sight: &Sight) -> Look {
+fn busy_poll(context: &Context) -> Assessment {
     let paths = ["proc/sys/net/core/busy_poll", "proc/sys/net/core/busy_read"];
-    let [Some(poll), Some(read)] = paths.map(|path| sight.tree.number(path)) else {
-        return Look::unknown();
+    let [Some(poll), Some(read)] = paths.map(|path| context.tree.number(path)) else {
+        return Assessment::unknown();
     };
     let found = match (poll, read) {
         (0, 0) => "0".to_owned(),
         _ => format!("poll {poll} µs, read {read} µs"),
     };
     if poll.max(read) <= POLL_US_MAX {
-        return Look::good(found);
+        return Assessment::good(found);
     }
-    paths.iter().map(|path| sight.setting(path, "0")).fold(Look::advice(found), Look::setting)
+    paths
+        .iter()
+        .map(|path| context.setting(path, "0"))
+        .fold(Assessment::advice(found), Assessment::setting)
 }
 
 /// A network interface.
@@ -139,24 +143,24 @@ struct Interface {
 }
 
 /// The interfaces that are up, or whose state is unknown.
-fn interfaces(sight: &Sight) -> Vec<Interface> {
-    let tree = &sight.tree;
+fn interfaces(context: &Context) -> Vec<Interface> {
+    let tree = &context.tree;
     let names = tree.names("sys/class/net").into_iter();
     let hardware = names.filter(|name| tree.has(&format!("sys/class/net/{name}/device")));
     let up = hardware.filter(|name| {
         let state = tree.read(&format!("sys/class/net/{name}/operstate"));
         state.is_none_or(|state| state != "down")
     });
-    up.take(INTERFACES_MAX).map(|name| interface(sight, name)).collect()
+    up.take(INTERFACES_MAX).map(|name| interface(context, name)).collect()
 }
 
-fn interface(sight: &Sight, name: String) -> Interface {
-    let tree = &sight.tree;
-    let folder = format!("sys/class/net/{name}/queues");
+fn interface(context: &Context, name: String) -> Interface {
+    let tree = &context.tree;
+    let dir = format!("sys/class/net/{name}/queues");
     let queues = |prefix: &str, file: &str| -> Vec<(String, Option<CpuSet>)> {
-        let names = tree.names(&folder).into_iter();
+        let names = tree.names(&dir).into_iter();
         let names = names.filter(|queue| queue.starts_with(prefix)).take(QUEUES_MAX);
-        let paths = names.map(|queue| format!("{folder}/{queue}/{file}"));
+        let paths = names.map(|queue| format!("{dir}/{queue}/{file}"));
         let mask = |path: &str| CpuSet::from_mask(&tree.read(path)?);
         paths.map(|path| (path.clone(), mask(&path))).collect()
     };
@@ -167,20 +171,20 @@ fn interface(sight: &Sight, name: String) -> Interface {
         node: node.and_then(|node| node.parse().ok()),
         receive: receive.map(|(path, cpus)| (path, cpus.unwrap_or_default())).collect(),
         transmit: queues("tx-", "xps_cpus"),
-        interrupts: interrupts_of(sight, &name),
+        interrupts: interrupts_of(context, &name),
         name,
     }
 }
 
 /// The interrupts of a device. For a virtio device, they are listed at the PCI device above it.
-fn interrupts_of(sight: &Sight, name: &str) -> Vec<(usize, CpuSet)> {
-    let folders = ["device/msi_irqs", "device/../msi_irqs"];
-    let folders = folders.map(|folder| format!("sys/class/net/{name}/{folder}"));
-    let names = folders.iter().map(|folder| sight.tree.names(folder));
+fn interrupts_of(context: &Context, name: &str) -> Vec<(usize, CpuSet)> {
+    let dirs = ["device/msi_irqs", "device/../msi_irqs"];
+    let dirs = dirs.map(|dir| format!("sys/class/net/{name}/{dir}"));
+    let names = dirs.iter().map(|dir| context.tree.names(dir));
     let names = names.into_iter().find(|names| !names.is_empty()).unwrap_or_default();
     let numbers = names.iter().take(QUEUES_MAX).filter_map(|name| name.parse::<usize>().ok());
     let cpus = |number: usize| {
-        let file = |name| sight.tree.read(&format!("proc/irq/{number}/{name}"));
+        let file = |name| context.tree.read(&format!("proc/irq/{number}/{name}"));
         let effective = file("effective_affinity_list").filter(|list| !list.is_empty());
         CpuSet::parse(&effective.or_else(|| file("smp_affinity_list"))?).ok()
     };
@@ -191,29 +195,29 @@ fn interrupts_of(sight: &Sight, name: &str) -> Vec<(usize, CpuSet)> {
 const CPUS_TO_SPREAD_MIN: usize = 4;
 
 /// Number of shards that one receive queue can supply.
-const SHARDS_A_QUEUE_MAX: usize = 4;
+const SHARDS_PER_QUEUE_MAX: usize = 4;
 
-fn spread(sight: &Sight) -> Look {
-    let interfaces = interfaces(sight);
-    let cpus = sight.host.allowed();
+fn spread(context: &Context) -> Assessment {
+    let interfaces = interfaces(context);
+    let cpus = context.host.allowed();
     if interfaces.is_empty() {
-        return Look::good("no hardware interface");
+        return Assessment::good("no hardware interface");
     }
     let found: Vec<String> = interfaces.iter().map(queues).collect();
     let found = found.join(", ");
     if cpus.len() < CPUS_TO_SPREAD_MIN {
-        return Look::good(format!("{found}; few CPUs"));
+        return Assessment::good(format!("{found}; few CPUs"));
     }
     let settings = interfaces.iter().flat_map(|one| {
-        receive_settings(sight, one, &cpus).into_iter().chain(send_settings(sight, one, &cpus))
+        receive_settings(context, one, &cpus).into_iter().chain(send_settings(context, one, &cpus))
     });
     let settings: Vec<Setting> = settings.collect();
-    let look = match settings.iter().any(Setting::is_off) {
-        false => Look::good(found),
+    let assessment = match settings.iter().any(Setting::needs_change) {
+        false => Assessment::good(found),
         // There may be hundreds of queues, so one command sets them all.
-        true => Look::advice(found).fix("velodrome tune apply"),
+        true => Assessment::advice(found).fix("velodrome tune apply"),
     };
-    settings.into_iter().fold(look, Look::setting)
+    settings.into_iter().fold(assessment, Assessment::setting)
 }
 
 fn queues(interface: &Interface) -> String {
@@ -226,60 +230,61 @@ fn queues(interface: &Interface) -> String {
 /// If there are far too few receive queues and nothing else is configured, the CPUs near the device
 /// should share the work of each queue. With a few more queues, passing packets on costs as much as
 /// it gains.
-fn receive_settings(sight: &Sight, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
+fn receive_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
     let receive = &interface.receive;
-    let few = receive.len() * SHARDS_A_QUEUE_MAX < sight.shard_cpus().len();
-    let told = receive.iter().any(|(_, cpus)| !cpus.is_empty());
-    if !few || told {
-        return receive.iter().filter_map(|(path, _)| sight.kept(path)).collect();
+    let few = receive.len() * SHARDS_PER_QUEUE_MAX < context.shard_cpus().len();
+    let is_configured = receive.iter().any(|(_, cpus)| !cpus.is_empty());
+    if !few || is_configured {
+        return receive.iter().filter_map(|(path, _)| context.unchanged(path)).collect();
     }
-    let on_node = |cpu: &usize| sight.host.topology.cpu(*cpu).map(|cpu| cpu.node) == interface.node;
+    let on_node =
+        |cpu: &usize| context.host.topology.cpu(*cpu).map(|cpu| cpu.node) == interface.node;
     let near: CpuSet = cpus.iter().filter(on_node).collect();
     let mask = if near.is_empty() { cpus.to_mask() } else { near.to_mask() };
-    receive.iter().map(|(path, _)| sight.setting(path, &mask)).collect()
+    receive.iter().map(|(path, _)| context.setting(path, &mask)).collect()
 }
 
 /// If no transmit queue has CPUs yet, the CPUs should be distributed over the queues.
-fn send_settings(sight: &Sight, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
+fn send_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
     let queues: Vec<_> =
         interface.transmit.iter().filter_map(|(path, cpus)| Some((path, cpus.as_ref()?))).collect();
-    let told = queues.iter().any(|(_, cpus)| !cpus.is_empty());
-    if queues.len() < 2 || told {
-        return queues.iter().filter_map(|(path, _)| sight.kept(path)).collect();
+    let is_configured = queues.iter().any(|(_, cpus)| !cpus.is_empty());
+    if queues.len() < 2 || is_configured {
+        return queues.iter().filter_map(|(path, _)| context.unchanged(path)).collect();
     }
-    let dealt = |index: usize| -> CpuSet {
+    let assigned = |index: usize| -> CpuSet {
         cpus.iter()
             .enumerate()
             .filter(|(nth, _)| nth % queues.len() == index)
             .map(|c| c.1)
             .collect()
     };
-    let settings = queues.iter().enumerate().filter(|(index, _)| !dealt(*index).is_empty());
-    settings.map(|(index, (path, _))| sight.setting(path, &dealt(index).to_mask())).collect()
+    let settings = queues.iter().enumerate().filter(|(index, _)| !assigned(*index).is_empty());
+    settings.map(|(index, (path, _))| context.setting(path, &assigned(index).to_mask())).collect()
 }
 
-fn interrupts(sight: &Sight) -> Look {
-    let interfaces = interfaces(sight);
-    let (shards, mut shown) = (sight.host.allowed(), Vec::new());
+fn interrupts(context: &Context) -> Assessment {
+    let interfaces = interfaces(context);
+    let (shards, mut shown) = (context.host.allowed(), Vec::new());
     for Interface { name, receive, interrupts, .. } in &interfaces {
         let used: CpuSet = interrupts.iter().flat_map(|(_, cpus)| cpus.iter()).collect();
         let several = receive.len() > 1 && interrupts.len() > 1 && shards.len() > 1;
         if several && used.len() == 1 {
-            return Look::advice(format!("{name}: all on CPU {used}"))
-                .fix(deal_command(interrupts, &shards));
+            return Assessment::advice(format!("{name}: all on CPU {used}"))
+                .fix(affinity_command(interrupts, &shards));
         }
         if !interrupts.is_empty() {
             shown.push(format!("{name}: {} on {used}", interrupts.len()));
         }
     }
     if interfaces.is_empty() {
-        return Look::good("no hardware interface");
+        return Assessment::good("no hardware interface");
     }
-    if shown.is_empty() { Look::unknown() } else { Look::good(shown.join(", ")) }
+    if shown.is_empty() { Assessment::unknown() } else { Assessment::good(shown.join(", ")) }
 }
 
 /// A shell command that assigns the interrupts to the CPUs round-robin.
-fn deal_command(interrupts: &[(usize, CpuSet)], cpus: &CpuSet) -> String {
+fn affinity_command(interrupts: &[(usize, CpuSet)], cpus: &CpuSet) -> String {
     let numbers: Vec<String> = interrupts.iter().map(|(number, _)| number.to_string()).collect();
     let cpus: Vec<String> = cpus.iter().map(|cpu| cpu.to_string()).collect();
     let cpus: Vec<&str> = cpus.iter().map(String::as_str).cycle().take(numbers.len()).collect();

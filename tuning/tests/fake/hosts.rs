@@ -50,7 +50,7 @@ pub(crate) fn small_vm() -> Fake {
 }
 
 /// 64 CPUs with two threads per core, two NUMA nodes, eight queues, and everything set badly.
-pub(crate) fn neglected_server() -> Fake {
+pub(crate) fn untuned_server() -> Fake {
     let mut fake = tuned(Fake::machine(64, 2, 2).memory_mib(256 * 1024))
         .file("proc/sys/kernel/osrelease", "5.10.0-30-amd64\n")
         .file("proc/sys/kernel/random/boot_id", "first\n")
@@ -80,10 +80,10 @@ pub(crate) fn neglected_server() -> Fake {
         fake = fake.file(&path, if cpu < 60 { "powersave\n" } else { "performance\n" });
     }
     for queue in 0..8 {
-        let folder = "sys/class/net/eth0/queues";
+        let dir = "sys/class/net/eth0/queues";
         fake = fake
-            .file(&format!("{folder}/rx-{queue}/rps_cpus"), "00000000,00000000\n")
-            .file(&format!("{folder}/tx-{queue}/xps_cpus"), "00000000,00000000\n")
+            .file(&format!("{dir}/rx-{queue}/rps_cpus"), "00000000,00000000\n")
+            .file(&format!("{dir}/tx-{queue}/xps_cpus"), "00000000,00000000\n")
             .file(&format!("sys/class/net/eth0/device/msi_irqs/{}", 40 + queue), "msix\n")
             .file(&format!("proc/irq/{}/smp_affinity_list", 40 + queue), "0-63\n")
             .file(&format!("proc/irq/{}/effective_affinity_list", 40 + queue), "3\n");

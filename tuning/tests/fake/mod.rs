@@ -40,14 +40,14 @@ impl Fake {
         for cpu in 0..cpus {
             let siblings: CpuSet =
                 (0..threads).map(|thread| cpu % cores + thread * cores).collect();
-            let folder = format!("sys/devices/system/cpu/cpu{cpu}/topology");
-            fake = fake.file(&format!("{folder}/thread_siblings_list"), &format!("{siblings}\n"));
+            let dir = format!("sys/devices/system/cpu/cpu{cpu}/topology");
+            fake = fake.file(&format!("{dir}/thread_siblings_list"), &format!("{siblings}\n"));
         }
         for node in 0..nodes {
-            let held = |cpu: &usize| cpu % cores / (cores / nodes) == node;
-            let held: CpuSet = (0..cpus).filter(held).collect();
+            let node_cpus = |cpu: &usize| cpu % cores / (cores / nodes) == node;
+            let node_cpus: CpuSet = (0..cpus).filter(node_cpus).collect();
             let path = format!("sys/devices/system/node/node{node}/cpulist");
-            fake = fake.file(&path, &format!("{held}\n"));
+            fake = fake.file(&path, &format!("{node_cpus}\n"));
         }
         fake
     }

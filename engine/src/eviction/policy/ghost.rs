@@ -19,8 +19,8 @@ const FILL: u64 = 10;
 const CHUNK_BUCKETS: usize = 64;
 /// Bytes of a chunk and its pointer, in a list that may be half empty.
 const CHUNK_LEN: usize = CHUNK_BUCKETS * size_of::<Bucket>() + 2 * size_of::<usize>();
-const NAME_BITS: u32 = 18;
-const STAMP_MASK: u32 = (1 << (32 - NAME_BITS)) - 1;
+const FINGERPRINT_BITS: u32 = 18;
+const STAMP_MASK: u32 = (1 << (32 - FINGERPRINT_BITS)) - 1;
 /// A window spans at least this many stamps, as a power of two, once it is that long.
 const WINDOW_STAMPS_BITS: u32 = 11;
 
@@ -53,14 +53,14 @@ impl Ghost {
         &mut self,
         key: KeyHash,
         weight: u64,
-        names: u64,
+        key_count: u64,
         window: u64,
         may_grow: bool,
     ) {
-        let hash = spread(key);
+        let hash = mix(key);
         self.window = window;
         self.clock += weight;
-        let wanted = (names / FILL).max(1);
+        let wanted = (key_count / FILL).max(1);
         if may_grow || wanted < self.buckets {
             self.resize(wanted);
         }
@@ -68,7 +68,7 @@ impl Ghost {
             return;
         }
         let stamp = self.stamp();
-        let entry = (stamp << NAME_BITS) | name(hash);
+        let entry = (stamp << FINGERPRINT_BITS) | fingerprint(hash);
         let index = self.index(hash);
         let oldest = (0..WAYS).max_by_key(|way| self.age_of(self.bucket(index).0[*way]));
         self.bucket_mut(index).0[oldest.expect("a bucket has ways")] = entry;
@@ -76,7 +76,7 @@ impl Ghost {
 
     /// Removes a key. Returns whether it was present.
     pub(crate) fn take(&mut self, key: KeyHash) -> bool {
-        let found = self.way(spread(key));
+        let found = self.way(mix(key));
         if let Some((index, way)) = found {
             self.bucket_mut(index).0[way] = 0;
         }
@@ -87,11 +87,12 @@ impl Ghost {
         if self.buckets == 0 {
             return None;
         }
-        let (index, wanted) = (self.index(hash), name(hash));
+        let (index, wanted) = (self.index(hash), fingerprint(hash));
         let last = (self.window >> self.shift()) as u32;
-        let is_it =
-            |entry: &u32| *entry & ((1 << NAME_BITS) - 1) == wanted && self.age_of(*entry) <= last;
-        self.bucket(index).0.iter().position(is_it).map(|way| (index, way))
+        let is_match = |entry: &u32| {
+            *entry & ((1 << FINGERPRINT_BITS) - 1) == wanted && self.age_of(*entry) <= last
+        };
+        self.bucket(index).0.iter().position(is_match).map(|way| (index, way))
     }
 
     /// Number of clock bits below a stamp.
@@ -107,13 +108,13 @@ impl Ghost {
         if entry == 0 {
             return u32::MAX;
         }
-        self.stamp().wrapping_sub(entry >> NAME_BITS) & STAMP_MASK
+        self.stamp().wrapping_sub(entry >> FINGERPRINT_BITS) & STAMP_MASK
     }
 
     /// The bucket of a hash. Buckets below the split point have already been split.
     fn index(&self, hash: u64) -> u64 {
         let wide = self.buckets.next_power_of_two();
-        let index = (hash >> NAME_BITS) & (wide - 1);
+        let index = (hash >> FINGERPRINT_BITS) & (wide - 1);
         if index < self.buckets { index } else { index - wide / 2 }
     }
 
@@ -148,7 +149,7 @@ impl Ghost {
     }
 
     /// Frees one chunk. Returns whether there was any.
-    pub(crate) fn forget_step(&mut self) -> bool {
+    pub(crate) fn free_step(&mut self) -> bool {
         if self.chunks.pop().is_none() {
             self.chunks = Vec::new();
             return false;
@@ -159,15 +160,15 @@ impl Ghost {
 }
 
 /// Mixes a key's hash. The bits above the fingerprint select the bucket.
-fn spread(key: KeyHash) -> u64 {
+fn mix(key: KeyHash) -> u64 {
     let word = (u64::from(key.fragment) << 18) ^ (u64::from(key.slot) << 4) ^ u64::from(key.store);
     let mixed = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 8
 }
 
 /// The fingerprint of a key. It is never zero, because zero marks an empty entry.
-fn name(hash: u64) -> u32 {
-    (hash as u32 & ((1 << NAME_BITS) - 1)).max(1)
+fn fingerprint(hash: u64) -> u32 {
+    (hash as u32 & ((1 << FINGERPRINT_BITS) - 1)).max(1)
 }
 
 #[cfg(test)]
@@ -185,10 +186,10 @@ mod tests {
             let mut ghost = Ghost::default();
             let last = 4 * window + 20_000;
             (0..last).for_each(|i| ghost.insert(key(i), 1, window, window, true));
-            let recent = (last - window..last).filter(|i| ghost.way(spread(key(*i))).is_some());
+            let recent = (last - window..last).filter(|i| ghost.way(mix(key(*i))).is_some());
             let recent = recent.count() as u64;
             let gone = last - 2 * window - window / 8 - 1..last - window - window / 8 - 1;
-            let stale = gone.filter(|i| ghost.way(spread(key(*i))).is_some()).count() as u64;
+            let stale = gone.filter(|i| ghost.way(mix(key(*i))).is_some()).count() as u64;
             assert!(recent * 100 >= window * 93, "{recent} of {window}");
             assert!(stale * 1000 <= window + 999, "{stale} of {window}");
             assert!(ghost.bytes() as u64 <= window * 8 + 4200, "{} for {window}", ghost.bytes());
@@ -203,7 +204,7 @@ mod tests {
         let full = ghost.bytes();
         (0..10_000).for_each(|i| ghost.insert(key(i), 1, 100, 100, true));
         assert!(ghost.bytes() < full / 8, "{}", ghost.bytes());
-        while ghost.forget_step() {}
+        while ghost.free_step() {}
         assert_eq!(ghost.bytes(), 0);
     }
 }

@@ -21,20 +21,20 @@ const MINUTE_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(crate) struct Lfu {
     minutes: u32,
-    drawn: u32,
+    rng_state: u32,
 }
 
 impl Lfu {
     /// The access field of a new item.
-    pub(crate) fn fresh(&self) -> u32 {
+    pub(crate) fn initial_access(&self) -> u32 {
         (self.minutes << COUNTER_BITS) | COUNTER_START
     }
 
     /// The access field after another access.
-    pub(crate) fn used(&mut self, access: u32) -> u32 {
+    pub(crate) fn on_access(&mut self, access: u32) -> u32 {
         let counter = self.counter(access);
         let beyond = counter.saturating_sub(COUNTER_START);
-        let rises = self.draw().is_multiple_of(beyond * LOG_FACTOR + 1);
+        let rises = self.next_random().is_multiple_of(beyond * LOG_FACTOR + 1);
         (self.minutes << COUNTER_BITS) | (counter + u32::from(rises)).min(COUNTER_MAX)
     }
 
@@ -49,13 +49,13 @@ impl Lfu {
     }
 
     /// A cheap random number (xorshift; its state must not be zero).
-    fn draw(&mut self) -> u32 {
-        let mut drawn = self.drawn | 1;
-        drawn ^= drawn << 13;
-        drawn ^= drawn >> 17;
-        drawn ^= drawn << 5;
-        self.drawn = drawn.wrapping_add(0x9e37_79b8);
-        drawn >> 4
+    fn next_random(&mut self) -> u32 {
+        let mut rng_state = self.rng_state | 1;
+        rng_state ^= rng_state << 13;
+        rng_state ^= rng_state >> 17;
+        rng_state ^= rng_state << 5;
+        self.rng_state = rng_state.wrapping_add(0x9e37_79b8);
+        rng_state >> 4
     }
 }
 
@@ -67,11 +67,11 @@ mod tests {
     fn the_counter_grows_logarithmically_and_decays() {
         let mut lfu = Lfu::default();
         lfu.advance(1_800_000_000_000);
-        let mut access = lfu.fresh();
+        let mut access = lfu.initial_access();
         assert_eq!(lfu.counter(access), 5);
         let mut after = Vec::new();
         for uses in 1..=100_000 {
-            access = lfu.used(access);
+            access = lfu.on_access(access);
             if [100, 1000, 100_000].contains(&uses) {
                 after.push(lfu.counter(access));
             }
@@ -82,7 +82,7 @@ mod tests {
         assert!((120..=165).contains(&after[2]), "{after:?}");
         lfu.advance(1_800_000_000_000 + 10 * MINUTE_MS);
         assert_eq!(lfu.counter(access), after[2] - 10);
-        assert_eq!(lfu.used(access) >> COUNTER_BITS, lfu.minutes);
+        assert_eq!(lfu.on_access(access) >> COUNTER_BITS, lfu.minutes);
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
         let mut lfu = Lfu::default();
         for access in (0..1 << ACCESS_BITS).step_by(97) {
             assert!(lfu.counter(access) <= COUNTER_MAX);
-            assert!(lfu.used(access) < 1 << ACCESS_BITS);
+            assert!(lfu.on_access(access) < 1 << ACCESS_BITS);
         }
     }
 }

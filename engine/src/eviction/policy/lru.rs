@@ -8,7 +8,7 @@
 //! it was written are copied to queues by age class, so that those segments also contain items that
 //! become evictable together.
 
-use crate::limits::IDLE_MOMENTS_MAX;
+use crate::limits::IDLE_CHECKPOINTS_MAX;
 use crate::memory::ACCESS_BITS;
 
 const CLOCK_MASK: u64 = (1 << ACCESS_BITS) - 1;
@@ -17,7 +17,7 @@ const TURNOVER_TICKS_BITS: u32 = 12;
 /// Ticks between two walks over all ages.
 const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
 /// A checkpoint this close to the previous one replaces it.
-const APART_MS: u64 = 1000;
+const CHECKPOINT_GAP_MS: u64 = 1000;
 /// Two checkpoints closer to each other than 1/N of their age are merged.
 const NEAR_SHARE: u64 = 6;
 
@@ -31,7 +31,7 @@ pub(crate) struct Lru {
     /// The age at which items were recently evicted.
     horizon: u64,
     /// Pairs of tick and wall time, precise to a sixth of their age or better.
-    moments: Vec<(u64, u64)>,
+    checkpoints: Vec<(u64, u64)>,
 }
 
 impl Lru {
@@ -80,7 +80,7 @@ impl Lru {
     }
 
     /// Records that items last accessed at `tick` are being evicted now.
-    pub(crate) fn fell_due(&mut self, tick: u64) {
+    pub(crate) fn set_horizon(&mut self, tick: u64) {
         self.horizon = self.now().saturating_sub(tick);
     }
 
@@ -92,43 +92,43 @@ impl Lru {
 
     /// Records the wall time of the current tick.
     pub(super) fn advance(&mut self, now_ms: u64) {
-        let (tick, len) = (self.ticks, self.moments.len());
-        if len > 0 && self.moments[len - 1].0 == tick {
+        let (tick, len) = (self.ticks, self.checkpoints.len());
+        if len > 0 && self.checkpoints[len - 1].0 == tick {
             return;
         }
-        if len > 1 && now_ms.saturating_sub(self.moments[len - 2].1) < APART_MS {
-            self.moments[len - 1] = (tick, now_ms);
+        if len > 1 && now_ms.saturating_sub(self.checkpoints[len - 2].1) < CHECKPOINT_GAP_MS {
+            self.checkpoints[len - 1] = (tick, now_ms);
             return;
         }
-        if len == IDLE_MOMENTS_MAX {
-            self.thin(now_ms);
+        if len == IDLE_CHECKPOINTS_MAX {
+            self.thin_checkpoints(now_ms);
         }
-        self.moments.push((tick, now_ms));
+        self.checkpoints.push((tick, now_ms));
     }
 
     /// Drops checkpoints whose neighbours are close enough for their age.
-    fn thin(&mut self, now_ms: u64) {
-        let mut kept: Vec<(u64, u64)> = Vec::with_capacity(IDLE_MOMENTS_MAX);
-        for (index, moment) in self.moments.iter().enumerate() {
-            let next = self.moments.get(index + 1);
+    fn thin_checkpoints(&mut self, now_ms: u64) {
+        let mut kept: Vec<(u64, u64)> = Vec::with_capacity(IDLE_CHECKPOINTS_MAX);
+        for (index, checkpoint) in self.checkpoints.iter().enumerate() {
+            let next = self.checkpoints.get(index + 1);
             let near = kept.last().zip(next).is_some_and(|(before, next)| {
                 (next.1 - before.1) * NEAR_SHARE <= now_ms.saturating_sub(next.1)
             });
             if !near {
-                kept.push(*moment);
+                kept.push(*checkpoint);
             }
         }
-        if kept.len() == IDLE_MOMENTS_MAX {
+        if kept.len() == IDLE_CHECKPOINTS_MAX {
             kept.remove(0);
         }
-        self.moments = kept;
+        self.checkpoints = kept;
     }
 
     /// Milliseconds since the access, approximately.
     pub(super) fn idle_ms(&self, access: u32, now_ms: u64) -> u64 {
         let tick = self.ticks.saturating_sub(u64::from(self.age(access)));
-        let at = self.moments.partition_point(|moment| moment.0 < tick);
-        self.moments.get(at).map_or(0, |moment| now_ms.saturating_sub(moment.1))
+        let at = self.checkpoints.partition_point(|checkpoint| checkpoint.0 < tick);
+        self.checkpoints.get(at).map_or(0, |checkpoint| now_ms.saturating_sub(checkpoint.1))
     }
 }
 
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn survivors_are_classified_by_age() {
         let mut lru = Lru { ticks: 1000, ..Lru::default() };
-        lru.fell_due(lru.now() - 300);
+        lru.set_horizon(lru.now() - 300);
         let class = |age| lru.class(lru.now() - age, 3);
         assert_eq!([class(0), class(99), class(100), class(299), class(900)], [0, 0, 1, 2, 2]);
     }
@@ -171,7 +171,7 @@ mod tests {
         for second in 0..10_000 {
             lru.ticks = second * 3;
             lru.advance(second * 1000);
-            assert!(lru.moments.len() <= IDLE_MOMENTS_MAX);
+            assert!(lru.checkpoints.len() <= IDLE_CHECKPOINTS_MAX);
         }
         let now_ms = 10_000_000;
         for second in [9_999, 9_990, 9_900, 5_000, 10] {

@@ -59,15 +59,15 @@ pub(crate) enum Order {
     /// Access frequency.
     Frequency,
     /// Insertion order.
-    Writing,
+    Insertion,
     /// Random choice.
-    Chance,
+    Random,
     /// Expiry time.
-    Deadline,
+    Expiry,
     /// Insertion order and access count, as S3-FIFO queues.
     Queues,
     /// No item is evicted.
-    Nothing,
+    NoEviction,
 }
 
 impl Policy {
@@ -91,23 +91,23 @@ impl Policy {
         match self {
             Self::Lru | Self::VolatileLru => Order::Recency,
             Self::Lfu | Self::VolatileLfu => Order::Frequency,
-            Self::Fifo => Order::Writing,
-            Self::Random | Self::VolatileRandom => Order::Chance,
-            Self::Ttl | Self::VolatileTtl => Order::Deadline,
+            Self::Fifo => Order::Insertion,
+            Self::Random | Self::VolatileRandom => Order::Random,
+            Self::Ttl | Self::VolatileTtl => Order::Expiry,
             Self::S3Fifo => Order::Queues,
-            Self::NoEviction => Order::Nothing,
+            Self::NoEviction => Order::NoEviction,
         }
     }
 
     /// Whether every item may be evicted, with or without a TTL.
-    pub(crate) fn spares_nothing(self) -> bool {
+    pub(crate) fn can_evict_all(self) -> bool {
         use Policy::{Fifo, Lfu, Lru, Random, S3Fifo, Ttl};
         matches!(self, Lru | Lfu | Fifo | Random | Ttl | S3Fifo)
     }
 
     /// Whether writes may be rejected because no evictable item is left.
-    pub fn refuses(self) -> bool {
-        !self.spares_nothing()
+    pub fn can_reject_writes(self) -> bool {
+        !self.can_evict_all()
     }
 
     /// Whether records are evicted one by one, in the order of their queues.
@@ -163,9 +163,9 @@ impl Policy {
 pub(crate) struct PolicyState {
     pub(crate) kind: Policy,
     /// Whether there are replica slots, whose items only their primary evicts.
-    pub(crate) has_copies: bool,
+    pub(crate) has_replica_slots: bool,
     /// Whether every item may be evicted.
-    spares_nothing: bool,
+    can_evict_all: bool,
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
     by_clock: bool,
     pub(crate) lru: Lru,
@@ -189,38 +189,38 @@ impl PolicyState {
     /// Changes the policy.
     pub(crate) fn set(&mut self, kind: Policy) {
         self.kind = kind;
-        self.spares_nothing = kind.spares_nothing() && !self.has_copies;
+        self.can_evict_all = kind.can_evict_all() && !self.has_replica_slots;
         self.by_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
         self.is_full = false;
     }
 
     /// Sets whether there are replica slots.
-    pub(crate) fn set_copies(&mut self, has_copies: bool) {
-        self.has_copies = has_copies;
-        self.spares_nothing = self.kind.spares_nothing() && !has_copies;
+    pub(crate) fn set_has_replica_slots(&mut self, has_replica_slots: bool) {
+        self.has_replica_slots = has_replica_slots;
+        self.can_evict_all = self.kind.can_evict_all() && !has_replica_slots;
     }
 
     /// Whether every item may be evicted. This selects the reclaim strategy.
     #[inline]
-    pub(crate) fn spares_nothing(&self) -> bool {
-        self.spares_nothing
+    pub(crate) fn can_evict_all(&self) -> bool {
+        self.can_evict_all
     }
 
     /// Whether records are evicted one by one, in queue order. With replica slots, all policies
     /// sample instead.
     #[inline]
     pub(crate) fn walks_queues(&self) -> bool {
-        self.kind.walks_queues() && !self.has_copies
+        self.kind.walks_queues() && !self.has_replica_slots
     }
 
     /// The access field of a new item, in a dataset of `items` items.
     #[inline]
-    pub(crate) fn fresh(&mut self, items: u64) -> u32 {
+    pub(crate) fn initial_access(&mut self, items: u64) -> u32 {
         if self.by_clock {
             return self.lru.tick(items);
         }
         match self.kind.order() {
-            Order::Frequency => self.lfu.fresh(),
+            Order::Frequency => self.lfu.initial_access(),
             _ => 0,
         }
     }
@@ -234,7 +234,7 @@ impl PolicyState {
     /// The access field after another access; `None` if it does not change. `access` reads the old
     /// field, which policies with a clock do not need.
     #[inline]
-    pub(crate) fn used(&mut self, access: impl FnOnce() -> u32, items: u64) -> Option<u32> {
+    pub(crate) fn on_access(&mut self, access: impl FnOnce() -> u32, items: u64) -> Option<u32> {
         if self.by_clock {
             return Some(self.lru.tick(items));
         }
@@ -246,25 +246,25 @@ impl PolicyState {
     #[inline(never)]
     fn counted(&mut self, access: u32) -> Option<u32> {
         match self.kind.order() {
-            Order::Frequency => Some(self.lfu.used(access)),
-            _ => s3fifo::used(access),
+            Order::Frequency => Some(self.lfu.on_access(access)),
+            _ => s3fifo::on_access(access),
         }
     }
 
     /// The new access field of an item that is reinserted when it reaches the head of its queue;
     /// `None` if it is evicted.
-    pub(super) fn again(&self, access: u32, is_new: bool) -> Option<u32> {
+    pub(super) fn reinserted(&self, access: u32, is_new: bool) -> Option<u32> {
         match self.kind.order() {
             Order::Queues if is_new => s3fifo::promoted(access),
-            Order::Queues => s3fifo::again(access),
+            Order::Queues => s3fifo::reinserted(access),
             _ => None,
         }
     }
 
     /// The access field that every item gets after a change of policy.
-    pub(crate) fn neutral(&self) -> u32 {
+    pub(crate) fn reset_value(&self) -> u32 {
         match self.kind.order() {
-            Order::Frequency => self.lfu.fresh(),
+            Order::Frequency => self.lfu.initial_access(),
             Order::Queues => 0,
             _ => self.lru.access_of_age(0),
         }
@@ -272,20 +272,20 @@ impl PolicyState {
 
     /// An item's score. Lower scores are evicted first.
     #[inline]
-    pub(crate) fn worth(&self, record: Record<'_>) -> u64 {
+    pub(crate) fn score(&self, record: Record<'_>) -> u64 {
         let access = record.shape().access();
         match self.kind.order() {
             Order::Frequency => u64::from(self.lfu.counter(access)),
-            Order::Deadline => record.deadline_ms().map_or(u64::MAX, |it| it.get()),
+            Order::Expiry => record.expires_at_ms().map_or(u64::MAX, |it| it.get()),
             Order::Recency => self.lru.last_used(access),
             Order::Queues => s3fifo::uses(access).into(),
-            Order::Chance | Order::Writing | Order::Nothing => 0,
+            Order::Random | Order::Insertion | Order::NoEviction => 0,
         }
     }
 
     /// Whether an item of a primary slot may be evicted now.
     #[inline]
-    pub(crate) fn may_go(&self, record: Record<'_>) -> bool {
+    pub(crate) fn can_evict(&self, record: Record<'_>) -> bool {
         self.is_evictable(record) && !self.is_growing(record)
     }
 
@@ -298,8 +298,8 @@ impl PolicyState {
     /// Whether the policy allows evicting an item of a primary slot.
     #[inline]
     pub(super) fn is_evictable(&self, record: Record<'_>) -> bool {
-        let some_may = self.kind != Policy::NoEviction;
-        self.kind.spares_nothing() || some_may && record.deadline_ms().is_some()
+        let allows_eviction = self.kind != Policy::NoEviction;
+        self.kind.can_evict_all() || allows_eviction && record.expires_at_ms().is_some()
     }
 
     /// Milliseconds since an item was used, or 0 if the policy does not track that.

@@ -14,7 +14,7 @@
 //! most three times.
 
 /// Uses after which a new item moves to the main queue.
-const USES_TO_STAY: u32 = 2;
+const USES_TO_PROMOTE: u32 = 2;
 const USES_MAX: u32 = 3;
 /// The small queue gets 1/N of the capacity.
 const SMALL_SHARE: u64 = 10;
@@ -29,33 +29,33 @@ pub(crate) fn uses(access: u32) -> u32 {
 
 /// The access field after another access; `None` if it does not change.
 #[inline]
-pub(crate) fn used(access: u32) -> Option<u32> {
+pub(crate) fn on_access(access: u32) -> Option<u32> {
     (uses(access) < USES_MAX).then(|| uses(access) + 1)
 }
 
 /// The access field of an item that moves from the small queue to the main one; `None` if it does
 /// not move.
 pub(crate) fn promoted(access: u32) -> Option<u32> {
-    (uses(access) >= USES_TO_STAY).then_some(0)
+    (uses(access) >= USES_TO_PROMOTE).then_some(0)
 }
 
 /// The access field of an item that is reinserted into the main queue; `None` if it is evicted.
-pub(crate) fn again(access: u32) -> Option<u32> {
+pub(crate) fn reinserted(access: u32) -> Option<u32> {
     uses(access).checked_sub(1)
 }
 
 /// The small queue's share of `all`.
-pub(crate) fn small_of(all: u64) -> u64 {
+pub(crate) fn small_share(all: u64) -> u64 {
     all / SMALL_SHARE
 }
 
 /// Whether the main queue is due for eviction, rather than the small one.
-pub(crate) fn main_pays(small: u64, main: u64, all: u64) -> bool {
-    small == 0 || main > all - small_of(all)
+pub(crate) fn is_main_due(small: u64, main: u64, all: u64) -> bool {
+    small == 0 || main > all - small_share(all)
 }
 
 /// The ghost queue's share of `all`.
-pub(crate) fn ghost_of(all: u64) -> u64 {
+pub(crate) fn ghost_share(all: u64) -> u64 {
     all * GHOST_TENTHS / 10
 }
 
@@ -65,10 +65,13 @@ mod tests {
 
     #[test]
     fn access_counts_decide_promotion_and_reinsertion() {
-        assert_eq!([used(0), used(2), used(3), used(7)], [Some(1), Some(3), None, None]);
+        assert_eq!(
+            [on_access(0), on_access(2), on_access(3), on_access(7)],
+            [Some(1), Some(3), None, None]
+        );
         assert_eq!([promoted(1), promoted(2), promoted(3)], [None, Some(0), Some(0)]);
-        assert_eq!([again(0), again(1), again(3)], [None, Some(0), Some(2)]);
-        assert_eq!([main_pays(10, 90, 100), main_pays(9, 91, 100)], [false, true]);
-        assert!(main_pays(0, 5, 100));
+        assert_eq!([reinserted(0), reinserted(1), reinserted(3)], [None, Some(0), Some(2)]);
+        assert_eq!([is_main_due(10, 90, 100), is_main_due(9, 91, 100)], [false, true]);
+        assert!(is_main_due(0, 5, 100));
     }
 }

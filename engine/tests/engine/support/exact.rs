@@ -103,7 +103,7 @@ pub struct S3Fifo {
     small_weight: u64,
     main_weight: u64,
     /// Weight and uses.
-    held: HashMap<u64, (u64, u64)>,
+    stored: HashMap<u64, (u64, u64)>,
     /// Weight, and the number of the key's entry in `ghost_entries`.
     ghosts: HashMap<u64, (u64, u64)>,
     /// Entries of keys that have been added again are skipped.
@@ -121,7 +121,7 @@ impl S3Fifo {
             main: VecDeque::new(),
             small_weight: 0,
             main_weight: 0,
-            held: HashMap::new(),
+            stored: HashMap::new(),
             ghosts: HashMap::new(),
             ghost_entries: VecDeque::new(),
             ghost_weight: 0,
@@ -140,10 +140,10 @@ impl S3Fifo {
 
     fn evict_main(&mut self) {
         while let Some(key) = self.main.pop_front() {
-            let (weight, uses) = self.held.get_mut(&key).expect("exists");
+            let (weight, uses) = self.stored.get_mut(&key).expect("exists");
             if *uses == 0 {
                 self.main_weight -= *weight;
-                self.held.remove(&key);
+                self.stored.remove(&key);
                 return;
             }
             *uses = (*uses).min(3) - 1;
@@ -153,11 +153,11 @@ impl S3Fifo {
 
     fn evict_small(&mut self) {
         while let Some(key) = self.small.pop_front() {
-            let (weight, uses) = self.held.get_mut(&key).expect("exists");
+            let (weight, uses) = self.stored.get_mut(&key).expect("exists");
             let weight = *weight;
             self.small_weight -= weight;
             if *uses < 2 {
-                self.held.remove(&key);
+                self.stored.remove(&key);
                 return self.remember(key, weight);
             }
             *uses = 0;
@@ -185,7 +185,7 @@ impl S3Fifo {
 
 impl Exact for S3Fifo {
     fn access(&mut self, key: u64, weight: u64) -> bool {
-        if let Some((_, uses)) = self.held.get_mut(&key) {
+        if let Some((_, uses)) = self.stored.get_mut(&key) {
             *uses += 1;
             return true;
         }
@@ -202,7 +202,7 @@ impl Exact for S3Fifo {
         if ghost.is_none() && weight > self.small_max {
             return false;
         }
-        self.held.insert(key, (weight, 0));
+        self.stored.insert(key, (weight, 0));
         if ghost.is_some() || is_filling {
             self.main.push_back(key);
             self.main_weight += weight;

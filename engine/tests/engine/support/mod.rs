@@ -16,9 +16,9 @@ use velodrome_engine::{
 pub const START_MS: u64 = 1_800_000_000_000;
 
 /// The seed of a test: `VELODROME_SEED` if that is set, otherwise `default_seed`. It is printed.
-pub fn seed(own: u64) -> u64 {
-    let given = std::env::var("VELODROME_SEED").ok().and_then(|text| text.parse().ok());
-    let seed = given.unwrap_or(own);
+pub fn seed(default_seed: u64) -> u64 {
+    let from_env = std::env::var("VELODROME_SEED").ok().and_then(|text| text.parse().ok());
+    let seed = from_env.unwrap_or(default_seed);
     println!("seed {seed}");
     seed
 }
@@ -56,69 +56,73 @@ pub fn key<'a>(hasher: &KeyHasher, db: u8, bytes: &'a [u8]) -> Key<'a> {
 
 /// The model's state for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct ModelItem {
     pub value: Vec<u8>,
     pub version: Version,
-    pub deadline_ms: Option<NonZeroU64>,
+    pub expires_at_ms: Option<NonZeroU64>,
     pub client_flags: u32,
     pub tag: u8,
 }
 
-impl Held {
+impl ModelItem {
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.deadline_ms.is_none_or(|deadline_ms| deadline_ms.get() > now_ms)
+        self.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms.get() > now_ms)
     }
 }
 
 /// The databases as described by effects.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
-    pub held: BTreeMap<(u8, Vec<u8>), Held>,
+    pub stored: BTreeMap<(u8, Vec<u8>), ModelItem>,
     pub versions: BTreeMap<u16, Version>,
     pub evicted: u64,
     pub expired: u64,
 }
 
 impl Model {
-    pub fn live(&self, db: u8, key: &[u8], now_ms: u64) -> Option<&Held> {
-        self.held.get(&(db, key.to_vec())).filter(|held| held.is_live(now_ms))
+    pub fn live(&self, db: u8, key: &[u8], now_ms: u64) -> Option<&ModelItem> {
+        self.stored.get(&(db, key.to_vec())).filter(|stored| stored.is_live(now_ms))
     }
 
     /// Applies an effect and checks that it is valid.
-    pub fn follow(&mut self, effect: &Effect<'_>, now_ms: u64) {
+    pub fn apply_effect(&mut self, effect: &Effect<'_>, now_ms: u64) {
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
         let last = self.versions.insert(slot, version);
         assert!(last.is_none_or(|last| last < version), "versions of a slot rise");
         match effect.change {
-            Change::Written { key, value, deadline_ms, client_flags, tag } => {
+            Change::Written { key, value, expires_at_ms, client_flags, tag } => {
                 assert_eq!(slot, slot_of(key));
                 let value = value.as_bytes().into_owned();
-                let held = Held { value, version, deadline_ms, client_flags, tag };
-                self.held.insert((db, key.to_vec()), held);
+                let stored = ModelItem { value, version, expires_at_ms, client_flags, tag };
+                self.stored.insert((db, key.to_vec()), stored);
             }
             Change::Edited { key, before, tag, edits } => {
-                let held = self.held.get_mut(&(db, key.to_vec())).expect("edited key exists");
-                assert_eq!((held.version, held.tag), (before, tag));
+                let stored = self.stored.get_mut(&(db, key.to_vec())).expect("edited key exists");
+                assert_eq!((stored.version, stored.tag), (before, tag));
                 let kind = Kind::of(tag).expect("a collection");
-                let mut collection = Collection::read(kind, 1, &held.value);
+                let mut collection = Collection::read(kind, 1, &stored.value);
                 collection.apply(edits);
-                held.value.clear();
-                collection.append_to(&mut held.value);
-                held.version = version;
+                stored.value.clear();
+                collection.append_to(&mut stored.value);
+                stored.version = version;
             }
-            Change::Redated { key, deadline_ms } => {
-                let held =
-                    self.held.get_mut(&(db, key.to_vec())).expect("key with a new TTL exists");
-                (held.deadline_ms, held.version) = (deadline_ms, version);
+            Change::ExpirySet { key, expires_at_ms } => {
+                let stored =
+                    self.stored.get_mut(&(db, key.to_vec())).expect("key with a new TTL exists");
+                (stored.expires_at_ms, stored.version) = (expires_at_ms, version);
             }
             Change::Removed { key, cause } => {
-                let held = self.held.remove(&(db, key.to_vec())).expect("removed key exists");
-                assert_eq!(cause == Cause::Expired, !held.is_live(now_ms), "{cause:?} at {now_ms}");
+                let stored = self.stored.remove(&(db, key.to_vec())).expect("removed key exists");
+                assert_eq!(
+                    cause == Cause::Expired,
+                    !stored.is_live(now_ms),
+                    "{cause:?} at {now_ms}"
+                );
                 self.evicted += u64::from(cause == Cause::Evicted);
                 self.expired += u64::from(cause == Cause::Expired);
             }
             Change::Flushed => {
-                self.held.retain(|(of, key), _| (*of, slot_of(key)) != (db, slot));
+                self.stored.retain(|(of, key), _| (*of, slot_of(key)) != (db, slot));
             }
             Change::Swapped { with } => {
                 let other = |of| {
@@ -130,51 +134,55 @@ impl Model {
                         of
                     }
                 };
-                let held = std::mem::take(&mut self.held);
-                self.held =
-                    held.into_iter().map(|((of, key), it)| ((other(of), key), it)).collect();
+                let stored = std::mem::take(&mut self.stored);
+                self.stored =
+                    stored.into_iter().map(|((of, key), it)| ((other(of), key), it)).collect();
             }
         }
     }
 }
 
 /// The live content of a database, read by a complete scan that must return each key once.
-pub fn content<E: Effects>(engine: &mut Engine<E>, db: u8, now_ms: u64) -> BTreeMap<Vec<u8>, Held> {
+pub fn content<E: Effects>(
+    engine: &mut Engine<E>,
+    db: u8,
+    now_ms: u64,
+) -> BTreeMap<Vec<u8>, ModelItem> {
     let mut content = BTreeMap::new();
     let mut cursor = Some(Cursor::default());
     while let Some(from) = cursor {
         cursor = engine.scan(db, from, 100, now_ms, &mut |key, item, _| {
-            let held = Held {
+            let stored = ModelItem {
                 value: item.value.as_bytes().to_vec(),
                 version: item.version,
-                deadline_ms: item.deadline_ms,
+                expires_at_ms: item.expires_at_ms,
                 client_flags: item.client_flags,
                 tag: item.tag,
             };
-            assert!(content.insert(key.to_vec(), held).is_none(), "scanned twice: {key:?}");
+            assert!(content.insert(key.to_vec(), stored).is_none(), "scanned twice: {key:?}");
         });
     }
     content
 }
 
 /// The model's live content of a database.
-pub fn expected(model: &Model, db: u8, now_ms: u64) -> BTreeMap<Vec<u8>, Held> {
-    let of_db = model.held.iter().filter(|((of, _), held)| *of == db && held.is_live(now_ms));
-    of_db.map(|((_, key), held)| (key.clone(), held.clone())).collect()
+pub fn expected(model: &Model, db: u8, now_ms: u64) -> BTreeMap<Vec<u8>, ModelItem> {
+    let of_db = model.stored.iter().filter(|((of, _), stored)| *of == db && stored.is_live(now_ms));
+    of_db.map(|((_, key), stored)| (key.clone(), stored.clone())).collect()
 }
 
 /// Records all effects.
 #[derive(Default)]
-pub struct Log(Vec<OwnedEffect>);
+pub struct EffectRecorder(Vec<OwnedEffect>);
 
-impl Effects for Log {
+impl Effects for EffectRecorder {
     fn emit(&mut self, effect: &Effect<'_>) {
         self.0.push(OwnedEffect::from(effect));
     }
 }
 
 /// Takes the effects that an engine has emitted.
-pub fn take(engine: &mut Engine<Log>) -> Vec<OwnedEffect> {
+pub fn take(engine: &mut Engine<EffectRecorder>) -> Vec<OwnedEffect> {
     std::mem::take(&mut engine.effects_mut().0)
 }
 
@@ -191,7 +199,7 @@ pub enum OwnedChange {
     Written {
         key: Box<[u8]>,
         value: Box<[u8]>,
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
         client_flags: u32,
         tag: u8,
     },
@@ -201,9 +209,9 @@ pub enum OwnedChange {
         tag: u8,
         edits: Box<[u8]>,
     },
-    Redated {
+    ExpirySet {
         key: Box<[u8]>,
-        deadline_ms: Option<NonZeroU64>,
+        expires_at_ms: Option<NonZeroU64>,
     },
     Removed {
         key: Box<[u8]>,
@@ -218,15 +226,15 @@ pub enum OwnedChange {
 impl From<&Effect<'_>> for OwnedEffect {
     fn from(effect: &Effect<'_>) -> Self {
         let change = match effect.change {
-            Change::Written { key, value, deadline_ms, client_flags, tag } => {
+            Change::Written { key, value, expires_at_ms, client_flags, tag } => {
                 let (key, value) = (key.into(), value.as_bytes().into());
-                OwnedChange::Written { key, value, deadline_ms, client_flags, tag }
+                OwnedChange::Written { key, value, expires_at_ms, client_flags, tag }
             }
             Change::Edited { key, before, tag, edits } => {
                 OwnedChange::Edited { key: key.into(), before, tag, edits: edits.into() }
             }
-            Change::Redated { key, deadline_ms } => {
-                OwnedChange::Redated { key: key.into(), deadline_ms }
+            Change::ExpirySet { key, expires_at_ms } => {
+                OwnedChange::ExpirySet { key: key.into(), expires_at_ms }
             }
             Change::Removed { key, cause } => OwnedChange::Removed { key: key.into(), cause },
             Change::Flushed => OwnedChange::Flushed,
@@ -239,16 +247,16 @@ impl From<&Effect<'_>> for OwnedEffect {
 impl OwnedEffect {
     pub fn borrow(&self) -> Effect<'_> {
         let change = match &self.change {
-            OwnedChange::Written { key, value, deadline_ms, client_flags, tag } => {
-                let (deadline_ms, client_flags, tag) = (*deadline_ms, *client_flags, *tag);
+            OwnedChange::Written { key, value, expires_at_ms, client_flags, tag } => {
+                let (expires_at_ms, client_flags, tag) = (*expires_at_ms, *client_flags, *tag);
                 let value = ValueRef::Inline(value);
-                Change::Written { key, value, deadline_ms, client_flags, tag }
+                Change::Written { key, value, expires_at_ms, client_flags, tag }
             }
             OwnedChange::Edited { key, before, tag, edits } => {
                 Change::Edited { key, before: *before, tag: *tag, edits }
             }
-            OwnedChange::Redated { key, deadline_ms } => {
-                Change::Redated { key, deadline_ms: *deadline_ms }
+            OwnedChange::ExpirySet { key, expires_at_ms } => {
+                Change::ExpirySet { key, expires_at_ms: *expires_at_ms }
             }
             OwnedChange::Removed { key, cause } => Change::Removed { key, cause: *cause },
             OwnedChange::Flushed => Change::Flushed,

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ADMIN, ANYTIME, Flags, LOADING, STALE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::is;
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::is;
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
 
 /// `ACL …`
@@ -42,42 +42,42 @@ pub enum AclCommand<'a> {
     Help,
 }
 
-const CHANGES: Flags = ANYTIME.and(ADMIN);
+const ADMIN_FLAGS: Flags = ANYTIME.and(ADMIN);
 const BITS_MAX: i64 = 4096;
 const LOG_COUNT_DEFAULT: u64 = 10;
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("acl|setuser", -3, CHANGES, |args| {
+    Spec::new("acl|setuser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::SetUser { name: args.get(2), rules: args.slice(3) }))
     })
     .about("6.0.0", "Creates a user or modifies its ACL rules")
-    .costs("O(N) with N the number of rules")
+    .complexity("O(N) with N the number of rules")
     .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()]),
-    Spec::new("acl|deluser", -3, CHANGES, |args| {
+    Spec::new("acl|deluser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DelUser { names: args.slice(2) }))
     })
     .about("6.0.0", "Deletes users and closes their connections")
-    .costs("O(N) with N the number of connections")
+    .complexity("O(N) with N the number of connections")
     .args(&[Arg::string("username").multiple()]),
-    Spec::new("acl|getuser", 3, CHANGES, |args| {
+    Spec::new("acl|getuser", 3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::GetUser { name: args.get(2) }))
     })
     .about("6.0.0", "Returns the ACL rules of a user")
-    .costs("O(N) with N the number of rules")
+    .complexity("O(N) with N the number of rules")
     .args(&[Arg::string("username")]),
-    Spec::new("acl|list", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::List)))
+    Spec::new("acl|list", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::List)))
         .about("6.0.0", "Lists all users and their rules in ACL file format")
-        .costs("O(N) with N the number of users"),
-    Spec::new("acl|users", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Users)))
+        .complexity("O(N) with N the number of users"),
+    Spec::new("acl|users", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Users)))
         .about("6.0.0", "Lists all usernames")
-        .costs("O(N) with N the number of users"),
+        .complexity("O(N) with N the number of users"),
     Spec::new("acl|whoami", 2, ANYTIME, |_| Ok(Command::Acl(AclCommand::WhoAmI)))
         .about("6.0.0", "Returns the username of the current connection"),
     Spec::new("acl|cat", -2, ANYTIME, cat)
         .about("6.0.0", "Lists the ACL categories, or the commands in one category")
-        .costs("O(N) with N the number of commands")
+        .complexity("O(N) with N the number of commands")
         .args(&[Arg::string("category").optional()]),
-    Spec::new("acl|dryrun", -4, CHANGES, |args| {
+    Spec::new("acl|dryrun", -4, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DryRun { name: args.get(2), request: args.slice(3) }))
     })
     .about("7.0.0", "Checks whether a user may run a command, without executing it")
@@ -89,17 +89,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("acl|genpass", -2, ANYTIME, genpass)
         .about("6.0.0", "Generates a secure random password")
         .args(&[Arg::integer("bits").optional()]),
-    Spec::new("acl|log", -2, CHANGES, log)
+    Spec::new("acl|log", -2, ADMIN_FLAGS, log)
         .about("6.0.0", "Lists or clears recent ACL denials and authentication failures")
-        .costs("O(N) with N the number of entries")
-        .args(&[Arg::one_of("operation", &[Arg::integer("count"), Arg::word("RESET")]).optional()]),
-    Spec::new("acl|load", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Load)))
+        .complexity("O(N) with N the number of entries")
+        .args(&[
+            Arg::one_of("operation", &[Arg::integer("count"), Arg::pure_token("RESET")]).optional()
+        ]),
+    Spec::new("acl|load", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Load)))
         .about("6.0.0", "Reloads the users from the ACL file")
-        .costs("O(N) with N the number of users"),
-    Spec::new("acl|save", 2, CHANGES, |_| Ok(Command::Acl(AclCommand::Save)))
+        .complexity("O(N) with N the number of users"),
+    Spec::new("acl|save", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Save)))
         .about("6.0.0", "Saves the users to the ACL file")
-        .costs("O(N) with N the number of users"),
-    Spec::new("acl|act", 3, CHANGES, |args| {
+        .complexity("O(N) with N the number of users"),
+    Spec::new("acl|act", 3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::Act { name: args.get(2) }))
     })
     .about("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
@@ -108,10 +110,10 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         .about("6.0.0", "Lists the subcommands with their syntax"),
 ];
 
-fn too_many(word: &[u8]) -> Refused {
-    Refused::quoting(
+fn too_many(token: &[u8]) -> CommandError {
+    CommandError::quoting(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
-        word,
+        token,
     )
 }
 
@@ -126,9 +128,9 @@ fn genpass(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         return Err(too_many(args.get(1)));
     }
-    let bits = args.try_get(2).map_or(Some(256), parse_i64).ok_or(Refused::NotInteger)?;
+    let bits = args.try_get(2).map_or(Some(256), parse_i64).ok_or(CommandError::NotInteger)?;
     if !(1..=BITS_MAX).contains(&bits) {
-        return Err(Refused::Text(
+        return Err(CommandError::Static(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a \
              positive number up to 4096",
         ));
@@ -140,9 +142,9 @@ fn log(args: Args<'_>) -> Decoded<'_> {
     let command = match args.try_get(2) {
         _ if args.len() > 3 => return Err(too_many(args.get(1))),
         None => AclCommand::Log { count: LOG_COUNT_DEFAULT },
-        Some(word) if is(word, "RESET") => AclCommand::ResetLog,
-        Some(word) => {
-            let count = parse_i64(word).ok_or(Refused::NotInteger)?;
+        Some(token) if is(token, "RESET") => AclCommand::ResetLog,
+        Some(token) => {
+            let count = parse_i64(token).ok_or(CommandError::NotInteger)?;
             AclCommand::Log { count: u64::try_from(count).unwrap_or(0) }
         }
     };

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ADMIN, ANYTIME, LOADING, STALE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::{Words, choice, integer, is, on_off, timeout_ms};
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
 
 use super::connection::client_name;
@@ -45,7 +45,7 @@ pub enum ClientCommand<'a> {
     /// `COST GET` (Velodrome extension).
     CostGet,
     /// `UNBLOCK id [TIMEOUT|ERROR]`
-    Unblock { id: u64, is_refused: bool },
+    Unblock { id: u64, with_error: bool },
     /// `THROTTLE id commands-per-second` (Velodrome extension).
     Throttle { id: u64, per_s: u32 },
     /// `TRACKING ON|OFF …`
@@ -82,15 +82,15 @@ pub struct Tracking<'a> {
 impl<'a> Tracking<'a> {
     /// The `PREFIX` options, which restrict BCAST to matching keys.
     pub fn prefixes(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let mut words = Words::new(self.args, 3);
+        let mut tokens = Tokens::new(self.args, 3);
         std::iter::from_fn(move || {
             loop {
-                let word = words.next()?;
-                if is(word, "PREFIX") {
-                    return words.next();
+                let token = tokens.next()?;
+                if is(token, "PREFIX") {
+                    return tokens.next();
                 }
-                if is(word, "REDIRECT") {
-                    words.next();
+                if is(token, "REDIRECT") {
+                    tokens.next();
                 }
             }
         })
@@ -203,16 +203,16 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         )]),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
         .about("2.4.0", "Lists the client connections")
-        .costs("O(N) with N the number of connections")
+        .complexity("O(N) with N the number of connections")
         .tips(&["nondeterministic_output"])
         .args(&[
             Arg::one_of(
                 "normal_master_replica_pubsub",
                 &[
-                    Arg::word("NORMAL"),
-                    Arg::word("MASTER"),
-                    Arg::word("REPLICA"),
-                    Arg::word("PUBSUB"),
+                    Arg::pure_token("NORMAL"),
+                    Arg::pure_token("MASTER"),
+                    Arg::pure_token("REPLICA"),
+                    Arg::pure_token("PUBSUB"),
                 ],
             )
             .after("TYPE")
@@ -225,7 +225,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ]),
     Spec::new("client|kill", -3, ANYTIME.and(ADMIN), kill)
         .about("2.4.0", "Closes the client connections that match a filter")
-        .costs("O(N) with N the number of connections")
+        .complexity("O(N) with N the number of connections")
         .args(&[Arg::one_of(
             "filter",
             &[
@@ -237,11 +237,11 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
                         Arg::one_of(
                             "normal_master_slave_pubsub",
                             &[
-                                Arg::word("NORMAL"),
-                                Arg::word("MASTER").since("3.2.0"),
-                                Arg::word("SLAVE"),
-                                Arg::word("REPLICA").since("5.0.0"),
-                                Arg::word("PUBSUB"),
+                                Arg::pure_token("NORMAL"),
+                                Arg::pure_token("MASTER").since("3.2.0"),
+                                Arg::pure_token("SLAVE"),
+                                Arg::pure_token("REPLICA").since("5.0.0"),
+                                Arg::pure_token("PUBSUB"),
                             ],
                         )
                         .after("TYPE")
@@ -262,49 +262,63 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::Reply { mode: choice(args.get(2), &modes)? }))
     })
     .about("3.2.0", "Enables or suppresses replies on the current connection")
-    .args(&[Arg::one_of("on_off_skip", &[Arg::word("ON"), Arg::word("OFF"), Arg::word("SKIP")])]),
+    .args(&[Arg::one_of(
+        "on_off_skip",
+        &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("SKIP")],
+    )]),
     Spec::new("client|pause", -3, ANYTIME.and(ADMIN), pause)
         .about("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
         .args(&[
             Arg::integer("timeout"),
-            Arg::one_of("mode", &[Arg::word("WRITE"), Arg::word("ALL")]).optional().since("6.2.0"),
+            Arg::one_of("mode", &[Arg::pure_token("WRITE"), Arg::pure_token("ALL")])
+                .optional()
+                .since("6.2.0"),
         ]),
     Spec::new("client|unpause", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Client(ClientCommand::Unpause))
     })
     .about("6.2.0", "Resumes the clients paused by CLIENT PAUSE")
-    .costs("O(N) with N the number of connections"),
+    .complexity("O(N) with N the number of connections"),
     Spec::new("client|no-evict", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Client(ClientCommand::NoEvict { on: on_off(args.get(2))? }))
     })
     .about("7.0.0", "Exempts the current connection from client eviction")
-    .args(&[Arg::one_of("enabled", &[Arg::word("ON"), Arg::word("OFF")])]),
+    .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
     Spec::new("client|no-touch", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::NoTouch { on: on_off(args.get(2))? }))
     })
     .about("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
-    .args(&[Arg::one_of("enabled", &[Arg::word("ON"), Arg::word("OFF")])]),
+    .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
     Spec::new("client|consistency", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Consistency { level: args.get(2) }))
     })
     .about("7.2.0", "Sets the consistency level of the connection's reads and writes")
     .args(&[Arg::one_of(
         "level",
-        &[Arg::word("ONE"), Arg::word("QUORUM"), Arg::word("ALL"), Arg::word("DEFAULT")],
+        &[
+            Arg::pure_token("ONE"),
+            Arg::pure_token("QUORUM"),
+            Arg::pure_token("ALL"),
+            Arg::pure_token("DEFAULT"),
+        ],
     )]),
     Spec::new("client|cost", 3, ANYTIME, |args| {
         Ok(Command::Client(match args.get(2) {
-            word if is(word, "GET") => ClientCommand::CostGet,
-            word => ClientCommand::Cost { on: on_off(word)? },
+            token if is(token, "GET") => ClientCommand::CostGet,
+            token => ClientCommand::Cost { on: on_off(token)? },
         }))
     })
     .about("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
-    .args(&[Arg::one_of("action", &[Arg::word("ON"), Arg::word("OFF"), Arg::word("GET")])]),
+    .args(&[Arg::one_of(
+        "action",
+        &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("GET")],
+    )]),
     Spec::new("client|unblock", -3, ANYTIME.and(ADMIN), unblock)
         .about("5.0.0", "Unblocks a client that is waiting in a blocking command")
         .args(&[
             Arg::integer("client-id"),
-            Arg::one_of("timeout_error", &[Arg::word("TIMEOUT"), Arg::word("ERROR")]).optional(),
+            Arg::one_of("timeout_error", &[Arg::pure_token("TIMEOUT"), Arg::pure_token("ERROR")])
+                .optional(),
         ]),
     Spec::new("client|throttle", 4, ANYTIME.and(ADMIN), throttle)
         .about("7.2.4", "Limits a connection's commands per second; 0 removes the limit")
@@ -312,13 +326,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|tracking", -3, ANYTIME, tracking)
         .about("6.0.0", "Enables or disables invalidation messages for client-side caching")
         .args(&[
-            Arg::one_of("status", &[Arg::word("ON"), Arg::word("OFF")]),
+            Arg::one_of("status", &[Arg::pure_token("ON"), Arg::pure_token("OFF")]),
             Arg::integer("client-id").after("REDIRECT").optional(),
-            Arg::string("prefix").after("PREFIX").optional().multiple().token_each(),
-            Arg::word("BCAST").optional(),
-            Arg::word("OPTIN").optional(),
-            Arg::word("OPTOUT").optional(),
-            Arg::word("NOLOOP").optional(),
+            Arg::string("prefix").after("PREFIX").optional().multiple().multiple_token(),
+            Arg::pure_token("BCAST").optional(),
+            Arg::pure_token("OPTIN").optional(),
+            Arg::pure_token("OPTOUT").optional(),
+            Arg::pure_token("NOLOOP").optional(),
         ]),
     Spec::new("client|trackinginfo", 2, ANYTIME, |_| {
         Ok(Command::Client(ClientCommand::TrackingInfo))
@@ -329,7 +343,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Client(ClientCommand::Caching { yes }))
     })
     .about("6.0.0", "Controls whether the keys of the next command are tracked")
-    .args(&[Arg::one_of("mode", &[Arg::word("YES"), Arg::word("NO")])]),
+    .args(&[Arg::one_of("mode", &[Arg::pure_token("YES"), Arg::pure_token("NO")])]),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
         .about(
             "6.0.0",
@@ -340,17 +354,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
 ];
 
 fn setinfo(args: Args<'_>) -> Decoded<'_> {
-    let word = args.get(2);
-    let (attribute, refusal) = if is(word, "LIB-NAME") {
+    let token = args.get(2);
+    let (attribute, error) = if is(token, "LIB-NAME") {
         let text = "ERR lib-name cannot contain spaces, newlines or special characters.";
         (ClientAttribute::LibName, text)
-    } else if is(word, "LIB-VER") {
+    } else if is(token, "LIB-VER") {
         let text = "ERR lib-ver cannot contain spaces, newlines or special characters.";
         (ClientAttribute::LibVersion, text)
     } else {
-        return Err(Refused::quoting("ERR Unrecognized option '{}'", word));
+        return Err(CommandError::quoting("ERR Unrecognized option '{}'", token));
     };
-    let value = client_name(args.get(3)).map_err(|_| Refused::Text(refusal))?;
+    let value = client_name(args.get(3)).map_err(|_| CommandError::Static(error))?;
     Ok(Command::Client(ClientCommand::SetInfo { attribute, value }))
 }
 
@@ -358,15 +372,15 @@ fn list(args: Args<'_>) -> Decoded<'_> {
     let mut list = ClientList { kind: None, ids: None };
     match args.try_get(2) {
         None => {}
-        Some(word) if is(word, "TYPE") && args.len() == 4 => list.kind = Some(kind(args.get(3))?),
-        Some(word) if is(word, "ID") && args.len() > 3 => {
+        Some(token) if is(token, "TYPE") && args.len() == 4 => list.kind = Some(kind(args.get(3))?),
+        Some(token) if is(token, "ID") && args.len() > 3 => {
             let ids = args.slice(3);
             if !ids.iter().all(|id| parse_i64(id).is_some_and(|id| id >= 0)) {
-                return Err(Refused::Text("ERR Invalid client ID"));
+                return Err(CommandError::Static("ERR Invalid client ID"));
             }
             list.ids = Some(ids);
         }
-        Some(_) => return Err(Refused::Syntax),
+        Some(_) => return Err(CommandError::Syntax),
     }
     Ok(Command::Client(ClientCommand::List(list)))
 }
@@ -376,40 +390,42 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
         return Ok(Command::Client(ClientCommand::KillAddress { address: args.get(2) }));
     }
     let mut filter = ClientFilter::default();
-    let mut words = Words::new(args, 2);
-    while let Some(word) = words.next() {
-        let value = words.value()?;
-        if is(word, "ID") {
-            filter.id =
-                Some(positive(value, Refused::Text("ERR client-id should be greater than 0"))?);
-        } else if is(word, "TYPE") {
+    let mut tokens = Tokens::new(args, 2);
+    while let Some(token) = tokens.next() {
+        let value = tokens.value()?;
+        if is(token, "ID") {
+            filter.id = Some(positive(
+                value,
+                CommandError::Static("ERR client-id should be greater than 0"),
+            )?);
+        } else if is(token, "TYPE") {
             filter.kind = Some(kind(value)?);
-        } else if is(word, "USER") {
+        } else if is(token, "USER") {
             filter.user = Some(value);
-        } else if is(word, "ADDR") {
+        } else if is(token, "ADDR") {
             filter.address = Some(value);
-        } else if is(word, "LADDR") {
+        } else if is(token, "LADDR") {
             filter.local_address = Some(value);
-        } else if is(word, "MAXAGE") {
-            let refusal = "ERR maxage is not an integer or out of range";
-            filter.age_min_s = Some(positive(value, Refused::Text(refusal))?);
-        } else if is(word, "SKIPME") && (is(value, "YES") || is(value, "NO")) {
+        } else if is(token, "MAXAGE") {
+            let error = "ERR maxage is not an integer or out of range";
+            filter.age_min_s = Some(positive(value, CommandError::Static(error))?);
+        } else if is(token, "SKIPME") && (is(value, "YES") || is(value, "NO")) {
             filter.skip_me = is(value, "YES");
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     Ok(Command::Client(ClientCommand::Kill(filter)))
 }
 
-fn positive(text: &[u8], refusal: Refused) -> Result<u64, Refused> {
+fn positive(text: &[u8], error: CommandError) -> Result<u64, CommandError> {
     match parse_i64(text) {
         Some(number) if number > 0 => Ok(number.unsigned_abs()),
-        _ => Err(refusal),
+        _ => Err(error),
     }
 }
 
-fn kind(word: &[u8]) -> Result<ClientKind, Refused> {
+fn kind(token: &[u8]) -> Result<ClientKind, CommandError> {
     let kinds = [
         ("NORMAL", ClientKind::Normal),
         ("PUBSUB", ClientKind::PubSub),
@@ -418,41 +434,44 @@ fn kind(word: &[u8]) -> Result<ClientKind, Refused> {
         ("REPLICA", ClientKind::Replica),
         ("SLAVE", ClientKind::Replica),
     ];
-    choice(word, &kinds).map_err(|_| Refused::quoting("ERR Unknown client type '{}'", word))
+    choice(token, &kinds).map_err(|_| CommandError::quoting("ERR Unknown client type '{}'", token))
 }
 
 fn pause(args: Args<'_>) -> Decoded<'_> {
     let writes_only = match args.try_get(3) {
         None => false,
-        Some(word) if is(word, "ALL") => false,
-        Some(word) if is(word, "WRITE") => true,
-        Some(_) => return Err(Refused::Text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
+        Some(token) if is(token, "ALL") => false,
+        Some(token) if is(token, "WRITE") => true,
+        Some(_) => return Err(CommandError::Static("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
     if args.len() > 4 {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
     let timeout_ms = timeout_ms(args.get(2))?;
     Ok(Command::Client(ClientCommand::Pause { timeout_ms, writes_only }))
 }
 
 fn unblock(args: Args<'_>) -> Decoded<'_> {
-    let is_refused = match args.try_get(3) {
+    let with_error = match args.try_get(3) {
         None => false,
-        Some(word) if is(word, "TIMEOUT") => false,
-        Some(word) if is(word, "ERROR") => true,
+        Some(token) if is(token, "TIMEOUT") => false,
+        Some(token) if is(token, "ERROR") => true,
         Some(_) => {
-            return Err(Refused::Text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+            return Err(CommandError::Static(
+                "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",
+            ));
         }
     };
     if args.len() > 4 {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
     let id = integer(args.get(2))?.cast_unsigned();
-    Ok(Command::Client(ClientCommand::Unblock { id, is_refused }))
+    Ok(Command::Client(ClientCommand::Unblock { id, with_error }))
 }
 
 fn throttle(args: Args<'_>) -> Decoded<'_> {
-    let expected = Refused::Text("ERR expected commands per second, or 0 to remove the limit");
+    let expected =
+        CommandError::Static("ERR expected commands per second, or 0 to remove the limit");
     let per_s = u32::try_from(integer(args.get(3))?).map_err(|_| expected)?;
     let id = integer(args.get(2))?.cast_unsigned();
     Ok(Command::Client(ClientCommand::Throttle { id, per_s }))
@@ -468,22 +487,22 @@ fn tracking(args: Args<'_>) -> Decoded<'_> {
         no_loop: false,
         args,
     };
-    let mut words = Words::new(args, 3);
-    while let Some(word) = words.next() {
-        if is(word, "REDIRECT") {
-            tracking.redirect = Some(u64::try_from(words.integer()?).unwrap_or(u64::MAX));
-        } else if is(word, "PREFIX") {
-            words.value()?;
-        } else if is(word, "BCAST") {
+    let mut tokens = Tokens::new(args, 3);
+    while let Some(token) = tokens.next() {
+        if is(token, "REDIRECT") {
+            tracking.redirect = Some(u64::try_from(tokens.integer()?).unwrap_or(u64::MAX));
+        } else if is(token, "PREFIX") {
+            tokens.value()?;
+        } else if is(token, "BCAST") {
             tracking.broadcast = true;
-        } else if is(word, "OPTIN") {
+        } else if is(token, "OPTIN") {
             tracking.opt_in = true;
-        } else if is(word, "OPTOUT") {
+        } else if is(token, "OPTOUT") {
             tracking.opt_out = true;
-        } else if is(word, "NOLOOP") {
+        } else if is(token, "NOLOOP") {
             tracking.no_loop = true;
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     tracking.on = on_off(args.get(2))?;

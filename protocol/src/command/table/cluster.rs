@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, STALE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::{integer, is};
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::{integer, is};
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
 /// `CLUSTER …`
@@ -52,7 +52,7 @@ pub enum ClusterCommand<'a> {
     Help,
 }
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::container("cluster", "3.0.0", "Inspects and manages the cluster", CLUSTER),
     Spec::new("readonly", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::ReadOnly))
         .about("3.0.0", "Allows reads from replicas on the current connection")
@@ -68,16 +68,16 @@ pub(super) const ROWS: &[Spec] = &[
 const CLUSTER: &[Spec] = &[
     Spec::new("cluster|slots", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Slots)))
         .about("3.0.0", "Returns the mapping of slot ranges to nodes")
-        .costs("O(N) with N the number of slot ranges")
+        .complexity("O(N) with N the number of slot ranges")
         .tips(&["nondeterministic_output"])
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
     Spec::new("cluster|shards", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Shards)))
         .about("7.0.0", "Returns the slot ranges with their nodes and the nodes' health")
-        .costs("O(N) with N the number of slot ranges")
+        .complexity("O(N) with N the number of slot ranges")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|nodes", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Nodes)))
         .about("3.0.0", "Returns the cluster topology, one node per line")
-        .costs("O(N) with N the number of nodes")
+        .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|info", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Info)))
         .about("3.0.0", "Returns the state of the cluster")
@@ -91,14 +91,14 @@ const CLUSTER: &[Spec] = &[
         Ok(Command::Cluster(ClusterCommand::KeySlot { key: args.get(2) }))
     })
     .about("3.0.0", "Returns the hash slot of a key")
-    .costs("O(N) with N the key's length")
+    .complexity("O(N) with N the key's length")
     .args(&[Arg::string("key")]),
     Spec::new("cluster|countkeysinslot", 3, STALE, countkeysinslot)
         .about("3.0.0", "Returns the number of keys in a hash slot")
         .args(&[Arg::integer("slot")]),
     Spec::new("cluster|getkeysinslot", 4, STALE, getkeysinslot)
         .about("3.0.0", "Returns key names from a hash slot")
-        .costs("O(N) with N the number of keys requested")
+        .complexity("O(N) with N the number of keys requested")
         .tips(&["nondeterministic_output"])
         .args(&[Arg::integer("slot"), Arg::integer("count")]),
     Spec::new("cluster|replicas", 3, ADMIN.and(STALE), |args| {
@@ -116,17 +116,17 @@ const CLUSTER: &[Spec] = &[
     .args(&[Arg::string("node-id")]),
     Spec::new("cluster|links", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Links)))
         .about("7.0.0", "Lists the links to other nodes")
-        .costs("O(N) with N the number of nodes")
+        .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|status", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Status)))
         .about("7.2.0", "Returns the nodes, their health and rebalancing progress, as JSON")
-        .costs("O(N) with N the number of nodes")
+        .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|stats", 2, STALE.and(NO_MULTI), |_| {
         Ok(Command::Cluster(ClusterCommand::Stats))
     })
     .about("7.2.4", "Returns aggregated metrics for each node, as JSON")
-    .costs("O(N) with N the number of shards")
+    .complexity("O(N) with N the number of shards")
     .tips(&["nondeterministic_output"]),
     Spec::new("cluster|locate", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::Locate { key: args.get(2) }))
@@ -142,13 +142,13 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|leave", -3, ADMIN.and(STALE), |args| {
         let dry_run = match args.try_get(3) {
             None => false,
-            Some(word) if is(word, "DRYRUN") && args.len() == 4 => true,
-            Some(_) => return Err(Refused::Syntax),
+            Some(token) if is(token, "DRYRUN") && args.len() == 4 => true,
+            Some(_) => return Err(CommandError::Syntax),
         };
         Ok(Command::Cluster(ClusterCommand::Leave { node: args.get(2), dry_run }))
     })
     .about("7.2.0", "Migrates all data off a node and removes it from the cluster")
-    .args(&[Arg::string("node"), Arg::word("DRYRUN").optional()]),
+    .args(&[Arg::string("node"), Arg::pure_token("DRYRUN").optional()]),
     Spec::new("cluster|stay", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Stay { node: args.get(2) }))
     })
@@ -174,20 +174,20 @@ const CLUSTER: &[Spec] = &[
 const SLOT_COUNT: i64 = 16384;
 
 fn countkeysinslot(args: Args<'_>) -> Decoded<'_> {
-    let slot = slot(args.get(2))?.ok_or(Refused::Text("ERR Invalid slot"))?;
+    let slot = slot(args.get(2))?.ok_or(CommandError::Static("ERR Invalid slot"))?;
     Ok(Command::Cluster(ClusterCommand::CountKeysInSlot { slot }))
 }
 
 fn getkeysinslot(args: Args<'_>) -> Decoded<'_> {
-    let refusal = || Refused::Text("ERR Invalid slot or number of keys");
+    let error = || CommandError::Static("ERR Invalid slot or number of keys");
     let slot = slot(args.get(2))?;
-    let count = u64::try_from(integer(args.get(3))?).map_err(|_| refusal())?;
-    let slot = slot.ok_or_else(refusal)?;
+    let count = u64::try_from(integer(args.get(3))?).map_err(|_| error())?;
+    let slot = slot.ok_or_else(error)?;
     Ok(Command::Cluster(ClusterCommand::GetKeysInSlot { slot, count }))
 }
 
 /// Parses a slot number. `None` if it is an integer but out of range.
-pub(super) fn slot(text: &[u8]) -> Result<Option<u16>, Refused> {
+pub(super) fn slot(text: &[u8]) -> Result<Option<u16>, CommandError> {
     let number = integer(text)?;
     Ok((0..SLOT_COUNT).contains(&number).then_some(number as u16))
 }

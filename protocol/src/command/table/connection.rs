@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ALLOW_BUSY, ANYTIME, FAST, LOADING, NO_AUTH, STALE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::{Words, database, is};
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::{Tokens, database, is};
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, CLIENT_NAME_LEN_MAX_BYTES, Proto, parse_i64};
 
 use super::client;
@@ -19,7 +19,7 @@ pub struct Hello<'a> {
     pub name: Option<&'a [u8]>,
 }
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("ping", -1, FAST, ping)
         .about("1.0.0", "Returns PONG or the given message, to test the connection")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Spec] = &[
         match args.len() {
             2 => Ok(Command::Auth { user: None, password: args.get(1) }),
             3 => Ok(Command::Auth { user: Some(args.get(1)), password: args.get(2) }),
-            _ => Err(Refused::Syntax),
+            _ => Err(CommandError::Syntax),
         }
     })
     .about("1.0.0", "Authenticates the connection")
@@ -71,44 +71,45 @@ pub(super) const ROWS: &[Spec] = &[
 
 fn ping(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 2 {
-        return Err(Refused::WrongArity { command: "ping" });
+        return Err(CommandError::WrongArity { command: "ping" });
     }
     Ok(Command::Ping { message: args.try_get(1) })
 }
 
 fn hello(args: Args<'_>) -> Decoded<'_> {
     let mut hello = Hello::default();
-    let mut words = Words::new(args, 1);
-    if let Some(version) = words.next() {
-        let version = parse_i64(version)
-            .ok_or(Refused::Text("ERR Protocol version is not an integer or out of range"))?;
+    let mut tokens = Tokens::new(args, 1);
+    if let Some(version) = tokens.next() {
+        let version = parse_i64(version).ok_or(CommandError::Static(
+            "ERR Protocol version is not an integer or out of range",
+        ))?;
         hello.version = Some(match version {
             2 => Proto::Resp2,
             3 => Proto::Resp3,
-            _ => return Err(Refused::Text("NOPROTO unsupported protocol version")),
+            _ => return Err(CommandError::Static("NOPROTO unsupported protocol version")),
         });
     }
-    while let Some(word) = words.next() {
-        if is(word, "AUTH") && words.left() >= 2 {
-            hello.auth = Some((words.value()?, words.value()?));
-        } else if is(word, "SETNAME") && words.left() >= 1 {
-            hello.name = Some(client_name(words.value()?)?);
+    while let Some(token) = tokens.next() {
+        if is(token, "AUTH") && tokens.remaining() >= 2 {
+            hello.auth = Some((tokens.value()?, tokens.value()?));
+        } else if is(token, "SETNAME") && tokens.remaining() >= 1 {
+            hello.name = Some(client_name(tokens.value()?)?);
         } else {
-            return Err(Refused::quoting("ERR Syntax error in HELLO option '{}'", word));
+            return Err(CommandError::quoting("ERR Syntax error in HELLO option '{}'", token));
         }
     }
     Ok(Command::Hello(hello))
 }
 
 /// Validates a client name. CLIENT LIST requires printable ASCII without spaces.
-pub(super) fn client_name(name: &[u8]) -> Result<&[u8], Refused> {
+pub(super) fn client_name(name: &[u8]) -> Result<&[u8], CommandError> {
     if name.len() > CLIENT_NAME_LEN_MAX_BYTES {
-        return Err(Refused::Text("ERR Client names cannot be longer than 1024 bytes."));
+        return Err(CommandError::Static("ERR Client names cannot be longer than 1024 bytes."));
     }
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         Ok(name)
     } else {
-        Err(Refused::Text(
+        Err(CommandError::Static(
             "ERR Client names cannot contain spaces, newlines or special characters.",
         ))
     }

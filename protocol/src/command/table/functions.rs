@@ -2,8 +2,8 @@
 
 use crate::command::flags::{ALLOW_BUSY, DENYOOM, LOADING, NOSCRIPT, STALE, WRITE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::is;
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::is;
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
 use super::server::flush_mode;
@@ -13,7 +13,7 @@ use super::server::flush_mode;
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum FunctionCommand<'a> {
     /// `LOAD [REPLACE] code`
-    Load { text: &'a [u8], replaces: bool },
+    Load { text: &'a [u8], replace: bool },
     /// `DELETE library`
     Delete { library: &'a [u8] },
     /// `FLUSH [ASYNC|SYNC]`
@@ -25,7 +25,7 @@ pub enum FunctionCommand<'a> {
     /// `DUMP`
     Dump,
     /// `RESTORE payload [policy]`
-    Restore { payload: &'a [u8], policy: Policy },
+    Restore { payload: &'a [u8], policy: RestorePolicy },
     /// `KILL`
     Kill,
     /// `HELP`
@@ -34,7 +34,7 @@ pub enum FunctionCommand<'a> {
 
 /// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub enum RestorePolicy {
     /// `APPEND`: keep them, and fail on a name collision.
     Append,
     /// `REPLACE`: replace those with the same name.
@@ -43,31 +43,32 @@ pub enum Policy {
     Flush,
 }
 
-const CHANGES_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+const BROADCAST_TIPS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|load", -3, WRITE.and(DENYOOM).and(NOSCRIPT), load)
         .about("7.0.0", "Loads a function library")
-        .tips(CHANGES_ALL)
-        .args(&[Arg::word("REPLACE").optional(), Arg::string("function-code")]),
+        .tips(BROADCAST_TIPS)
+        .args(&[Arg::pure_token("REPLACE").optional(), Arg::string("function-code")]),
     Spec::new("function|delete", 3, WRITE.and(NOSCRIPT), |args| {
         Ok(Command::Function(FunctionCommand::Delete { library: args.get(2) }))
     })
     .about("7.0.0", "Deletes a function library")
-    .tips(CHANGES_ALL)
+    .tips(BROADCAST_TIPS)
     .args(&[Arg::string("library-name")]),
     Spec::new("function|flush", -2, WRITE.and(NOSCRIPT), flush)
         .about("7.0.0", "Deletes all function libraries")
-        .costs("O(N) with N the number of functions")
-        .tips(CHANGES_ALL)
-        .args(&[Arg::one_of("flush-type", &[Arg::word("ASYNC"), Arg::word("SYNC")]).optional()]),
+        .complexity("O(N) with N the number of functions")
+        .tips(BROADCAST_TIPS)
+        .args(&[Arg::one_of("flush-type", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
+            .optional()]),
     Spec::new("function|list", -2, NOSCRIPT, list)
         .about("7.0.0", "Lists the libraries and their functions")
-        .costs("O(N) with N the number of functions")
+        .complexity("O(N) with N the number of functions")
         .tips(&["nondeterministic_output_order"])
         .args(&[
             Arg::string("library-name-pattern").after("LIBRARYNAME").optional(),
-            Arg::word("WITHCODE").optional(),
+            Arg::pure_token("WITHCODE").optional(),
         ]),
     Spec::new("function|stats", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Stats))
@@ -80,15 +81,18 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     ]),
     Spec::new("function|dump", 2, NOSCRIPT, |_| Ok(Command::Function(FunctionCommand::Dump)))
         .about("7.0.0", "Serialises all libraries for FUNCTION RESTORE")
-        .costs("O(N) with N the number of functions"),
+        .complexity("O(N) with N the number of functions"),
     Spec::new("function|restore", -3, WRITE.and(DENYOOM).and(NOSCRIPT), restore)
         .about("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
-        .costs("O(N) with N the number of functions")
-        .tips(CHANGES_ALL)
+        .complexity("O(N) with N the number of functions")
+        .tips(BROADCAST_TIPS)
         .args(&[
             Arg::string("serialized-value"),
-            Arg::one_of("policy", &[Arg::word("FLUSH"), Arg::word("APPEND"), Arg::word("REPLACE")])
-                .optional(),
+            Arg::one_of(
+                "policy",
+                &[Arg::pure_token("FLUSH"), Arg::pure_token("APPEND"), Arg::pure_token("REPLACE")],
+            )
+            .optional(),
         ]),
     Spec::new("function|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Kill))
@@ -104,51 +108,51 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
 fn load(args: Args<'_>) -> Decoded<'_> {
     let (options, text) = (args.range(2..args.len() - 1), args.get(args.len() - 1));
     if let Some(unknown) = options.iter().find(|option| !is(option, "REPLACE")) {
-        return Err(Refused::quoting("ERR Unknown option given: {}", unknown));
+        return Err(CommandError::quoting("ERR Unknown option given: {}", unknown));
     }
-    Ok(Command::Function(FunctionCommand::Load { text, replaces: !options.is_empty() }))
+    Ok(Command::Function(FunctionCommand::Load { text, replace: !options.is_empty() }))
 }
 
 fn flush(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         return Err(too_many(args));
     }
-    let refusal = Refused::Text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
-    flush_mode(args.slice(2)).ok_or(refusal)?;
+    let error = CommandError::Static("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
+    flush_mode(args.slice(2)).ok_or(error)?;
     Ok(Command::Function(FunctionCommand::Flush))
 }
 
 fn list(args: Args<'_>) -> Decoded<'_> {
     let (mut pattern, mut with_code) = (None, false);
-    let mut words = args.slice(2).iter();
-    while let Some(word) = words.next() {
-        if is(word, "WITHCODE") && !with_code {
+    let mut tokens = args.slice(2).iter();
+    while let Some(token) = tokens.next() {
+        if is(token, "WITHCODE") && !with_code {
             with_code = true;
-        } else if is(word, "LIBRARYNAME") && pattern.is_none() {
-            let missing = Refused::Text("ERR library name argument was not given");
-            pattern = Some(words.next().ok_or(missing)?);
+        } else if is(token, "LIBRARYNAME") && pattern.is_none() {
+            let missing = CommandError::Static("ERR library name argument was not given");
+            pattern = Some(tokens.next().ok_or(missing)?);
         } else {
-            return Err(Refused::quoting("ERR Unknown argument {}", word));
+            return Err(CommandError::quoting("ERR Unknown argument {}", token));
         }
     }
     Ok(Command::Function(FunctionCommand::List { pattern, with_code }))
 }
 
-fn too_many(args: Args<'_>) -> Refused {
+fn too_many(args: Args<'_>) -> CommandError {
     const TEXT: &str =
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.";
-    Refused::quoting(TEXT, args.get(1))
+    CommandError::quoting(TEXT, args.get(1))
 }
 
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let policy = match args.slice(3).iter().next() {
         _ if args.len() > 4 => return Err(too_many(args)),
-        None => Policy::Append,
-        Some(word) if is(word, "APPEND") => Policy::Append,
-        Some(word) if is(word, "REPLACE") => Policy::Replace,
-        Some(word) if is(word, "FLUSH") => Policy::Flush,
+        None => RestorePolicy::Append,
+        Some(token) if is(token, "APPEND") => RestorePolicy::Append,
+        Some(token) if is(token, "REPLACE") => RestorePolicy::Replace,
+        Some(token) if is(token, "FLUSH") => RestorePolicy::Flush,
         Some(_) => {
-            return Err(Refused::Text(
+            return Err(CommandError::Static(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
-use crate::command::words::{Words, choice, integer, is};
-use crate::command::{AddRules, Command, Decoded, Keys, Refused};
+use crate::command::tokens::{Tokens, choice, integer, is};
+use crate::command::{AddOptions, Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_f64};
 
 /// The highest latitude that can be indexed.
@@ -14,7 +14,7 @@ pub const LATITUDE_MAX: f64 = 85.051_128_78;
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum GeoCommand<'a> {
     /// `GEOADD key [NX|XX] [CH] (longitude latitude member)…`
-    Add { rules: AddRules, places: Args<'a> },
+    Add { rules: AddOptions, points: Args<'a> },
     /// `GEOPOS key member…`
     Positions { members: Args<'a> },
     /// `GEOHASH key member…`
@@ -50,7 +50,7 @@ pub enum GeoFrom<'a> {
     /// The position of this member.
     Member(&'a [u8]),
     /// Longitude and latitude.
-    Place(f64, f64),
+    Coordinates(f64, f64),
 }
 
 /// A search area, in metres.
@@ -70,16 +70,19 @@ pub struct GeoDetails {
     /// `WITHHASH`
     pub hash: bool,
     /// `WITHCOORD`
-    pub place: bool,
+    pub coordinates: bool,
 }
 
 const UNITS: &[(&str, f64)] = &[("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)];
-const UNIT: Arg =
-    Arg::one_of("unit", &[Arg::word("M"), Arg::word("KM"), Arg::word("FT"), Arg::word("MI")]);
-const ORDER: Arg = Arg::one_of("order", &[Arg::word("ASC"), Arg::word("DESC")]).optional();
+const UNIT: Arg = Arg::one_of(
+    "unit",
+    &[Arg::pure_token("M"), Arg::pure_token("KM"), Arg::pure_token("FT"), Arg::pure_token("MI")],
+);
+const ORDER: Arg =
+    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional();
 const COUNT: Arg = Arg::block(
     "count-block",
-    &[Arg::integer("count").after("COUNT"), Arg::word("ANY").optional().since("6.2.0")],
+    &[Arg::integer("count").after("COUNT"), Arg::pure_token("ANY").optional().since("6.2.0")],
 )
 .optional();
 const FROM: Arg = Arg::one_of(
@@ -97,9 +100,9 @@ const BY: Arg = Arg::one_of(
         Arg::block("box", &[Arg::double("width").after("BYBOX"), Arg::double("height"), UNIT]),
     ],
 );
-const PLACE: Arg = Arg::word("WITHCOORD").optional();
-const DISTANCE: Arg = Arg::word("WITHDIST").optional();
-const HASH: Arg = Arg::word("WITHHASH").optional();
+const WITH_COORD: Arg = Arg::pure_token("WITHCOORD").optional();
+const WITH_DIST: Arg = Arg::pure_token("WITHDIST").optional();
+const WITH_HASH: Arg = Arg::pure_token("WITHHASH").optional();
 const MEMBERS: Arg = Arg::string("member").optional().multiple();
 const READ: KeySpec = KeySpec::one(1, &["RO", "access"]);
 const READS: &[KeySpec] = &[READ];
@@ -112,15 +115,17 @@ const STORE: Arg = Arg::one_of(
 const SEARCH_COST: &str =
     "O(N + log M) with N the members near the search area and M the size of the index";
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("geoadd", -5, WRITE.and(DENYOOM), add)
         .about("3.2.0", "Adds members with their coordinates to a geospatial index")
-        .costs("O(log N) for each member")
+        .complexity("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
             KEY,
-            Arg::one_of("condition", &[Arg::word("NX"), Arg::word("XX")]).optional().since("6.2.0"),
-            Arg::word("CH").optional().since("6.2.0"),
+            Arg::one_of("condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")])
+                .optional()
+                .since("6.2.0"),
+            Arg::pure_token("CH").optional().since("6.2.0"),
             Arg::block(
                 "data",
                 &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")],
@@ -128,43 +133,43 @@ pub(super) const ROWS: &[Spec] = &[
             .multiple(),
         ]),
     Spec::new("geopos", -2, READONLY, |args| {
-        of(args, GeoCommand::Positions { members: args.slice(2) })
+        with_key(args, GeoCommand::Positions { members: args.slice(2) })
     })
     .about("3.2.0", "Returns the longitude and latitude of members of a geospatial index")
-    .costs("O(1) for each member")
+    .complexity("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
     Spec::new("geohash", -2, READONLY, |args| {
-        of(args, GeoCommand::Hashes { members: args.slice(2) })
+        with_key(args, GeoCommand::Hashes { members: args.slice(2) })
     })
     .about("3.2.0", "Returns the geohash strings of members of a geospatial index")
-    .costs("O(1) for each member")
+    .complexity("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
     Spec::new("geodist", -4, READONLY, |args| {
         let unit_m = match args.len() {
             4 => 1.0,
             5 => unit(args.get(4))?,
-            _ => return Err(Refused::Syntax),
+            _ => return Err(CommandError::Syntax),
         };
-        of(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit_m })
+        with_key(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit_m })
     })
     .about("3.2.0", "Returns the distance between two members of a geospatial index")
     .keys(READS)
     .args(&[KEY, Arg::string("member1"), Arg::string("member2"), UNIT.optional()]),
     Spec::new("geosearch", -7, READONLY, |args| {
-        of(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
+        with_key(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
     })
     .about("6.2.0", "Searches a geospatial index within a radius or a box")
-    .costs(SEARCH_COST)
+    .complexity(SEARCH_COST)
     .keys(READS)
-    .args(&[KEY, FROM, BY, ORDER, COUNT, PLACE, DISTANCE, HASH]),
+    .args(&[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH]),
     Spec::new("geosearchstore", -8, WRITE.and(DENYOOM), |args| {
         let (search, distances) = search(args, 3, "geosearchstore")?;
-        Ok(Command::StorePlaces { keys: Keys::plain(args.range(1..3)), search, distances })
+        Ok(Command::GeoSearchStore { keys: Keys::plain(args.range(1..3)), search, distances })
     })
     .about("6.2.0", "Searches a geospatial index within a radius or a box and stores the result")
-    .costs(SEARCH_COST)
+    .complexity(SEARCH_COST)
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
         Arg::key("destination", 0),
@@ -173,91 +178,91 @@ pub(super) const ROWS: &[Spec] = &[
         BY,
         ORDER,
         COUNT,
-        Arg::word("STOREDIST").optional(),
+        Arg::pure_token("STOREDIST").optional(),
     ]),
-    Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| around(args, false, true))
+    Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| georadius(args, false, true))
         .about("3.2.0", "Returns or stores the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
-        .costs(SEARCH_COST)
+        .complexity(SEARCH_COST)
         .keys(&[
             READ,
-            KeySpec::behind(6, &["STORE"], STORES),
-            KeySpec::behind(6, &["STOREDIST"], STORES),
+            KeySpec::after_keyword(6, &["STORE"], STORES),
+            KeySpec::after_keyword(6, &["STOREDIST"], STORES),
         ])
-        .args(AROUND_PLACE),
-    Spec::new("georadius_ro", -6, READONLY, |args| around(args, false, false))
+        .args(GEORADIUS_ARGS),
+    Spec::new("georadius_ro", -6, READONLY, |args| georadius(args, false, false))
         .about("3.2.10", "Returns the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH")
-        .costs(SEARCH_COST)
+        .complexity(SEARCH_COST)
         .keys(READS)
-        .args(all_but_last(AROUND_PLACE)),
-    Spec::new("georadiusbymember", -5, WRITE.and(DENYOOM), |args| around(args, true, true))
+        .args(all_but_last(GEORADIUS_ARGS)),
+    Spec::new("georadiusbymember", -5, WRITE.and(DENYOOM), |args| georadius(args, true, true))
         .about("3.2.0", "Returns or stores the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
-        .costs(SEARCH_COST)
+        .complexity(SEARCH_COST)
         .keys(&[
             READ,
-            KeySpec::behind(5, &["STORE"], STORES),
-            KeySpec::behind(5, &["STOREDIST"], STORES),
+            KeySpec::after_keyword(5, &["STORE"], STORES),
+            KeySpec::after_keyword(5, &["STOREDIST"], STORES),
         ])
-        .args(AROUND_MEMBER),
-    Spec::new("georadiusbymember_ro", -5, READONLY, |args| around(args, true, false))
+        .args(GEORADIUSBYMEMBER_ARGS),
+    Spec::new("georadiusbymember_ro", -5, READONLY, |args| georadius(args, true, false))
         .about("3.2.10", "Returns the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH")
-        .costs(SEARCH_COST)
+        .complexity(SEARCH_COST)
         .keys(READS)
-        .args(all_but_last(AROUND_MEMBER)),
+        .args(all_but_last(GEORADIUSBYMEMBER_ARGS)),
 ];
 
-const AROUND_PLACE: &[Arg] = &[
+const GEORADIUS_ARGS: &[Arg] = &[
     KEY,
     Arg::double("longitude"),
     Arg::double("latitude"),
     Arg::double("radius"),
     UNIT,
-    PLACE,
-    DISTANCE,
-    HASH,
+    WITH_COORD,
+    WITH_DIST,
+    WITH_HASH,
     COUNT,
     ORDER,
     STORE,
 ];
-const AROUND_MEMBER: &[Arg] = &[
+const GEORADIUSBYMEMBER_ARGS: &[Arg] = &[
     KEY,
     Arg::string("member"),
     Arg::double("radius"),
     UNIT,
-    PLACE,
-    DISTANCE,
-    HASH,
+    WITH_COORD,
+    WITH_DIST,
+    WITH_HASH,
     COUNT,
     ORDER,
     STORE,
 ];
 
-fn of<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {
+fn with_key<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {
     Ok(Command::Geo { key: args.get(1), command })
 }
 
-fn unit(word: &[u8]) -> Result<f64, Refused> {
-    const REFUSED: Refused =
-        Refused::Text("ERR unsupported unit provided. please use M, KM, FT, MI");
-    choice(word, UNITS).map_err(|_| REFUSED)
+fn unit(token: &[u8]) -> Result<f64, CommandError> {
+    const INVALID: CommandError =
+        CommandError::Static("ERR unsupported unit provided. please use M, KM, FT, MI");
+    choice(token, UNITS).map_err(|_| INVALID)
 }
 
-fn number(word: &[u8], refused: &'static str) -> Result<f64, Refused> {
-    parse_f64(word).ok_or(Refused::Text(refused))
+fn number(token: &[u8], error: &'static str) -> Result<f64, CommandError> {
+    parse_f64(token).ok_or(CommandError::Static(error))
 }
 
 /// Parses a length and converts it to metres.
-fn length(word: &[u8], unit_m: f64, what: &'static str) -> Result<f64, Refused> {
-    let (no_number, negative) = match what {
+fn length(token: &[u8], unit_m: f64, what: &'static str) -> Result<f64, CommandError> {
+    let (not_numeric, negative) = match what {
         "radius" => ("ERR need numeric radius", "ERR radius cannot be negative"),
         "width" => ("ERR need numeric width", "ERR height or width cannot be negative"),
         _ => ("ERR need numeric height", "ERR height or width cannot be negative"),
     };
-    match number(word, no_number)? {
-        length if length < 0.0 => Err(Refused::Text(negative)),
+    match number(token, not_numeric)? {
+        length if length < 0.0 => Err(CommandError::Static(negative)),
         length => Ok(length * unit_m),
     }
 }
@@ -266,70 +271,74 @@ fn length(word: &[u8], unit_m: f64, what: &'static str) -> Result<f64, Refused> 
 ///
 /// # Errors
 /// If either is not a number or is out of range.
-pub fn place(longitude: &[u8], latitude: &[u8]) -> Result<(f64, f64), Refused> {
-    const NO_NUMBER: &str = "ERR value is not a valid float";
-    let (longitude, latitude) = (number(longitude, NO_NUMBER)?, number(latitude, NO_NUMBER)?);
+pub fn parse_coordinates(longitude: &[u8], latitude: &[u8]) -> Result<(f64, f64), CommandError> {
+    const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+    let (longitude, latitude) = (number(longitude, NOT_A_FLOAT)?, number(latitude, NOT_A_FLOAT)?);
     if longitude.abs() > 180.0 || latitude.abs() > LATITUDE_MAX {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
-        return Err(Refused::Quoting(text.into()));
+        return Err(CommandError::Formatted(text.into()));
     }
     Ok((longitude, latitude))
 }
 
 fn add(args: Args<'_>) -> Decoded<'_> {
-    let (mut rules, mut at) = (AddRules::default(), 2);
-    while let Some(word) = args.try_get(at) {
+    let (mut rules, mut at) = (AddOptions::default(), 2);
+    while let Some(token) = args.try_get(at) {
         match () {
-            () if is(word, "NX") => rules.only_new = true,
-            () if is(word, "XX") => rules.only_known = true,
-            () if is(word, "CH") => rules.counts_changed = true,
+            () if is(token, "NX") => rules.only_new = true,
+            () if is(token, "XX") => rules.only_existing = true,
+            () if is(token, "CH") => rules.counts_changed = true,
             () => break,
         }
         at += 1;
     }
-    if !(args.len() - at).is_multiple_of(3) || rules.only_new && rules.only_known {
-        return Err(Refused::Syntax);
+    if !(args.len() - at).is_multiple_of(3) || rules.only_new && rules.only_existing {
+        return Err(CommandError::Syntax);
     }
-    of(args, GeoCommand::Add { rules, places: args.slice(at) })
+    with_key(args, GeoCommand::Add { rules, points: args.slice(at) })
 }
 
 /// Parses GEOSEARCH or GEOSEARCHSTORE. Also returns whether STOREDIST was given.
-fn search<'a>(args: Args<'a>, from: usize, name: &str) -> Result<(GeoSearch<'a>, bool), Refused> {
-    let (mut middle, mut shape, mut unit_m, mut distances) = (None, None, 1.0, false);
+fn search<'a>(
+    args: Args<'a>,
+    from: usize,
+    name: &str,
+) -> Result<(GeoSearch<'a>, bool), CommandError> {
+    let (mut centre, mut shape, mut unit_m, mut distances) = (None, None, 1.0, false);
     let mut options = Options::default();
-    let mut words = Words::new(args, from);
-    while let Some(word) = words.next() {
+    let mut tokens = Tokens::new(args, from);
+    while let Some(token) = tokens.next() {
         match () {
-            () if is(word, "FROMMEMBER") && middle.is_none() => {
-                middle = Some(GeoFrom::Member(words.value()?));
+            () if is(token, "FROMMEMBER") && centre.is_none() => {
+                centre = Some(GeoFrom::Member(tokens.value()?));
             }
-            () if is(word, "FROMLONLAT") && middle.is_none() => {
-                let (longitude, latitude) = place(words.value()?, words.value()?)?;
-                middle = Some(GeoFrom::Place(longitude, latitude));
+            () if is(token, "FROMLONLAT") && centre.is_none() => {
+                let (longitude, latitude) = parse_coordinates(tokens.value()?, tokens.value()?)?;
+                centre = Some(GeoFrom::Coordinates(longitude, latitude));
             }
-            () if is(word, "BYRADIUS") && shape.is_none() => {
-                let radius = words.value()?;
-                unit_m = unit(words.value()?)?;
+            () if is(token, "BYRADIUS") && shape.is_none() => {
+                let radius = tokens.value()?;
+                unit_m = unit(tokens.value()?)?;
                 shape = Some(GeoShape::Circle(length(radius, unit_m, "radius")?));
             }
-            () if is(word, "BYBOX") && shape.is_none() => {
-                let (width, height) = (words.value()?, words.value()?);
-                unit_m = unit(words.value()?)?;
+            () if is(token, "BYBOX") && shape.is_none() => {
+                let (width, height) = (tokens.value()?, tokens.value()?);
+                unit_m = unit(tokens.value()?)?;
                 let width = length(width, unit_m, "width")?;
                 shape = Some(GeoShape::Box(width, length(height, unit_m, "height")?));
             }
-            () if is(word, "STOREDIST") && name == "geosearchstore" => distances = true,
-            () => options.take(word, &mut words)?,
+            () if is(token, "STOREDIST") && name == "geosearchstore" => distances = true,
+            () => options.take(token, &mut tokens)?,
         }
     }
     let one_of = |what: &str| {
         let text = format!("ERR exactly one of {what} can be specified for {name}");
-        Refused::Quoting(text.into())
+        CommandError::Formatted(text.into())
     };
-    let from = middle.ok_or_else(|| one_of("FROMMEMBER or FROMLONLAT"))?;
+    let from = centre.ok_or_else(|| one_of("FROMMEMBER or FROMLONLAT"))?;
     let shape = shape.ok_or_else(|| one_of("BYRADIUS and BYBOX"))?;
     if name == "geosearchstore" && options.with != GeoDetails::default() {
-        return Err(Refused::Quoting(
+        return Err(CommandError::Formatted(
             format!("ERR {name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
                 .into(),
         ));
@@ -338,38 +347,38 @@ fn search<'a>(args: Args<'a>, from: usize, name: &str) -> Result<(GeoSearch<'a>,
 }
 
 /// Decodes GEORADIUS, GEORADIUSBYMEMBER and their read-only variants.
-fn around(args: Args<'_>, of_member: bool, may_store: bool) -> Decoded<'_> {
-    let (from, at) = match of_member {
+fn georadius(args: Args<'_>, by_member: bool, may_store: bool) -> Decoded<'_> {
+    let (from, at) = match by_member {
         true => (GeoFrom::Member(args.get(2)), 3),
         false => {
-            let (longitude, latitude) = place(args.get(2), args.get(3))?;
-            (GeoFrom::Place(longitude, latitude), 4)
+            let (longitude, latitude) = parse_coordinates(args.get(2), args.get(3))?;
+            (GeoFrom::Coordinates(longitude, latitude), 4)
         }
     };
     let unit_m = unit(args.get(at + 1))?;
     let shape = GeoShape::Circle(length(args.get(at), unit_m, "radius")?);
-    let (mut options, mut words) = (Options::default(), Words::new(args, at + 2));
+    let (mut options, mut tokens) = (Options::default(), Tokens::new(args, at + 2));
     // The argument index of the destination key, and whether it stores distances.
-    let mut target = None;
-    while let Some(word) = words.next() {
-        let distances = is(word, "STOREDIST");
-        if may_store && (distances || is(word, "STORE")) {
-            words.value()?;
-            target = Some((args.len() - words.left() - 1, distances));
+    let mut destination = None;
+    while let Some(token) = tokens.next() {
+        let distances = is(token, "STOREDIST");
+        if may_store && (distances || is(token, "STORE")) {
+            tokens.value()?;
+            destination = Some((args.len() - tokens.remaining() - 1, distances));
         } else {
-            options.take(word, &mut words)?;
+            options.take(token, &mut tokens)?;
         }
     }
-    let tells_more = options.with != GeoDetails::default();
+    let has_details = options.with != GeoDetails::default();
     let search = options.search(from, shape, unit_m)?;
-    match target {
-        None => of(args, GeoCommand::Search(search)),
-        Some(_) if tells_more => Err(Refused::Text(
+    match destination {
+        None => with_key(args, GeoCommand::Search(search)),
+        Some(_) if has_details => Err(CommandError::Static(
             "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options",
         )),
         Some((at, distances)) => {
-            let keys = Keys::target_last(args.range(1..at + 1));
-            Ok(Command::StorePlaces { keys, search, distances })
+            let keys = Keys::destination_last(args.range(1..at + 1));
+            Ok(Command::GeoSearchStore { keys, search, distances })
         }
     }
 }
@@ -384,20 +393,20 @@ struct Options {
 }
 
 impl Options {
-    fn take(&mut self, word: &[u8], words: &mut Words<'_>) -> Result<(), Refused> {
+    fn take(&mut self, token: &[u8], tokens: &mut Tokens<'_>) -> Result<(), CommandError> {
         match () {
-            () if is(word, "ASC") => self.ascending = Some(true),
-            () if is(word, "DESC") => self.ascending = Some(false),
-            () if is(word, "ANY") => self.any = true,
-            () if is(word, "WITHDIST") => self.with.distance = true,
-            () if is(word, "WITHHASH") => self.with.hash = true,
-            () if is(word, "WITHCOORD") => self.with.place = true,
-            () if is(word, "COUNT") => {
-                let count = u64::try_from(integer(words.value()?)?).ok();
-                let refused = Refused::Text("ERR COUNT must be > 0");
-                self.count = Some(count.filter(|count| *count > 0).ok_or(refused)?);
+            () if is(token, "ASC") => self.ascending = Some(true),
+            () if is(token, "DESC") => self.ascending = Some(false),
+            () if is(token, "ANY") => self.any = true,
+            () if is(token, "WITHDIST") => self.with.distance = true,
+            () if is(token, "WITHHASH") => self.with.hash = true,
+            () if is(token, "WITHCOORD") => self.with.coordinates = true,
+            () if is(token, "COUNT") => {
+                let count = u64::try_from(integer(tokens.value()?)?).ok();
+                let error = CommandError::Static("ERR COUNT must be > 0");
+                self.count = Some(count.filter(|count| *count > 0).ok_or(error)?);
             }
-            () => return Err(Refused::Syntax),
+            () => return Err(CommandError::Syntax),
         }
         Ok(())
     }
@@ -407,10 +416,10 @@ impl Options {
         from: GeoFrom<'a>,
         shape: GeoShape,
         unit_m: f64,
-    ) -> Result<GeoSearch<'a>, Refused> {
+    ) -> Result<GeoSearch<'a>, CommandError> {
         let Self { mut ascending, count, any, with } = self;
         if any && count.is_none() {
-            return Err(Refused::Text("ERR the ANY argument requires COUNT argument"));
+            return Err(CommandError::Static("ERR the ANY argument requires COUNT argument"));
         }
         // COUNT without ANY returns the nearest members, so it implies ASC.
         if count.is_some() && !any && ascending.is_none() {

@@ -2,13 +2,13 @@
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::words::{integer, is};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::{integer, is};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
-use super::fields::FieldCommand;
+use super::hash_expiry::FieldCommand;
 use super::keyspace::{TimeUnit, scan_options};
-use super::sets::{MemberScan, any_count_of};
+use super::sets::{MemberScan, optional_signed_count};
 
 /// A command on a hash.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -16,7 +16,7 @@ pub enum HashCommand<'a> {
     /// Reads fields.
     Read(HashRead<'a>),
     /// Writes fields.
-    Change(HashChange<'a>),
+    Write(HashWrite<'a>),
     /// Writes fields or their TTLs.
     Fields(FieldCommand<'a>),
 }
@@ -42,17 +42,17 @@ pub enum HashRead<'a> {
     /// `HSTRLEN key field`
     StrLen { field: &'a [u8] },
     /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME key FIELDS count field…`
-    Deadlines { fields: Args<'a>, unit: TimeUnit, absolute: bool },
+    Ttls { fields: Args<'a>, unit: TimeUnit, absolute: bool },
     /// `HRANDFIELD key [count [WITHVALUES]]`. A negative count allows repeated fields.
     Random { count: Option<i64>, with_values: bool },
     /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-    Scan { scan: MemberScan<'a>, names_only: bool },
+    Scan { scan: MemberScan<'a>, no_values: bool },
 }
 
 /// A command that writes fields.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
-pub enum HashChange<'a> {
+pub enum HashWrite<'a> {
     /// `HSET key (field value)…`: returns the number of fields added.
     Set { pairs: Keys<'a> },
     /// `HMSET key (field value)…`: returns `OK`.
@@ -71,79 +71,79 @@ const FIELD: Arg = Arg::string("field");
 const VALUE: Arg = Arg::string("value");
 const FIELDS_AND_VALUES: Arg = Arg::block("data", &[FIELD, VALUE]).multiple();
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("hset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
-        change(args, HashChange::Set { pairs: pairs(args, "hset")? })
+        write(args, HashWrite::Set { pairs: pairs(args, "hset")? })
     })
     .about("2.0.0", "Sets one or more hash fields")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS_AND_VALUES]),
     Spec::new("hmset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
-        change(args, HashChange::MSet { pairs: pairs(args, "hmset")? })
+        write(args, HashWrite::MSet { pairs: pairs(args, "hmset")? })
     })
     .about("2.0.0", "Sets one or more hash fields")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS_AND_VALUES]),
     Spec::new("hsetnx", 4, WRITE.and(DENYOOM).and(FAST), |args| {
-        change(args, HashChange::SetNx { field: args.get(2), value: args.get(3) })
+        write(args, HashWrite::SetNx { field: args.get(2), value: args.get(3) })
     })
     .about("2.0.0", "Sets a hash field only if it does not exist")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, FIELD, VALUE]),
     Spec::new("hdel", -3, WRITE.and(FAST), |args| {
-        change(args, HashChange::Del { fields: args.slice(2) })
+        write(args, HashWrite::Del { fields: args.slice(2) })
     })
     .about("2.0.0", "Deletes hash fields, and the key if none remain")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
-        change(args, HashChange::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
+        write(args, HashWrite::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
     })
     .about("2.0.0", "Increments a hash field by an integer")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::integer("increment")]),
     Spec::new("hincrbyfloat", 4, WRITE.and(DENYOOM).and(FAST), |args| {
-        change(args, HashChange::IncrByFloat { field: args.get(2), delta: args.get(3) })
+        write(args, HashWrite::IncrByFloat { field: args.get(2), delta: args.get(3) })
     })
     .about("2.6.0", "Increments a hash field by a floating-point number")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::double("increment")]),
     Spec::new("hget", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Get { field: args.get(2) })
     })
     .about("2.0.0", "Returns the value of a hash field")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD]),
     Spec::new("hmget", -3, READONLY.and(FAST), |args| {
         read(args, HashRead::MGet { fields: args.slice(2) })
     })
     .about("2.0.0", "Returns the values of one or more hash fields")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hgetall", 2, READONLY, |args| read(args, HashRead::GetAll))
         .about("2.0.0", "Returns all fields of a hash with their values")
-        .costs("O(N) with N the fields of the hash")
+        .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hkeys", 2, READONLY, |args| read(args, HashRead::Keys))
         .about("2.0.0", "Returns all field names of a hash")
-        .costs("O(N) with N the fields of the hash")
+        .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hvals", 2, READONLY, |args| read(args, HashRead::Values))
         .about("2.0.0", "Returns all values of a hash")
-        .costs("O(N) with N the fields of the hash")
+        .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
@@ -151,54 +151,54 @@ pub(super) const ROWS: &[Spec] = &[
         read(args, HashRead::Exists { field: args.get(2) })
     })
     .about("2.0.0", "Checks whether a hash field exists")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
     Spec::new("hlen", 2, READONLY.and(FAST), |args| read(args, HashRead::Len))
         .about("2.0.0", "Returns the number of fields in a hash")
-        .costs("O(log N)")
+        .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("hstrlen", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::StrLen { field: args.get(2) })
     })
     .about("3.2.0", "Returns the length of a hash field's value")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
     Spec::new("hrandfield", -2, READONLY, |args| {
         let with_values = match args.try_get(3) {
             None => false,
-            Some(word) if is(word, "WITHVALUES") && args.len() == 4 => true,
-            Some(_) => return Err(Refused::Syntax),
+            Some(token) if is(token, "WITHVALUES") && args.len() == 4 => true,
+            Some(_) => return Err(CommandError::Syntax),
         };
-        let count = any_count_of(args.range(0..args.len().min(3)))?;
+        let count = optional_signed_count(args.range(0..args.len().min(3)))?;
         read(args, HashRead::Random { count, with_values })
     })
     .about("6.2.0", "Returns random fields of a hash")
-    .costs("O(log N) for each field")
+    .complexity("O(log N) for each field")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[
         KEY,
-        Arg::block("options", &[Arg::integer("count"), Arg::word("WITHVALUES").optional()])
+        Arg::block("options", &[Arg::integer("count"), Arg::pure_token("WITHVALUES").optional()])
             .optional(),
     ]),
     Spec::new("hscan", -3, READONLY, |args| {
-        let mut names_only = false;
-        let scan = scan_options(args.slice(1), |word, _| {
-            let is_known = is(word, "NOVALUES");
-            names_only |= is_known;
+        let mut no_values = false;
+        let scan = scan_options(args.slice(1), |token, _| {
+            let is_known = is(token, "NOVALUES");
+            no_values |= is_known;
             Ok(is_known)
         })?;
         if scan.type_name.is_some() {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
         let scan = MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count };
-        read(args, HashRead::Scan { scan, names_only })
+        read(args, HashRead::Scan { scan, no_values })
     })
     .about("2.8.0", "Iterates over the fields of a hash with a cursor")
-    .costs("O(1) per call, O(N) for a full iteration")
+    .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[
@@ -206,7 +206,7 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::integer("cursor"),
         Arg::pattern("pattern").after("MATCH").optional(),
         Arg::integer("count").after("COUNT").optional(),
-        Arg::word("NOVALUES").optional(),
+        Arg::pure_token("NOVALUES").optional(),
     ]),
 ];
 
@@ -214,13 +214,13 @@ fn read<'a>(args: Args<'a>, command: HashRead<'a>) -> Decoded<'a> {
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Read(command) })
 }
 
-fn change<'a>(args: Args<'a>, command: HashChange<'a>) -> Decoded<'a> {
-    Ok(Command::Hash { key: args.get(1), command: HashCommand::Change(command) })
+fn write<'a>(args: Args<'a>, command: HashWrite<'a>) -> Decoded<'a> {
+    Ok(Command::Hash { key: args.get(1), command: HashCommand::Write(command) })
 }
 
-fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, Refused> {
+fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, CommandError> {
     if !args.len().is_multiple_of(2) {
-        return Err(Refused::WrongArity { command });
+        return Err(CommandError::WrongArity { command });
     }
     Ok(Keys::with_values(args.slice(2)))
 }

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{LOADING, STALE};
 use crate::command::spec::{Arg, Spec};
-use crate::command::words::is;
-use crate::command::{Command, Decoded, Refused};
+use crate::command::tokens::is;
+use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, COMMAND_NAMES_MAX};
 
 /// `COMMAND …`
@@ -52,7 +52,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Command(CommandCommand::Info { names: command_names(args)? }))
     })
     .about("2.8.13", "Returns the arity, flags and key positions of commands")
-    .costs("O(N) with N the number of names")
+    .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
     .args(&[Arg::string("command-name").optional().multiple()]),
@@ -60,13 +60,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Command(CommandCommand::Docs { names: command_names(args)? }))
     })
     .about("7.0.0", "Returns the documentation of commands")
-    .costs("O(N) with N the number of names")
+    .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
     .args(&[Arg::string("command-name").optional().multiple()]),
     Spec::new("command|list", -2, LOADING.and(STALE), command_list)
         .about("7.0.0", "Lists command names, optionally filtered")
-        .costs("O(N) with N the number of commands")
+        .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
         .args(&[Arg::one_of(
@@ -83,13 +83,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         Ok(Command::Command(CommandCommand::GetKeys { request: args.slice(2) }))
     })
     .about("2.8.13", "Extracts the keys from a command's arguments")
-    .costs("O(N) with N the number of arguments")
+    .complexity("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|getkeysandflags", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeysAndFlags { request: args.slice(2) }))
     })
     .about("7.0.0", "Extracts the keys and their access flags from a command's arguments")
-    .costs("O(N) with N the number of arguments")
+    .complexity("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Command(CommandCommand::Help))
@@ -99,10 +99,12 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// The command names given to COMMAND INFO or DOCS, limited in number.
-fn command_names(args: Args<'_>) -> Result<Args<'_>, Refused> {
+fn command_names(args: Args<'_>) -> Result<Args<'_>, CommandError> {
     let names = args.slice(2);
     if names.len() > COMMAND_NAMES_MAX {
-        return Err(Refused::Text("ERR too many command names: request at most 1024 at a time"));
+        return Err(CommandError::Static(
+            "ERR too many command names: request at most 1024 at a time",
+        ));
     }
     Ok(names)
 }
@@ -111,12 +113,12 @@ fn command_list(args: Args<'_>) -> Decoded<'_> {
     let filter = match args.len() {
         2 => CommandFilter::All,
         5 if is(args.get(2), "FILTERBY") => match args.get(3) {
-            word if is(word, "MODULE") => CommandFilter::Module(args.get(4)),
-            word if is(word, "ACLCAT") => CommandFilter::AclCategory(args.get(4)),
-            word if is(word, "PATTERN") => CommandFilter::Pattern(args.get(4)),
-            _ => return Err(Refused::Syntax),
+            token if is(token, "MODULE") => CommandFilter::Module(args.get(4)),
+            token if is(token, "ACLCAT") => CommandFilter::AclCategory(args.get(4)),
+            token if is(token, "PATTERN") => CommandFilter::Pattern(args.get(4)),
+            _ => return Err(CommandError::Syntax),
         },
-        _ => return Err(Refused::Syntax),
+        _ => return Err(CommandError::Syntax),
     };
     Ok(Command::Command(CommandCommand::List { filter }))
 }

@@ -6,8 +6,8 @@ use crate::command::flags::{
 };
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
 use crate::command::table::cluster;
-use crate::command::words::{Words, database, integer, is, timeout_ms};
-use crate::command::{Command, Decoded, ExpireCondition, Expiry, Keys, Refused};
+use crate::command::tokens::{Tokens, database, integer, is, timeout_ms};
+use crate::command::{Command, CommandError, Decoded, ExpireCondition, Expiry, Keys};
 use crate::resp::Args;
 
 /// The unit of a TTL.
@@ -72,22 +72,24 @@ pub struct Restore<'a> {
     /// The serialised value from `DUMP`.
     pub payload: &'a [u8],
     /// `REPLACE`: overwrite an existing key.
-    pub replaces: bool,
+    pub replace: bool,
     /// `ABSTTL`: `ttl_ms` is a Unix time.
     pub is_absolute: bool,
     /// `APPEND` (Velodrome extension): add the elements to the existing collection.
-    pub appends: bool,
+    pub append: bool,
 }
 
-const CONDITION: Arg =
-    Arg::one_of("condition", &[Arg::word("NX"), Arg::word("XX"), Arg::word("GT"), Arg::word("LT")])
-        .optional()
-        .since("7.0.0");
+const CONDITION: Arg = Arg::one_of(
+    "condition",
+    &[Arg::pure_token("NX"), Arg::pure_token("XX"), Arg::pure_token("GT"), Arg::pure_token("LT")],
+)
+.optional()
+.since("7.0.0");
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("del", -2, WRITE, |args| Ok(Command::Del { keys: Keys::plain(args.slice(1)) }))
         .about("1.0.0", "Deletes one or more keys")
-        .costs("O(N) with N the number of keys")
+        .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
         .args(&[KEY.multiple()]),
@@ -95,7 +97,7 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::Del { keys: Keys::plain(args.slice(1)) })
     })
     .about("4.0.0", "Deletes one or more keys; equivalent to DEL")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
     .args(&[KEY.multiple()]),
@@ -103,7 +105,7 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::Exists { keys: Keys::plain(args.slice(1)) })
     })
     .about("1.0.0", "Returns how many of the given keys exist")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .args(&[KEY.multiple()]),
@@ -111,23 +113,23 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::Touch { keys: Keys::plain(args.slice(1)) })
     })
     .about("3.2.1", "Updates the last access time of keys and returns how many exist")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .args(&[KEY.multiple()]),
-    Spec::new("expire", -3, WRITE.and(FAST), |args| timed(args, Expiry::Ex, "expire"))
+    Spec::new("expire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Ex, "expire"))
         .about("1.0.0", "Sets a key's TTL in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), CONDITION]),
-    Spec::new("pexpire", -3, WRITE.and(FAST), |args| timed(args, Expiry::Px, "pexpire"))
+    Spec::new("pexpire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Px, "pexpire"))
         .about("2.6.0", "Sets a key's TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), CONDITION]),
-    Spec::new("expireat", -3, WRITE.and(FAST), |args| timed(args, Expiry::ExAt, "expireat"))
+    Spec::new("expireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::ExAt, "expireat"))
         .about("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-seconds"), CONDITION]),
-    Spec::new("pexpireat", -3, WRITE.and(FAST), |args| timed(args, Expiry::PxAt, "pexpireat"))
+    Spec::new("pexpireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::PxAt, "pexpireat"))
         .about("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-milliseconds"), CONDITION]),
@@ -166,42 +168,42 @@ pub(super) const ROWS: &[Spec] = &[
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("rename", 3, WRITE, |args| {
-        Ok(Command::Rename { keys: Keys::plain(args.slice(1)), if_none: false })
+        Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: false })
     })
     .about("1.0.0", "Renames a key, overwriting any existing destination")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "update"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("renamenx", 3, WRITE.and(FAST), |args| {
-        Ok(Command::Rename { keys: Keys::plain(args.slice(1)), if_none: true })
+        Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: true })
     })
     .about("1.0.0", "Renames a key only if the new name is not in use")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "insert"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("copy", -3, WRITE.and(DENYOOM), copy)
         .about("6.2.0", "Copies a key's value and TTL to another key")
-        .costs("O(N) with N the bytes of the value")
+        .complexity("O(N) with N the bytes of the value")
         .keys(&[KeySpec::one(1, &["RO", "access"]), KeySpec::one(2, &["OW", "update"])])
         .args(&[
             Arg::key("source", 0),
             Arg::key("destination", 1),
             Arg::integer("destination-db").after("DB").optional(),
-            Arg::word("REPLACE").optional(),
+            Arg::pure_token("REPLACE").optional(),
         ]),
     Spec::new("dump", 2, READONLY, |args| Ok(Command::Dump { key: args.get(1) }))
         .about("2.6.0", "Serialises a key's value in the Redis RDB format")
-        .costs("O(N) with N the bytes of the value")
+        .complexity("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
         .about("2.6.0", "Creates a key from a DUMP payload")
-        .costs("O(N log N) with N the elements of a sorted set, O(N) for other types")
+        .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(RESTORE),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
         .about("3.0.0", "Creates a key from a DUMP payload during slot migration")
-        .costs("O(N log N) with N the elements of a sorted set, O(N) for other types")
+        .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(RESTORE),
@@ -213,24 +215,24 @@ pub(super) const ROWS: &[Spec] = &[
     .args(&[KEY, Arg::integer("db")]),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
         .about("1.0.0", "Returns all keys that match a glob pattern")
-        .costs("O(N) with N the number of keys in the database")
+        .complexity("O(N) with N the number of keys in the database")
         .categories(&["keyspace", "dangerous"])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .args(&[Arg::pattern("pattern")]),
     Spec::new("scan", -2, READONLY, |args| {
         let mut slot = None;
-        let scan = scan_options(args, |word, words| {
+        let scan = scan_options(args, |token, tokens| {
             // Internal option: a shard scans one contiguous range of slots per request.
-            let is_slot = is(word, "SLOT");
+            let is_slot = is(token, "SLOT");
             if is_slot {
-                slot = cluster::slot(words.value()?)?;
+                slot = cluster::slot(tokens.value()?)?;
             }
             Ok(is_slot)
         })?;
         Ok(Command::Scan(Scan { slot, ..scan }))
     })
     .about("2.8.0", "Iterates over the keys of the database with a cursor")
-    .costs("O(1) per call, O(N) for a full iteration")
+    .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output", "request_policy:special"])
     .args(&[
         Arg::integer("cursor"),
@@ -240,7 +242,7 @@ pub(super) const ROWS: &[Spec] = &[
     ]),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
         .about("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
-        .costs("O(N) with N the number of keys in the database")
+        .complexity("O(N) with N the number of keys in the database")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[
             Arg::string("prefix").after("PREFIX").optional(),
@@ -303,17 +305,17 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
         .about("1.2.0", "Starts a transaction"),
     Spec::new("exec", 1, ANYTIME.and(SKIP_SLOWLOG), |_| Ok(Command::Exec))
         .about("1.2.0", "Executes the commands queued in a transaction")
-        .costs("Depends on the queued commands"),
+        .complexity("Depends on the queued commands"),
     Spec::new("discard", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Discard))
         .about("2.0.0", "Aborts a transaction and discards its queued commands")
-        .costs("O(N) with N the number of queued commands"),
+        .complexity("O(N) with N the number of queued commands"),
     Spec::new("watch", -2, ANYTIME.and(FAST).and(ALLOW_BUSY), |args| {
         Ok(Command::Watch { keys: Keys::plain(args.slice(1)) })
     })
     .about("2.2.0", "Watches keys, so that EXEC aborts if any of them changes")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
-    .runs_here()
+    .not_routed_by_key()
     .args(&[KEY.multiple()]),
     Spec::new("unwatch", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Unwatch))
         .about("2.2.0", "Stops watching all keys"),
@@ -323,35 +325,35 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
 const DATABASES_MAX: i64 = 16;
 
 /// Options are checked before the number, so an unknown option is reported first.
-fn timed<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
+fn expire<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
     let condition = expire_condition(args.slice(3))?;
     let number = integer(args.get(2))?;
     let expiry = kind(number);
     let seconds = matches!(expiry, Expiry::Ex(_) | Expiry::ExAt(_));
     if seconds && number.checked_mul(1000).is_none() {
-        return Err(Refused::InvalidExpire { command });
+        return Err(CommandError::InvalidExpire { command });
     }
     Ok(Command::Expire { key: args.get(1), expiry, condition })
 }
 
-fn expire_condition(options: Args<'_>) -> Result<ExpireCondition, Refused> {
+fn expire_condition(options: Args<'_>) -> Result<ExpireCondition, CommandError> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
-    for word in options.iter() {
-        match word {
-            _ if is(word, "NX") => nx = true,
-            _ if is(word, "XX") => xx = true,
-            _ if is(word, "GT") => gt = true,
-            _ if is(word, "LT") => lt = true,
-            _ => return Err(Refused::quoting("ERR Unsupported option {}", word)),
+    for token in options.iter() {
+        match token {
+            _ if is(token, "NX") => nx = true,
+            _ if is(token, "XX") => xx = true,
+            _ if is(token, "GT") => gt = true,
+            _ if is(token, "LT") => lt = true,
+            _ => return Err(CommandError::quoting("ERR Unsupported option {}", token)),
         }
     }
     match (nx, xx, gt, lt) {
         (true, false, false, false) => Ok(ExpireCondition::Nx),
-        (true, ..) => Err(Refused::Text(
+        (true, ..) => Err(CommandError::Static(
             "ERR NX and XX, GT or LT options at the same time are not compatible",
         )),
         (_, _, true, true) => {
-            Err(Refused::Text("ERR GT and LT options at the same time are not compatible"))
+            Err(CommandError::Static("ERR GT and LT options at the same time are not compatible"))
         }
         (_, true, true, _) => Ok(ExpireCondition::XxGt),
         (_, true, _, true) => Ok(ExpireCondition::XxLt),
@@ -366,54 +368,56 @@ const RESTORE: &[Arg] = &[
     KEY,
     Arg::integer("ttl"),
     Arg::string("serialized-value"),
-    Arg::word("REPLACE").optional().since("3.0.0"),
-    Arg::word("APPEND").optional(),
-    Arg::word("ABSTTL").optional().since("5.0.0"),
+    Arg::pure_token("REPLACE").optional().since("3.0.0"),
+    Arg::pure_token("APPEND").optional(),
+    Arg::pure_token("ABSTTL").optional().since("5.0.0"),
     Arg::integer("seconds").after("IDLETIME").optional().since("5.0.0"),
     Arg::integer("frequency").after("FREQ").optional().since("5.0.0"),
 ];
 
 fn restore(args: Args<'_>) -> Decoded<'_> {
-    let (mut replaces, mut is_absolute, mut appends) = (false, false, false);
-    let mut words = Words::new(args, 4);
-    while let Some(word) = words.next() {
+    let (mut replace, mut is_absolute, mut append) = (false, false, false);
+    let mut tokens = Tokens::new(args, 4);
+    while let Some(token) = tokens.next() {
         match () {
-            () if is(word, "REPLACE") => replaces = true,
-            () if is(word, "ABSTTL") => is_absolute = true,
-            () if is(word, "APPEND") => appends = true,
+            () if is(token, "REPLACE") => replace = true,
+            () if is(token, "ABSTTL") => is_absolute = true,
+            () if is(token, "APPEND") => append = true,
             // IDLETIME and FREQ are validated but ignored: access statistics start afresh.
-            () if is(word, "IDLETIME") && integer(words.value()?)? < 0 => {
-                return Err(Refused::Text("ERR Invalid IDLETIME value, must be >= 0"));
+            () if is(token, "IDLETIME") && integer(tokens.value()?)? < 0 => {
+                return Err(CommandError::Static("ERR Invalid IDLETIME value, must be >= 0"));
             }
-            () if is(word, "FREQ") && !(0..=255).contains(&integer(words.value()?)?) => {
-                return Err(Refused::Text("ERR Invalid FREQ value, must be >= 0 and <= 255"));
+            () if is(token, "FREQ") && !(0..=255).contains(&integer(tokens.value()?)?) => {
+                return Err(CommandError::Static(
+                    "ERR Invalid FREQ value, must be >= 0 and <= 255",
+                ));
             }
-            () if is(word, "IDLETIME") || is(word, "FREQ") => {}
-            () => return Err(Refused::Syntax),
+            () if is(token, "IDLETIME") || is(token, "FREQ") => {}
+            () => return Err(CommandError::Syntax),
         }
     }
     let (ttl_ms, payload) = (integer(args.get(2))?, args.get(3));
     Ok(Command::Restore {
         key: args.get(1),
-        restore: Restore { ttl_ms, payload, replaces, is_absolute, appends },
+        restore: Restore { ttl_ms, payload, replace, is_absolute, append },
     })
 }
 
 fn copy(args: Args<'_>) -> Decoded<'_> {
     let (mut db, mut replace) = (None, false);
-    let mut words = Words::new(args, 3);
-    while let Some(word) = words.next() {
-        if is(word, "REPLACE") {
+    let mut tokens = Tokens::new(args, 3);
+    while let Some(token) = tokens.next() {
+        if is(token, "REPLACE") {
             replace = true;
-        } else if is(word, "DB") {
-            let number = database(words.value()?)?;
+        } else if is(token, "DB") {
+            let number = database(tokens.value()?)?;
             // Reported at once, before the rest is parsed.
             if !(0..DATABASES_MAX).contains(&number) {
-                return Err(Refused::Text("ERR DB index is out of range"));
+                return Err(CommandError::Static("ERR DB index is out of range"));
             }
             db = Some(number);
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     Ok(Command::Copy { keys: Keys::plain(args.range(1..3)), db, replace })
@@ -426,8 +430,8 @@ const SCAN_COUNT_DEFAULT: u64 = 10;
 /// gets every other option, and returns whether it recognised it.
 pub(super) fn scan_options(
     args: Args<'_>,
-    mut takes: impl FnMut(&[u8], &mut Words<'_>) -> Result<bool, Refused>,
-) -> Result<Scan<'_>, Refused> {
+    mut parse_extra_option: impl FnMut(&[u8], &mut Tokens<'_>) -> Result<bool, CommandError>,
+) -> Result<Scan<'_>, CommandError> {
     let mut scan = Scan {
         cursor: cursor(args.get(1))?,
         pattern: None,
@@ -435,20 +439,20 @@ pub(super) fn scan_options(
         type_name: None,
         slot: None,
     };
-    let mut words = Words::new(args, 2);
-    while let Some(word) = words.next() {
-        if is(word, "COUNT") {
-            let count = u64::try_from(words.integer()?).map_err(|_| Refused::Syntax)?;
+    let mut tokens = Tokens::new(args, 2);
+    while let Some(token) = tokens.next() {
+        if is(token, "COUNT") {
+            let count = u64::try_from(tokens.integer()?).map_err(|_| CommandError::Syntax)?;
             if count == 0 {
-                return Err(Refused::Syntax);
+                return Err(CommandError::Syntax);
             }
             scan.count = count;
-        } else if is(word, "MATCH") {
-            scan.pattern = Some(words.value()?);
-        } else if is(word, "TYPE") {
-            scan.type_name = Some(words.value()?);
-        } else if !takes(word, &mut words)? {
-            return Err(Refused::Syntax);
+        } else if is(token, "MATCH") {
+            scan.pattern = Some(tokens.value()?);
+        } else if is(token, "TYPE") {
+            scan.type_name = Some(tokens.value()?);
+        } else if !parse_extra_option(token, &mut tokens)? {
+            return Err(CommandError::Syntax);
         }
     }
     Ok(scan)
@@ -459,28 +463,28 @@ const TREE_COUNT_DEFAULT: u64 = 1000;
 
 fn keytree(args: Args<'_>) -> Decoded<'_> {
     let mut tree = KeyTree { prefix: b"", separator: b":", count: TREE_COUNT_DEFAULT };
-    let mut words = Words::new(args, 1);
-    while let Some(word) = words.next() {
-        if is(word, "PREFIX") {
-            tree.prefix = words.value()?;
-        } else if is(word, "SEPARATOR") {
-            tree.separator = words.value()?;
-        } else if is(word, "COUNT") {
-            tree.count = words.count()?;
+    let mut tokens = Tokens::new(args, 1);
+    while let Some(token) = tokens.next() {
+        if is(token, "PREFIX") {
+            tree.prefix = tokens.value()?;
+        } else if is(token, "SEPARATOR") {
+            tree.separator = tokens.value()?;
+        } else if is(token, "COUNT") {
+            tree.count = tokens.count()?;
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     if tree.separator.is_empty() {
-        return Err(Refused::Text("ERR SEPARATOR must not be empty"));
+        return Err(CommandError::Static("ERR SEPARATOR must not be empty"));
     }
     Ok(Command::KeyTree(tree))
 }
 
-fn cursor(text: &[u8]) -> Result<u64, Refused> {
+fn cursor(text: &[u8]) -> Result<u64, CommandError> {
     let digits = std::str::from_utf8(text).ok();
     let cursor = digits.filter(|text| !text.starts_with('+')).and_then(|text| text.parse().ok());
-    cursor.ok_or(Refused::Text("ERR invalid cursor"))
+    cursor.ok_or(CommandError::Static("ERR invalid cursor"))
 }
 
 fn wait(args: Args<'_>) -> Decoded<'_> {

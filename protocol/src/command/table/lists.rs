@@ -2,8 +2,8 @@
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::words::{Words, choice, integer, is, timeout_of_seconds};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::{Tokens, choice, integer, is, timeout_seconds_as_ms};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 /// An end of a list, or of a sorted set.
@@ -46,95 +46,98 @@ const ELEMENT: Arg = Arg::string("element");
 const ELEMENTS: Arg = ELEMENT.multiple();
 const COUNT: Arg = Arg::integer("count").optional().since("6.2.0");
 pub(super) const TIMEOUT: Arg = Arg::double("timeout");
-pub(super) const WAITS: &[KeySpec] = &[KeySpec::to_last_but_one(1, &["RW", "access", "delete"])];
-const ENDS: &[Arg] = &[Arg::word("LEFT"), Arg::word("RIGHT")];
+pub(super) const BLOCKING_POP_KEYS: &[KeySpec] =
+    &[KeySpec::all_but_last_arg(1, &["RW", "access", "delete"])];
+const ENDS: &[Arg] = &[Arg::pure_token("LEFT"), Arg::pure_token("RIGHT")];
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("lpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, false))
         .about("1.0.0", "Inserts elements at the head of a list")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, false))
         .about("1.0.0", "Inserts elements at the tail of a list")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, true))
         .about("2.2.0", "Inserts elements at the head of a list only if it exists")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, true))
         .about("2.2.0", "Inserts elements at the tail of a list only if it exists")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpop", -2, WRITE.and(FAST), |args| pop(args, End::First, "lpop"))
         .about("1.0.0", "Removes and returns elements from the head of a list")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
     Spec::new("rpop", -2, WRITE.and(FAST), |args| pop(args, End::Last, "rpop"))
         .about("1.0.0", "Removes and returns elements from the tail of a list")
-        .costs("O(log N) for each element")
+        .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
-    Spec::new("llen", 2, READONLY.and(FAST), |args| of(args, ListCommand::Len))
+    Spec::new("llen", 2, READONLY.and(FAST), |args| with_key(args, ListCommand::Len))
         .about("1.0.0", "Returns the length of a list")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
-    Spec::new("lindex", 3, READONLY, |args| of(args, ListCommand::Get { index: args.get(2) }))
-        .about("1.0.0", "Returns the list element at an index")
-        .costs("O(log N)")
-        .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, Arg::integer("index")]),
+    Spec::new("lindex", 3, READONLY, |args| {
+        with_key(args, ListCommand::Get { index: args.get(2) })
+    })
+    .about("1.0.0", "Returns the list element at an index")
+    .complexity("O(log N)")
+    .keys(&[KeySpec::one(1, &["RO", "access"])])
+    .args(&[KEY, Arg::integer("index")]),
     Spec::new("lset", 4, WRITE.and(DENYOOM), |args| {
-        of(args, ListCommand::Set { index: args.get(2), element: args.get(3) })
+        with_key(args, ListCommand::Set { index: args.get(2), element: args.get(3) })
     })
     .about("1.0.0", "Sets the list element at an index")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, Arg::integer("index"), ELEMENT]),
     Spec::new("lrange", 4, READONLY, |args| {
         let (start, stop) = range(args)?;
-        of(args, ListCommand::Range { start, stop })
+        with_key(args, ListCommand::Range { start, stop })
     })
     .about("1.0.0", "Returns the list elements in an index range")
-    .costs("O(log N + M) with M the elements read")
+    .complexity("O(log N + M) with M the elements read")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("ltrim", 4, WRITE, |args| {
         let (start, stop) = range(args)?;
-        of(args, ListCommand::Trim { start, stop })
+        with_key(args, ListCommand::Trim { start, stop })
     })
     .about("1.0.0", "Trims a list to an index range")
-    .costs("O(log N + M) with M the elements removed")
+    .complexity("O(log N + M) with M the elements removed")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("lrem", 4, WRITE, |args| {
-        of(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
+        with_key(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
     })
     .about("1.0.0", "Removes occurrences of an element from a list")
-    .costs("O(N) with N the elements of the list")
+    .complexity("O(N) with N the elements of the list")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("count"), ELEMENT]),
     Spec::new("linsert", 5, WRITE.and(DENYOOM), |args| {
         let after = choice(args.get(2), &[("BEFORE", false), ("AFTER", true)])?;
-        of(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
+        with_key(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
     })
     .about("2.2.0", "Inserts an element before or after a pivot element of a list")
-    .costs("O(N) with N the elements before the pivot")
+    .complexity("O(N) with N the elements before the pivot")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[
         KEY,
-        Arg::one_of("where", &[Arg::word("BEFORE"), Arg::word("AFTER")]),
+        Arg::one_of("where", &[Arg::pure_token("BEFORE"), Arg::pure_token("AFTER")]),
         Arg::string("pivot"),
         ELEMENT,
     ]),
     Spec::new("lpos", -3, READONLY, find)
         .about("6.0.6", "Returns the indices at which an element occurs in a list")
-        .costs("O(N) with N the elements of the list")
+        .complexity("O(N) with N the elements of the list")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
             KEY,
@@ -144,20 +147,20 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::integer("len").after("MAXLEN").optional(),
         ]),
     Spec::new("rpoplpush", 3, WRITE.and(DENYOOM), |args| {
-        let (keys, wait_ms) = (Keys::plain(args.slice(1)), None);
-        Ok(Command::MoveElement { keys, from: End::Last, to: End::First, wait_ms })
+        let (keys, block_ms) = (Keys::plain(args.slice(1)), None);
+        Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms })
     })
     .about("1.2.0", "Moves the tail of one list to the head of another")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[Arg::key("source", 0), Arg::key("destination", 1)]),
     Spec::new("lmove", 5, WRITE.and(DENYOOM), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
-        Ok(Command::MoveElement { keys: Keys::plain(args.range(1..3)), from, to, wait_ms: None })
+        Ok(Command::ListMove { keys: Keys::plain(args.range(1..3)), from, to, block_ms: None })
     })
     .about("6.2.0", "Pops an element from one list and pushes it onto another")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[
         Arg::key("source", 0),
@@ -165,9 +168,9 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::one_of("wherefrom", ENDS),
         Arg::one_of("whereto", ENDS),
     ]),
-    Spec::new("lmpop", -4, WRITE, |args| pop_first(args, 1, false))
+    Spec::new("lmpop", -4, WRITE, |args| multi_pop(args, 1, false))
         .about("7.0.0", "Pops elements from the first non-empty list")
-        .costs("O(N + log M) with N the number of keys and M the elements of the list")
+        .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
         .args(&[
             Arg::integer("numkeys"),
@@ -175,37 +178,37 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of("where", ENDS),
             Arg::integer("count").after("COUNT").optional(),
         ]),
-    Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| pop_or_wait(args, End::First, false))
+    Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::First, false))
         .about("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
-        .costs("O(N) with N the number of keys")
-        .keys(WAITS)
-        .runs_here()
+        .complexity("O(N) with N the number of keys")
+        .keys(BLOCKING_POP_KEYS)
+        .not_routed_by_key()
         .args(&[KEY.multiple(), TIMEOUT]),
-    Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| pop_or_wait(args, End::Last, false))
+    Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::Last, false))
         .about("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
-        .costs("O(N) with N the number of keys")
-        .keys(WAITS)
-        .runs_here()
+        .complexity("O(N) with N the number of keys")
+        .keys(BLOCKING_POP_KEYS)
+        .not_routed_by_key()
         .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("brpoplpush", 4, WRITE.and(DENYOOM).and(BLOCKING), |args| {
-        let (keys, wait_ms) = (Keys::plain(args.range(1..3)), timeout_of_seconds(args.get(3))?);
-        Ok(Command::MoveElement { keys, from: End::Last, to: End::First, wait_ms: Some(wait_ms) })
+        let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(3))?);
+        Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms: Some(block_ms) })
     })
     .about("2.2.0", "Moves the tail of one list to the head of another, blocking if empty")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .runs_here()
+    .not_routed_by_key()
     .args(&[Arg::key("source", 0), Arg::key("destination", 1), TIMEOUT]),
     Spec::new("blmove", 6, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
-        let (keys, wait_ms) = (Keys::plain(args.range(1..3)), timeout_of_seconds(args.get(5))?);
-        Ok(Command::MoveElement { keys, from, to, wait_ms: Some(wait_ms) })
+        let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(5))?);
+        Ok(Command::ListMove { keys, from, to, block_ms: Some(block_ms) })
     })
     .about("6.2.0", "Moves an element between lists, blocking if the source is empty")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
-    .runs_here()
+    .not_routed_by_key()
     .args(&[
         Arg::key("source", 0),
         Arg::key("destination", 1),
@@ -213,11 +216,11 @@ pub(super) const ROWS: &[Spec] = &[
         Arg::one_of("whereto", ENDS),
         TIMEOUT,
     ]),
-    Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| pop_first(args, 2, false))
+    Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, false))
         .about("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
-        .costs("O(N + log M) with N the number of keys and M the elements of the list")
+        .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
-        .runs_here()
+        .not_routed_by_key()
         .args(&[
             TIMEOUT,
             Arg::integer("numkeys"),
@@ -227,101 +230,105 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
 ];
 
-fn of<'a>(args: Args<'a>, command: ListCommand<'a>) -> Decoded<'a> {
+fn with_key<'a>(args: Args<'a>, command: ListCommand<'a>) -> Decoded<'a> {
     Ok(Command::List { key: args.get(1), command })
 }
 
 fn push(args: Args<'_>, end: End, if_exists: bool) -> Decoded<'_> {
-    of(args, ListCommand::Push { end, elements: args.slice(2), if_exists })
+    with_key(args, ListCommand::Push { end, elements: args.slice(2), if_exists })
 }
 
 fn pop<'a>(args: Args<'a>, end: End, command: &'static str) -> Decoded<'a> {
     if args.len() > 3 {
-        return Err(Refused::WrongArity { command });
+        return Err(CommandError::WrongArity { command });
     }
-    of(args, ListCommand::Pop { end, count: count_of(args)? })
+    with_key(args, ListCommand::Pop { end, count: optional_count(args)? })
 }
 
 /// Parses the optional count after the key.
-pub(super) fn count_of(args: Args<'_>) -> Result<Option<u64>, Refused> {
+pub(super) fn optional_count(args: Args<'_>) -> Result<Option<u64>, CommandError> {
     match (args.len(), args.try_get(2)) {
-        (4.., _) => Err(Refused::Syntax),
+        (4.., _) => Err(CommandError::Syntax),
         (_, None) => Ok(None),
-        (_, Some(word)) => natural(word, "ERR value is out of range, must be positive").map(Some),
+        (_, Some(token)) => {
+            non_negative(token, "ERR value is out of range, must be positive").map(Some)
+        }
     }
 }
 
-fn range(args: Args<'_>) -> Result<(i64, i64), Refused> {
+fn range(args: Args<'_>) -> Result<(i64, i64), CommandError> {
     Ok((integer(args.get(2))?, integer(args.get(3))?))
 }
 
-fn end(word: &[u8]) -> Result<End, Refused> {
-    choice(word, &[("LEFT", End::First), ("RIGHT", End::Last)])
+fn end(token: &[u8]) -> Result<End, CommandError> {
+    choice(token, &[("LEFT", End::First), ("RIGHT", End::Last)])
 }
 
 fn find(args: Args<'_>) -> Decoded<'_> {
     let (mut rank, mut count, mut len_max) = (1, None, 0);
-    let mut words = Words::new(args, 3);
-    while let Some(word) = words.next() {
-        if is(word, "RANK") {
-            rank = words.integer()?;
+    let mut tokens = Tokens::new(args, 3);
+    while let Some(token) = tokens.next() {
+        if is(token, "RANK") {
+            rank = tokens.integer()?;
             if rank == i64::MIN {
-                return Err(Refused::Text(
+                return Err(CommandError::Static(
                     "ERR value is out of range, value must between -9223372036854775807 and \
                      9223372036854775807",
                 ));
             }
             if rank == 0 {
-                return Err(Refused::Text(
+                return Err(CommandError::Static(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second \
                      ... or use negative to start from the end of the list",
                 ));
             }
-        } else if is(word, "COUNT") {
-            count = Some(natural(words.value()?, "ERR COUNT can't be negative")?);
-        } else if is(word, "MAXLEN") {
-            len_max = natural(words.value()?, "ERR MAXLEN can't be negative")?;
+        } else if is(token, "COUNT") {
+            count = Some(non_negative(tokens.value()?, "ERR COUNT can't be negative")?);
+        } else if is(token, "MAXLEN") {
+            len_max = non_negative(tokens.value()?, "ERR MAXLEN can't be negative")?;
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
-    of(args, ListCommand::Find { element: args.get(2), rank, count, len_max })
+    with_key(args, ListCommand::Find { element: args.get(2), rank, count, len_max })
 }
 
 /// Parses a non-negative integer, failing with the given message.
-pub(super) fn natural(word: &[u8], refused: &'static str) -> Result<u64, Refused> {
-    let number = integer(word).ok().and_then(|number| u64::try_from(number).ok());
-    number.ok_or(Refused::Text(refused))
+pub(super) fn non_negative(token: &[u8], error: &'static str) -> Result<u64, CommandError> {
+    let number = integer(token).ok().and_then(|number| u64::try_from(number).ok());
+    number.ok_or(CommandError::Static(error))
 }
 
 /// Decodes `key… timeout`, as in BLPOP and BZPOPMIN.
-pub(super) fn pop_or_wait(args: Args<'_>, end: End, sorted: bool) -> Decoded<'_> {
+pub(super) fn blocking_pop(args: Args<'_>, end: End, sorted: bool) -> Decoded<'_> {
     let last = args.len() - 1;
-    let (keys, wait_ms) = (Keys::plain(args.range(1..last)), timeout_of_seconds(args.get(last))?);
-    Ok(Command::PopFirst { keys, sorted, end, count: None, wait_ms: Some(wait_ms) })
+    let (keys, block_ms) =
+        (Keys::plain(args.range(1..last)), timeout_seconds_as_ms(args.get(last))?);
+    Ok(Command::MultiPop { keys, sorted, end, count: None, block_ms: Some(block_ms) })
 }
 
 /// Decodes `numkeys key… end [COUNT count]`, as in LMPOP and ZMPOP, with `numkeys` at index `at`.
 /// The blocking variants have a timeout before it.
-pub(super) fn pop_first(args: Args<'_>, at: usize, sorted: bool) -> Decoded<'_> {
-    let wait_ms = if at > 1 { Some(timeout_of_seconds(args.get(1))?) } else { None };
+pub(super) fn multi_pop(args: Args<'_>, at: usize, sorted: bool) -> Decoded<'_> {
+    let block_ms = if at > 1 { Some(timeout_seconds_as_ms(args.get(1))?) } else { None };
     let keys = counted_keys(args, at, "numkeys")?;
-    let mut words = Words::new(args, at + 1 + keys.len());
-    let word = words.value()?;
+    let mut tokens = Tokens::new(args, at + 1 + keys.len());
+    let token = tokens.value()?;
     let end = match sorted {
-        true => choice(word, &[("MIN", End::First), ("MAX", End::Last)])?,
-        false => end(word)?,
+        true => choice(token, &[("MIN", End::First), ("MAX", End::Last)])?,
+        false => end(token)?,
     };
     let mut count = None;
-    while let Some(word) = words.next() {
-        if !is(word, "COUNT") || count.is_some() {
-            return Err(Refused::Syntax);
+    while let Some(token) = tokens.next() {
+        if !is(token, "COUNT") || count.is_some() {
+            return Err(CommandError::Syntax);
         }
-        const REFUSED: &str = "ERR count should be greater than 0";
-        let wanted = natural(words.value()?, REFUSED)?;
-        count = Some(Some(wanted).filter(|count| *count > 0).ok_or(Refused::Text(REFUSED))?);
+        const INVALID: &str = "ERR count should be greater than 0";
+        let requested = non_negative(tokens.value()?, INVALID)?;
+        count =
+            Some(Some(requested).filter(|count| *count > 0).ok_or(CommandError::Static(INVALID))?);
     }
-    Ok(Command::PopFirst { keys, sorted, end, count: count.or(Some(1)), wait_ms })
+    Ok(Command::MultiPop { keys, sorted, end, count: count.or(Some(1)), block_ms })
 }
 
 /// Parses `numkeys key…`, with `numkeys` at index `at`.
@@ -329,7 +336,7 @@ pub(super) fn counted_keys<'a>(
     args: Args<'a>,
     at: usize,
     name: &'static str,
-) -> Result<Keys<'a>, Refused> {
+) -> Result<Keys<'a>, CommandError> {
     let (count, is_named) = (integer(args.get(at)), name != "numkeys");
     if is_named {
         count.clone()?;
@@ -337,8 +344,8 @@ pub(super) fn counted_keys<'a>(
     let count = count.ok().and_then(|count| usize::try_from(count).ok());
     let Some(count) = count.filter(|count| *count > 0) else {
         return Err(match is_named {
-            false => Refused::Text("ERR numkeys should be greater than 0"),
-            true => Refused::Quoting(
+            false => CommandError::Static("ERR numkeys should be greater than 0"),
+            true => CommandError::Formatted(
                 format!("ERR at least 1 input key is needed for '{name}' command").into(),
             ),
         });
@@ -346,9 +353,9 @@ pub(super) fn counted_keys<'a>(
     if count > args.len().saturating_sub(at + 1) {
         return Err(match args.get(0) {
             name if is(name, "SINTERCARD") => {
-                Refused::Text("ERR Number of keys can't be greater than number of args")
+                CommandError::Static("ERR Number of keys can't be greater than number of args")
             }
-            _ => Refused::Syntax,
+            _ => CommandError::Syntax,
         });
     }
     Ok(Keys::plain(args.range(at + 1..at + 1 + count)))

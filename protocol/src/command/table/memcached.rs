@@ -5,8 +5,8 @@ use crate::command::flags::{
     ALLOW_BUSY, ANYTIME, DENYOOM, FAST, NO_AUTH, NOSCRIPT, READONLY, WRITE,
 };
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::{Command, Decoded, Refused};
-use crate::memcached::{self, Ask, Expiry, binary};
+use crate::command::{Command, CommandError, Decoded};
+use crate::memcached::{self, Expiry, KeyRequest, binary};
 use crate::resp::Args;
 
 /// A memcached request.
@@ -14,7 +14,7 @@ use crate::resp::Args;
 #[allow(clippy::large_enum_variant, reason = "commands are decoded in place and never moved")]
 pub enum MemcachedCommand<'a> {
     /// A request on a single key.
-    Ask(Ask<'a>),
+    Key(KeyRequest<'a>),
     /// `flush_all [delay]`
     Flush {
         /// When all items expire. 0 means immediately.
@@ -30,7 +30,7 @@ pub enum MemcachedCommand<'a> {
     /// `config get cluster`
     Nodes,
     /// A no-op with this reply.
-    Tell(&'static str),
+    FixedReply(&'static str),
     /// `quit`
     Quit,
     /// Lists the SASL mechanisms.
@@ -47,52 +47,52 @@ pub enum MemcachedCommand<'a> {
 /// The supported arguments of `stats`.
 const STATS: [&[u8]; 7] = [b"", b"settings", b"items", b"slabs", b"sizes", b"conns", b"reset"];
 
-const WORDS: Arg = Arg::string("request").multiple();
+const REQUEST_TOKENS: Arg = Arg::string("request").multiple();
 
-pub(super) const ROWS: &[Spec] = &[
-    Spec::new("mcget", -3, READONLY.and(FAST), |args| ask(args, false))
+pub(super) const SPECS: &[Spec] = &[
+    Spec::new("mcget", -3, READONLY.and(FAST), |args| decode_key_request(args, false))
         .about("7.2.4", "Internal: memcached get, gets, mg and me")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(&[KEY, WORDS]),
-    Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| ask(args, true))
+        .args(&[KEY, REQUEST_TOKENS]),
+    Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, true))
         .about("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, Arg::string("value"), WORDS]),
-    Spec::new("mctouch", -3, WRITE.and(FAST), |args| ask(args, false))
+        .args(&[KEY, Arg::string("value"), REQUEST_TOKENS]),
+    Spec::new("mctouch", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .about("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, WORDS]),
-    Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| ask(args, false))
+        .args(&[KEY, REQUEST_TOKENS]),
+    Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, false))
         .about("7.2.4", "Internal: memcached incr, decr and ma")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
-        .args(&[KEY, WORDS]),
-    Spec::new("mcdelete", -3, WRITE.and(FAST), |args| ask(args, false))
+        .args(&[KEY, REQUEST_TOKENS]),
+    Spec::new("mcdelete", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
         .about("7.2.4", "Internal: memcached delete and md")
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
-        .args(&[KEY, WORDS]),
+        .args(&[KEY, REQUEST_TOKENS]),
     Spec::new("mcflush", -2, WRITE, flush)
         .about("7.2.4", "Internal: memcached flush_all")
-        .costs("O(1)")
+        .complexity("O(1)")
         .categories(&["keyspace", "dangerous"])
-        .args(&[WORDS]),
+        .args(&[REQUEST_TOKENS]),
     Spec::new("mcstats", -2, ANYTIME, stats)
         .about("7.2.4", "Internal: memcached stats")
-        .args(&[WORDS]),
-    Spec::new("mcself", -2, ANYTIME.and(FAST), own)
+        .args(&[REQUEST_TOKENS]),
+    Spec::new("mcself", -2, ANYTIME.and(FAST), decode_control)
         .about("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
-        .args(&[WORDS]),
+        .args(&[REQUEST_TOKENS]),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
         .about("7.2.4", "Internal: memcached authentication")
-        .args(&[WORDS]),
+        .args(&[REQUEST_TOKENS]),
 ];
 
 #[inline(always)]
-fn ask(args: Args<'_>, has_value: bool) -> Decoded<'_> {
-    let (value, words) = match has_value {
+fn decode_key_request(args: Args<'_>, has_value: bool) -> Decoded<'_> {
+    let (value, tokens) = match has_value {
         true => (args.get(2), args.slice(3)),
         false => (&b""[..], args.slice(2)),
     };
-    Ok(Command::Memcached(MemcachedCommand::Ask(memcached::ask(args.get(1), value, words)?)))
+    Ok(Command::Memcached(MemcachedCommand::Key(memcached::decode(args.get(1), value, tokens)?)))
 }
 
 /// The header of a binary request, which the parser passes as the last argument.
@@ -106,7 +106,7 @@ fn flush(args: Args<'_>) -> Decoded<'_> {
         (Some(header), _) => binary::delay_s(header).into(),
         (None, None | Some(b"noreply")) => 0,
         (None, Some(delay)) => {
-            let invalid = Refused::Text("CLIENT_ERROR invalid exptime argument");
+            let invalid = CommandError::Static("CLIENT_ERROR invalid exptime argument");
             memcached::number(delay).ok_or(invalid)?
         }
     };
@@ -116,48 +116,50 @@ fn flush(args: Args<'_>) -> Decoded<'_> {
 fn stats(args: Args<'_>) -> Decoded<'_> {
     let group = args.try_get(if header(args).is_some() { 1 } else { 2 }).unwrap_or_default();
     if !STATS.contains(&group) {
-        return Err(Refused::Text("ERROR"));
+        return Err(CommandError::Static("ERROR"));
     }
     Ok(Command::Memcached(MemcachedCommand::Stats { group }))
 }
 
-fn own(args: Args<'_>) -> Decoded<'_> {
-    use MemcachedCommand::{Nodes, Quit, Tell, Version};
-    let word = |at| args.try_get(at).unwrap_or_default();
+fn decode_control(args: Args<'_>) -> Decoded<'_> {
+    use MemcachedCommand::{FixedReply, Nodes, Quit, Version};
+    let token = |at| args.try_get(at).unwrap_or_default();
     let command = match header(args).and_then(|header| header.get(1)) {
         Some(&binary::VERSION) => Version,
-        Some(&binary::NOOP) => Tell(""),
+        Some(&binary::NOOP) => FixedReply(""),
         Some(&(binary::QUIT | binary::QUITQ)) => Quit,
-        Some(_) => return Err(Refused::Text("ERROR")),
-        None => match word(1) {
+        Some(_) => return Err(CommandError::Static("ERROR")),
+        None => match token(1) {
             b"version" => Version,
             b"quit" => Quit,
-            b"mn" => Tell("MN"),
+            b"mn" => FixedReply("MN"),
             b"verbosity" if (3..5).contains(&args.len()) => {
-                let level: Option<u32> = memcached::number(word(2));
-                level.map(|_| Tell("OK")).ok_or(Refused::Text(memcached::MALFORMED))?
+                let level: Option<u32> = memcached::number(token(2));
+                level.map(|_| FixedReply("OK")).ok_or(CommandError::Static(memcached::MALFORMED))?
             }
-            b"config" if word(2) == b"get" && word(3) == b"cluster" => Nodes,
-            b"refuse" => return Err(Refused::Quoting(String::from_utf8_lossy(word(2)).into())),
+            b"config" if token(2) == b"get" && token(3) == b"cluster" => Nodes,
+            b"refuse" => {
+                return Err(CommandError::Formatted(String::from_utf8_lossy(token(2)).into()));
+            }
             b"mg" | b"md" | b"ma" | b"me" => {
-                return Err(Refused::Text("CLIENT_ERROR bad command line format"));
+                return Err(CommandError::Static("CLIENT_ERROR bad command line format"));
             }
-            verb if Refused::is_http(verb) => return Err(Refused::CrossProtocol),
-            _ => return Err(Refused::Text("ERROR")),
+            verb if CommandError::is_http(verb) => return Err(CommandError::CrossProtocol),
+            _ => return Err(CommandError::Static("ERROR")),
         },
     };
     Ok(Command::Memcached(command))
 }
 
 fn auth(args: Args<'_>) -> Decoded<'_> {
-    let failed = || Refused::Text("WRONGPASS");
+    let failed = || CommandError::Static("WRONGPASS");
     let command = match header(args) {
         Some(header) if header.get(1) == Some(&binary::SASL_LIST) => MemcachedCommand::Mechanisms,
         Some(_) => {
             // SASL PLAIN: authorisation identity, username and password, separated by NUL.
-            let mut words = args.try_get(2).unwrap_or_default().splitn(3, |byte| *byte == 0);
+            let mut tokens = args.try_get(2).unwrap_or_default().splitn(3, |byte| *byte == 0);
             let (Some(b"PLAIN"), Some(_), Some(user), Some(password)) =
-                (args.try_get(1), words.next(), words.next(), words.next())
+                (args.try_get(1), tokens.next(), tokens.next(), tokens.next())
             else {
                 return Err(failed());
             };

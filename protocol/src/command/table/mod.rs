@@ -6,14 +6,15 @@
 //! ```
 
 pub(super) mod acl;
-pub(super) mod bits;
+pub(super) mod bitmaps;
 pub(super) mod client;
 pub(super) mod cluster;
 pub(super) mod connection;
-pub(super) mod fields;
 pub(super) mod functions;
 pub(super) mod geo;
+pub(super) mod hash_expiry;
 pub(super) mod hashes;
+pub(super) mod hyperloglog;
 pub(super) mod introspection;
 pub(super) mod keyspace;
 pub(super) mod lists;
@@ -25,46 +26,45 @@ pub(super) mod sentinel;
 pub(super) mod server;
 pub(super) mod sets;
 pub(super) mod sort;
-pub(super) mod sorted;
+pub(super) mod sorted_sets;
 pub(super) mod streams;
 pub(super) mod strings;
-pub(super) mod unique;
 
-use super::name::{self, NO_NAME};
-use super::{Refused, Spec};
+use super::name::{self, EMPTY_NAME};
+use super::{CommandError, Spec};
 use crate::resp::Args;
 
 /// For each documentation group: its name, its default ACL categories and its commands.
 const GROUPS: &[(&str, &[&str], &[Spec])] = &[
-    ("string", &["string"], strings::ROWS),
-    ("bitmap", &["bitmap"], bits::ROWS),
-    ("hash", &["hash"], hashes::ROWS),
-    ("hash", &["hash"], fields::ROWS),
-    ("list", &["list"], lists::ROWS),
-    ("set", &["set"], sets::ROWS),
+    ("string", &["string"], strings::SPECS),
+    ("bitmap", &["bitmap"], bitmaps::SPECS),
+    ("hash", &["hash"], hashes::SPECS),
+    ("hash", &["hash"], hash_expiry::SPECS),
+    ("list", &["list"], lists::SPECS),
+    ("set", &["set"], sets::SPECS),
     ("set", &["set"], merges::SETS),
-    ("sorted-set", &["sortedset"], sorted::ROWS),
+    ("sorted-set", &["sortedset"], sorted_sets::SPECS),
     ("sorted-set", &["sortedset"], merges::SORTED),
-    ("stream", &["stream"], streams::ROWS),
-    ("hyperloglog", &["hyperloglog"], unique::ROWS),
-    ("geo", &["geo"], geo::ROWS),
-    ("generic", &["keyspace"], keyspace::ROWS),
-    ("generic", &["keyspace"], sort::ROWS),
+    ("stream", &["stream"], streams::SPECS),
+    ("hyperloglog", &["hyperloglog"], hyperloglog::SPECS),
+    ("geo", &["geo"], geo::SPECS),
+    ("generic", &["keyspace"], keyspace::SPECS),
+    ("generic", &["keyspace"], sort::SPECS),
     ("transactions", &["transaction"], keyspace::TRANSACTIONS),
-    ("connection", &["connection"], connection::ROWS),
-    ("server", &[], server::ROWS),
-    ("cluster", &[], cluster::ROWS),
-    ("scripting", &["scripting"], scripts::ROWS),
-    ("memcached", &["memcached"], memcached::ROWS),
-    ("pubsub", &[], pubsub::ROWS),
-    ("sentinel", &[], sentinel::ROWS),
+    ("connection", &["connection"], connection::SPECS),
+    ("server", &[], server::SPECS),
+    ("cluster", &[], cluster::SPECS),
+    ("scripting", &["scripting"], scripts::SPECS),
+    ("memcached", &["memcached"], memcached::SPECS),
+    ("pubsub", &[], pubsub::SPECS),
+    ("sentinel", &[], sentinel::SPECS),
 ];
 
-const ROW_COUNT: usize = count(false);
+const COMMAND_COUNT: usize = count(false);
 const SUBCOMMAND_COUNT: usize = count(true);
 
 /// The number of commands and subcommands: one more than the largest [`Spec::id`].
-pub const SPEC_COUNT: usize = ROW_COUNT + SUBCOMMAND_COUNT;
+pub const SPEC_COUNT: usize = COMMAND_COUNT + SUBCOMMAND_COUNT;
 
 /// Counts either the top-level commands or the subcommands.
 const fn count(subcommands: bool) -> usize {
@@ -81,9 +81,10 @@ const fn count(subcommands: bool) -> usize {
 }
 
 /// All commands and all subcommands, with their IDs and groups assigned.
-static ALL: ([Spec; ROW_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
-    let any = GROUPS[0].2[0];
-    let (mut rows, mut subcommands) = ([any; ROW_COUNT], [any; SUBCOMMAND_COUNT]);
+static ALL: ([Spec; COMMAND_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
+    let placeholder = GROUPS[0].2[0];
+    let (mut rows, mut subcommands) =
+        ([placeholder; COMMAND_COUNT], [placeholder; SUBCOMMAND_COUNT]);
     let (mut at, mut sub_at, mut group) = (0, 0, 0);
     while group < GROUPS.len() {
         let (name, categories, specs) = GROUPS[group];
@@ -93,7 +94,7 @@ static ALL: ([Spec; ROW_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
             let mut sub = 0;
             while sub < specs[row].subcommands.len() {
                 let spec = specs[row].subcommands[sub];
-                subcommands[sub_at] = spec.numbered(ROW_COUNT + sub_at, name, categories);
+                subcommands[sub_at] = spec.numbered(COMMAND_COUNT + sub_at, name, categories);
                 (sub, sub_at) = (sub + 1, sub_at + 1);
             }
             (row, at) = (row + 1, at + 1);
@@ -104,10 +105,10 @@ static ALL: ([Spec; ROW_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
 };
 
 /// The commands, with `subcommands` pointing at the entries in `ALL`, which have IDs.
-static TABLE: [Spec; ROW_COUNT] = {
+static TABLE: [Spec; COMMAND_COUNT] = {
     let (mut rows, mut row) = (ALL.0, 0);
     let mut left: &'static [Spec] = &ALL.1;
-    while row < ROW_COUNT {
+    while row < COMMAND_COUNT {
         (rows[row].subcommands, left) = left.split_at(rows[row].subcommands.len());
         row += 1;
     }
@@ -117,30 +118,30 @@ static TABLE: [Spec; ROW_COUNT] = {
 /// All top-level commands. Subcommands are nested in their containers.
 pub static COMMANDS: &[Spec] = &TABLE;
 
-const SLOT_COUNT: usize = 1024;
-const _: () = assert!(ROW_COUNT * 2 < SLOT_COUNT);
+const BUCKET_COUNT: usize = 1024;
+const _: () = assert!(COMMAND_COUNT * 2 < BUCKET_COUNT);
 
 /// A bucket of the lookup table. `EMPTY_NAME` marks an empty one.
 #[derive(Clone, Copy)]
-struct Slot {
-    word: u64,
+struct Bucket {
+    encoded: u64,
     spec: &'static Spec,
 }
 
-static SLOTS: [Slot; SLOT_COUNT] = {
-    let mut slots = [Slot { word: NO_NAME, spec: &TABLE[0] }; SLOT_COUNT];
+static BUCKETS: [Bucket; BUCKET_COUNT] = {
+    let mut buckets = [Bucket { encoded: EMPTY_NAME, spec: &TABLE[0] }; BUCKET_COUNT];
     let mut row = 0;
-    while row < ROW_COUNT {
-        let word = name::word(TABLE[row].name.as_bytes());
-        assert!(name::is_lower_case(TABLE[row].name) && word != NO_NAME);
-        let mut slot = place(word);
-        while slots[slot].word != NO_NAME {
-            slot = (slot + 1) % SLOT_COUNT;
+    while row < COMMAND_COUNT {
+        let encoded = name::encode(TABLE[row].name.as_bytes());
+        assert!(name::is_lower_case(TABLE[row].name) && encoded != EMPTY_NAME);
+        let mut bucket = home_bucket(encoded);
+        while buckets[bucket].encoded != EMPTY_NAME {
+            bucket = (bucket + 1) % BUCKET_COUNT;
         }
-        slots[slot] = Slot { word, spec: &TABLE[row] };
+        buckets[bucket] = Bucket { encoded, spec: &TABLE[row] };
         row += 1;
     }
-    slots
+    buckets
 };
 
 /// Chosen by search so that the most common commands need a single probe. Affects only speed.
@@ -148,25 +149,25 @@ const MULTIPLIER: u64 = 0x5c92_133c_e896_d5c7;
 
 /// The first bucket to probe for an encoded name.
 #[inline]
-const fn place(word: u64) -> usize {
-    (word.wrapping_mul(MULTIPLIER) >> (64 - SLOT_COUNT.ilog2())) as usize
+const fn home_bucket(encoded: u64) -> usize {
+    (encoded.wrapping_mul(MULTIPLIER) >> (64 - BUCKET_COUNT.ilog2())) as usize
 }
 
 /// Looks up a command by name, ignoring case.
 #[inline]
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    let word = name::word(name);
-    let mut slot = place(word);
+    let encoded = name::encode(name);
+    let mut bucket = home_bucket(encoded);
     loop {
-        let Slot { word: found, spec } = SLOTS[slot];
-        if found == NO_NAME {
+        let Bucket { encoded: found, spec } = BUCKETS[bucket];
+        if found == EMPTY_NAME {
             return None;
         }
-        if found == word && name::is_same(spec.name, name) {
+        if found == encoded && name::is_same(spec.name, name) {
             return Some(spec);
         }
-        slot = (slot + 1) % SLOT_COUNT;
+        bucket = (bucket + 1) % BUCKET_COUNT;
     }
 }
 
@@ -188,8 +189,8 @@ impl Spec {
     /// # Panics
     /// If `args` is empty, which the parsers rule out.
     #[inline]
-    pub fn of(args: Args<'_>) -> Result<&'static Self, Refused> {
-        Self::of_sound(args).ok_or_else(|| Self::refused(args))
+    pub fn of(args: Args<'_>) -> Result<&'static Self, CommandError> {
+        Self::lookup_valid(args).ok_or_else(|| Self::lookup_error(args))
     }
 
     /// Like [`Spec::of`], but returns `None` instead of building an error.
@@ -198,8 +199,8 @@ impl Spec {
     /// If `args` is empty, which the parsers rule out.
     #[inline]
     #[must_use]
-    pub fn of_sound(args: Args<'_>) -> Option<&'static Self> {
-        Self::named(args).filter(|spec| spec.takes(args.len()))
+    pub fn lookup_valid(args: Args<'_>) -> Option<&'static Self> {
+        Self::lookup(args).filter(|spec| spec.accepts_arity(args.len()))
     }
 
     /// Looks up the entry for the request `args` without checking its arity.
@@ -208,21 +209,23 @@ impl Spec {
     /// If `args` is empty, which the parsers rule out.
     #[inline]
     #[must_use]
-    pub fn named(args: Args<'_>) -> Option<&'static Self> {
+    pub fn lookup(args: Args<'_>) -> Option<&'static Self> {
         let spec = find(args.get(0))?;
         if spec.subcommands.is_empty() {
             return Some(spec);
         }
-        args.try_get(1).map_or(Some(spec), |word| spec.subcommand(word))
+        args.try_get(1).map_or(Some(spec), |token| spec.subcommand(token))
     }
 
     /// The error for a request with an unknown name or the wrong arity.
     #[cold]
-    fn refused(args: Args<'_>) -> Refused {
-        match (Self::named(args), find(args.get(0))) {
-            (Some(spec), _) => Refused::WrongArity { command: spec.full_name },
-            (None, Some(container)) => Refused::unknown_subcommand(container.name, args.get(1)),
-            (None, None) => Refused::unknown_command(args),
+    fn lookup_error(args: Args<'_>) -> CommandError {
+        match (Self::lookup(args), find(args.get(0))) {
+            (Some(spec), _) => CommandError::WrongArity { command: spec.full_name },
+            (None, Some(container)) => {
+                CommandError::unknown_subcommand(container.name, args.get(1))
+            }
+            (None, None) => CommandError::unknown_command(args),
         }
     }
 
@@ -254,10 +257,10 @@ mod tests {
     #[test]
     fn probe_sequences_are_short() {
         let probes = |name: &str| {
-            let mut slot = place(name::word(name.as_bytes()));
+            let mut bucket = home_bucket(name::encode(name.as_bytes()));
             let mut probes = 1;
-            while SLOTS[slot].spec.name != name {
-                slot = (slot + 1) % SLOT_COUNT;
+            while BUCKETS[bucket].spec.name != name {
+                bucket = (bucket + 1) % BUCKET_COUNT;
                 probes += 1;
             }
             probes

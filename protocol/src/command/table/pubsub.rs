@@ -2,7 +2,7 @@
 
 use crate::command::flags::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
 use crate::command::spec::{Arg, KeySpec, Spec};
-use crate::command::{Command, Decoded, Flags, Refused};
+use crate::command::{Command, CommandError, Decoded, Flags};
 use crate::resp::Args;
 
 /// The kind of a subscription.
@@ -31,47 +31,47 @@ pub enum PubSubCommand<'a> {
 }
 
 const ANYTIME: Flags = PUBSUB.and(LOADING).and(STALE);
-const PUBLISHES: Flags = ANYTIME.and(FAST).and(MAY_REPLICATE);
-const ABOUT_CLIENT: Flags = ANYTIME.and(NOSCRIPT);
+const PUBLISH_FLAGS: Flags = ANYTIME.and(FAST).and(MAY_REPLICATE);
+const SUBSCRIBE_FLAGS: Flags = ANYTIME.and(NOSCRIPT);
 
-pub(super) const ROWS: &[Spec] = &[
-    Spec::new("subscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::Channel, args))
+pub(super) const SPECS: &[Spec] = &[
+    Spec::new("subscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Channel, args))
         .about("2.0.0", "Subscribes to pub/sub channels")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").multiple()]),
-    Spec::new("unsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::Channel, args))
+    Spec::new("unsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Channel, args))
         .about("2.0.0", "Unsubscribes from the given channels, or from all")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
-    Spec::new("psubscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::Pattern, args))
+    Spec::new("psubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Pattern, args))
         .about("2.0.0", "Subscribes to the channels that match glob patterns")
-        .costs("O(N) with N the number of patterns")
+        .complexity("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").multiple()]),
-    Spec::new("punsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::Pattern, args))
+    Spec::new("punsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Pattern, args))
         .about("2.0.0", "Unsubscribes from the given patterns, or from all")
-        .costs("O(N) with N the number of patterns")
+        .complexity("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").optional().multiple()]),
-    Spec::new("ssubscribe", -2, ABOUT_CLIENT, |args| subscribe(Topic::ShardChannel, args))
+    Spec::new("ssubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::ShardChannel, args))
         .about("7.0.0", "Subscribes to shard channels")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
-        .runs_here()
+        .not_routed_by_key()
         .args(&[Arg::string("shardchannel").multiple()]),
-    Spec::new("sunsubscribe", -1, ABOUT_CLIENT, |args| unsubscribe(Topic::ShardChannel, args))
+    Spec::new("sunsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::ShardChannel, args))
         .about("7.0.0", "Unsubscribes from the given shard channels, or from all")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
-        .runs_here()
+        .not_routed_by_key()
         .args(&[Arg::string("shardchannel").optional().multiple()]),
-    Spec::new("publish", 3, PUBLISHES, |args| publish(Topic::Channel, args))
+    Spec::new("publish", 3, PUBLISH_FLAGS, |args| publish(Topic::Channel, args))
         .about("2.0.0", "Publishes a message to a channel")
-        .costs("O(N+M) with N the channel's subscribers and M the number of all patterns")
+        .complexity("O(N+M) with N the channel's subscribers and M the number of all patterns")
         .args(&[Arg::string("channel"), Arg::string("message")]),
-    Spec::new("spublish", 3, PUBLISHES, |args| publish(Topic::ShardChannel, args))
+    Spec::new("spublish", 3, PUBLISH_FLAGS, |args| publish(Topic::ShardChannel, args))
         .about("7.0.0", "Publishes a message to a shard channel")
-        .costs("O(N) with N the channel's subscribers")
+        .complexity("O(N) with N the channel's subscribers")
         .keys(&[KeySpec::one(1, &["not_key"])])
-        .runs_here()
+        .not_routed_by_key()
         .args(&[Arg::string("shardchannel"), Arg::string("message")]),
     Spec::container("pubsub", "2.8.0", "Inspects the pub/sub state", PUBSUB_COMMANDS),
 ];
@@ -79,21 +79,21 @@ pub(super) const ROWS: &[Spec] = &[
 const PUBSUB_COMMANDS: &[Spec] = &[
     Spec::new("pubsub|channels", -2, ANYTIME, |args| channels(Topic::Channel, args))
         .about("2.8.0", "Lists the channels that have subscribers")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|numsub", -2, ANYTIME, |args| numsub(Topic::Channel, args))
         .about("2.8.0", "Returns the subscriber count of channels, excluding pattern subscribers")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
     Spec::new("pubsub|numpat", 2, ANYTIME, |_| Ok(Command::PubSub(PubSubCommand::NumPat)))
         .about("2.8.0", "Returns the number of patterns that have subscribers"),
     Spec::new("pubsub|shardchannels", -2, ANYTIME, |args| channels(Topic::ShardChannel, args))
         .about("7.0.0", "Lists the shard channels that have subscribers")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|shardnumsub", -2, ANYTIME, |args| numsub(Topic::ShardChannel, args))
         .about("7.0.0", "Returns the subscriber count of shard channels")
-        .costs("O(N) with N the number of channels")
+        .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("shardchannel").optional().multiple()]),
     Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::PubSub(PubSubCommand::Help)))
         .about("6.2.0", "Lists the subcommands with their syntax"),
@@ -125,7 +125,7 @@ fn publish(topic: Topic, args: Args<'_>) -> Decoded<'_> {
 fn channels(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         let text = "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.";
-        return Err(Refused::quoting(text, args.get(1)));
+        return Err(CommandError::quoting(text, args.get(1)));
     }
     Ok(Command::PubSub(PubSubCommand::Channels { topic, pattern: args.try_get(2) }))
 }
@@ -135,7 +135,7 @@ const COUNTED_CHANNELS_MAX: usize = 10_000;
 
 fn numsub(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 2 + COUNTED_CHANNELS_MAX {
-        return Err(Refused::Text("ERR too many channels: request at most 10000 at a time"));
+        return Err(CommandError::Static("ERR too many channels: request at most 10000 at a time"));
     }
     Ok(Command::PubSub(PubSubCommand::NumSub { topic, channels: args.slice(2) }))
 }

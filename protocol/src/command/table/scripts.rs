@@ -5,8 +5,8 @@ use crate::command::flags::{
     STALE, WRITE,
 };
 use crate::command::spec::{Arg, Decode, KEY, KeySpec, Spec};
-use crate::command::words::integer;
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::integer;
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 use super::functions;
@@ -28,11 +28,12 @@ pub enum ScriptCommand<'a> {
     Help,
 }
 
-const RUNS: Flags = RUNS_SCRIPT.and(NOSCRIPT).and(STALE).and(SKIP_MONITOR).and(NO_MANDATORY_KEYS);
+const EVAL_FLAGS: Flags =
+    RUNS_SCRIPT.and(NOSCRIPT).and(STALE).and(SKIP_MONITOR).and(NO_MANDATORY_KEYS);
 
-const OF_TEXT: &[Arg] = &arguments(Arg::string("script"));
-const OF_SHA1: &[Arg] = &arguments(Arg::string("sha1"));
-const OF_FUNCTION: &[Arg] = &arguments(Arg::string("function"));
+const EVAL_ARGS: &[Arg] = &arguments(Arg::string("script"));
+const EVALSHA_ARGS: &[Arg] = &arguments(Arg::string("sha1"));
+const FCALL_ARGS: &[Arg] = &arguments(Arg::string("function"));
 
 /// The arguments of a command that runs a script.
 const fn arguments(script: Arg) -> [Arg; 4] {
@@ -42,7 +43,7 @@ const fn arguments(script: Arg) -> [Arg; 4] {
 
 /// Identifies the script or function to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program<'a> {
+pub enum ScriptRef<'a> {
     /// `EVAL`: the source code.
     Text(&'a [u8]),
     /// `EVALSHA`: the SHA-1 digest of the source.
@@ -51,44 +52,44 @@ pub enum Program<'a> {
     Function(&'a [u8]),
 }
 
-pub(super) const ROWS: &[Spec] = &[
-    writes("eval", |args| evaluate(args, Program::Text, false))
+pub(super) const SPECS: &[Spec] = &[
+    read_write_spec("eval", |args| eval(args, ScriptRef::Text, false))
         .about("2.6.0", "Runs a Lua script")
-        .args(OF_TEXT),
-    writes("evalsha", |args| evaluate(args, Program::Sha1, false))
+        .args(EVAL_ARGS),
+    read_write_spec("evalsha", |args| eval(args, ScriptRef::Sha1, false))
         .about("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
-        .args(OF_SHA1),
-    writes("fcall", |args| evaluate(args, Program::Function, false))
+        .args(EVALSHA_ARGS),
+    read_write_spec("fcall", |args| eval(args, ScriptRef::Function, false))
         .about("7.0.0", "Calls a library function")
-        .args(OF_FUNCTION),
-    reads("eval_ro", |args| evaluate(args, Program::Text, true))
+        .args(FCALL_ARGS),
+    read_only_spec("eval_ro", |args| eval(args, ScriptRef::Text, true))
         .about("7.0.0", "Runs a read-only Lua script")
-        .args(OF_TEXT),
-    reads("evalsha_ro", |args| evaluate(args, Program::Sha1, true))
+        .args(EVAL_ARGS),
+    read_only_spec("evalsha_ro", |args| eval(args, ScriptRef::Sha1, true))
         .about("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest")
-        .args(OF_SHA1),
-    reads("fcall_ro", |args| evaluate(args, Program::Function, true))
+        .args(EVALSHA_ARGS),
+    read_only_spec("fcall_ro", |args| eval(args, ScriptRef::Function, true))
         .about("7.0.0", "Calls a read-only library function")
-        .args(OF_FUNCTION),
+        .args(FCALL_ARGS),
     Spec::container("script", "2.6.0", "Manages the Lua script cache", SCRIPT),
     Spec::container("function", "7.0.0", "Manages function libraries", functions::SUBCOMMANDS),
 ];
 
-const WRITTEN: &[KeySpec] = &[KeySpec::counted(2, 1, &["RW", "access", "update"])];
-const READ: &[KeySpec] = &[KeySpec::counted(2, 1, &["RO", "access"])];
+const READ_WRITE_KEYS: &[KeySpec] = &[KeySpec::counted(2, 1, &["RW", "access", "update"])];
+const READ_ONLY_KEYS: &[KeySpec] = &[KeySpec::counted(2, 1, &["RO", "access"])];
 
-const fn writes(name: &'static str, decode: Decode) -> Spec {
-    Spec::new(name, -3, RUNS.and(WRITE), decode)
-        .costs("Depends on the script")
-        .keys(WRITTEN)
-        .runs_here()
+const fn read_write_spec(name: &'static str, decode: Decode) -> Spec {
+    Spec::new(name, -3, EVAL_FLAGS.and(WRITE), decode)
+        .complexity("Depends on the script")
+        .keys(READ_WRITE_KEYS)
+        .not_routed_by_key()
 }
 
-const fn reads(name: &'static str, decode: Decode) -> Spec {
-    Spec::new(name, -3, RUNS.and(READONLY), decode)
-        .costs("Depends on the script")
-        .keys(READ)
-        .runs_here()
+const fn read_only_spec(name: &'static str, decode: Decode) -> Spec {
+    Spec::new(name, -3, EVAL_FLAGS.and(READONLY), decode)
+        .complexity("Depends on the script")
+        .keys(READ_ONLY_KEYS)
+        .not_routed_by_key()
 }
 
 const SCRIPT: &[Spec] = &[
@@ -96,20 +97,20 @@ const SCRIPT: &[Spec] = &[
         Ok(Command::Script(ScriptCommand::Load { script: args.get(2) }))
     })
     .about("2.6.0", "Adds a script to the script cache and returns its SHA-1 digest")
-    .costs("O(N) with N the script's length")
+    .complexity("O(N) with N the script's length")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("script")]),
     Spec::new("script|exists", -3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Exists { sha1s: args.slice(2) }))
     })
     .about("2.6.0", "Checks whether scripts are in the script cache")
-    .costs("O(N) with N the number of scripts")
+    .complexity("O(N) with N the number of scripts")
     .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
     .args(&[Arg::string("sha1").multiple()]),
     Spec::new("script|flush", -2, NOSCRIPT, flush)
         .about("2.6.0", "Empties the script cache")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-        .args(&[Arg::one_of("async", &[Arg::word("ASYNC"), Arg::word("SYNC")])
+        .args(&[Arg::one_of("async", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
             .optional()
             .since("6.2.0")]),
     Spec::new("script|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
@@ -122,28 +123,24 @@ const SCRIPT: &[Spec] = &[
 ];
 
 /// Decodes `command script numkeys key… arg…`.
-fn evaluate<'a>(
-    args: Args<'a>,
-    program: fn(&'a [u8]) -> Program<'a>,
-    only_reads: bool,
-) -> Decoded<'a> {
-    let program = program(args.get(1));
-    let count = integer(args.get(2)).map_err(|refused| match program {
-        Program::Function(_) => Refused::Text("ERR Bad number of keys provided"),
-        _ => refused,
+fn eval<'a>(args: Args<'a>, script: fn(&'a [u8]) -> ScriptRef<'a>, read_only: bool) -> Decoded<'a> {
+    let script = script(args.get(1));
+    let count = integer(args.get(2)).map_err(|error| match script {
+        ScriptRef::Function(_) => CommandError::Static("ERR Bad number of keys provided"),
+        _ => error,
     })?;
     if count > args.len() as i64 - 3 {
         let text = "ERR Number of keys can't be greater than number of args";
-        return Err(Refused::Text(text));
+        return Err(CommandError::Static(text));
     }
     let count = usize::try_from(count)
-        .map_err(|_| Refused::Text("ERR Number of keys can't be negative"))?;
+        .map_err(|_| CommandError::Static("ERR Number of keys can't be negative"))?;
     let keys = Keys::plain(args.range(3..3 + count));
-    Ok(Command::Evaluate { program, keys, args: args.slice(3 + count), only_reads })
+    Ok(Command::Eval { script, keys, args: args.slice(3 + count), read_only })
 }
 
 fn flush(args: Args<'_>) -> Decoded<'_> {
-    let refusal = Refused::Text("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
-    let mode = flush_mode(args.slice(2)).ok_or(refusal)?;
+    let error = CommandError::Static("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+    let mode = flush_mode(args.slice(2)).ok_or(error)?;
     Ok(Command::Script(ScriptCommand::Flush { mode }))
 }

@@ -14,7 +14,7 @@ pub enum SentinelCommand {
     /// `MASTER name`
     Master,
     /// `SENTINELS name`, `REPLICAS name` and `SLAVES name`
-    Others,
+    Peers,
     /// `MYID`
     MyId,
     /// `CKQUORUM name`
@@ -23,7 +23,7 @@ pub enum SentinelCommand {
     Help,
 }
 
-pub(super) const ROWS: &[Spec] = &[Spec::container(
+pub(super) const SPECS: &[Spec] = &[Spec::container(
     "sentinel",
     "2.8.4",
     "Emulates Sentinel discovery: this node is the master for every name",
@@ -48,17 +48,17 @@ const SENTINEL: &[Spec] = &[
     .about("2.8.4", "Returns this node as the master of the given name")
     .args(NAME),
     Spec::new("sentinel|sentinels", 3, LOADING.and(STALE), |_| {
-        Ok(Command::Sentinel(SentinelCommand::Others))
+        Ok(Command::Sentinel(SentinelCommand::Peers))
     })
     .about("2.8.4", "Returns an empty list, because there are no other Sentinels")
     .args(NAME),
     Spec::new("sentinel|replicas", 3, LOADING.and(STALE), |_| {
-        Ok(Command::Sentinel(SentinelCommand::Others))
+        Ok(Command::Sentinel(SentinelCommand::Peers))
     })
     .about("5.0.0", "Returns an empty list, because every node serves every key")
     .args(NAME),
     Spec::new("sentinel|slaves", 3, LOADING.and(STALE), |_| {
-        Ok(Command::Sentinel(SentinelCommand::Others))
+        Ok(Command::Sentinel(SentinelCommand::Peers))
     })
     .about("2.8.0", "Returns an empty list; alias of SENTINEL REPLICAS")
     .deprecated("5.0.0", "`SENTINEL REPLICAS`")

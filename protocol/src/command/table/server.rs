@@ -5,8 +5,8 @@ use crate::command::flags::{
     READONLY, STALE, WRITE,
 };
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::words::{Words, database, integer, is};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::{Tokens, database, integer, is};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::{Args, parse_i64};
 
 use super::acl;
@@ -107,35 +107,37 @@ pub enum LatencyCommand<'a> {
     Help,
 }
 
-const FLUSH_MODE: &[Arg] =
-    &[Arg::one_of("async", &[Arg::word("ASYNC").since("4.0.0"), Arg::word("SYNC").since("6.2.0")])
-        .optional()];
+const FLUSH_MODE: &[Arg] = &[Arg::one_of(
+    "async",
+    &[Arg::pure_token("ASYNC").since("4.0.0"), Arg::pure_token("SYNC").since("6.2.0")],
+)
+.optional()];
 const COUNT: &[Arg] = &[Arg::integer("count").after("COUNT").optional()];
 const RANKING_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
-const SAVES: Flags = ADMIN.and(NOSCRIPT).and(NO_ASYNC_LOADING);
+const SAVE_FLAGS: Flags = ADMIN.and(NOSCRIPT).and(NO_ASYNC_LOADING);
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("flushdb", -1, WRITE, |args| {
-        Ok(Command::FlushDb { mode: flush_mode(args.slice(1)).ok_or(Refused::Syntax)? })
+        Ok(Command::FlushDb { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
     })
     .about("1.0.0", "Deletes all keys in the current database")
-    .costs("O(1) immediately, O(N) in the background")
+    .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .args(FLUSH_MODE),
     Spec::new("flushall", -1, WRITE, |args| {
-        Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(Refused::Syntax)? })
+        Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
     })
     .about("1.0.0", "Deletes all keys in all databases")
-    .costs("O(1) immediately, O(N) in the background")
+    .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .args(FLUSH_MODE),
     Spec::new("swapdb", 3, WRITE.and(FAST), swapdb)
         .about("4.0.0", "Swaps the contents of two databases")
-        .costs("O(N) with N the watched keys of both databases")
+        .complexity("O(N) with N the watched keys of both databases")
         .categories(&["keyspace", "dangerous"])
         .args(&[Arg::integer("index1"), Arg::integer("index2")]),
     Spec::new("monitor", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Monitor))
@@ -151,7 +153,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::string("section").optional().multiple()]),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
         .about("7.2.4", "Returns the latest metrics of each shard, as JSON")
-        .costs("O(N) with N the number of shards")
+        .complexity("O(N) with N the number of shards")
         .tips(&["nondeterministic_output"]),
     Spec::new("time", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::Time))
         .about("2.6.0", "Returns the server's current time")
@@ -159,13 +161,13 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("role", 1, ANYTIME.and(FAST), |_| Ok(Command::Role))
         .about("2.8.12", "Returns the node's replication role")
         .categories(&["admin", "dangerous"]),
-    Spec::new("save", 1, SAVES.and(NO_MULTI), |_| Ok(Command::Save))
+    Spec::new("save", 1, SAVE_FLAGS.and(NO_MULTI), |_| Ok(Command::Save))
         .about("1.0.0", "Writes a snapshot and replies once it is on disk")
-        .costs("O(N) with N the number of keys"),
-    Spec::new("bgsave", -1, SAVES, bgsave)
+        .complexity("O(N) with N the number of keys"),
+    Spec::new("bgsave", -1, SAVE_FLAGS, bgsave)
         .about("1.0.0", "Writes a snapshot in the background")
-        .args(&[Arg::word("SCHEDULE").optional().since("3.2.2")]),
-    Spec::new("bgrewriteaof", 1, SAVES, |_| Ok(Command::BgRewriteAof))
+        .args(&[Arg::pure_token("SCHEDULE").optional().since("3.2.2")]),
+    Spec::new("bgrewriteaof", 1, SAVE_FLAGS, |_| Ok(Command::BgRewriteAof))
         .about("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
     Spec::new("lastsave", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::LastSave))
         .about("1.0.0", "Returns the Unix time of the last snapshot")
@@ -174,10 +176,11 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::new("shutdown", -1, ANYTIME.and(ADMIN).and(NO_MULTI).and(ALLOW_BUSY), shutdown)
         .about("1.0.0", "Shuts down the server")
         .args(&[
-            Arg::one_of("nosave_save", &[Arg::word("NOSAVE"), Arg::word("SAVE")]).optional(),
-            Arg::word("NOW").optional().since("7.0.0"),
-            Arg::word("FORCE").optional().since("7.0.0"),
-            Arg::word("ABORT").optional().since("7.0.0"),
+            Arg::one_of("nosave_save", &[Arg::pure_token("NOSAVE"), Arg::pure_token("SAVE")])
+                .optional(),
+            Arg::pure_token("NOW").optional().since("7.0.0"),
+            Arg::pure_token("FORCE").optional().since("7.0.0"),
+            Arg::pure_token("ABORT").optional().since("7.0.0"),
         ]),
     Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
     Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
@@ -186,7 +189,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::container("latency", "2.8.13", "Inspects latency statistics", LATENCY),
     Spec::new("command", -1, LOADING.and(STALE), |_| Ok(Command::Command(CommandCommand::All)))
         .about("2.8.13", "Returns the metadata of all commands")
-        .costs("O(N) with N the number of commands")
+        .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
         .subcommands(introspection::SUBCOMMANDS),
@@ -209,11 +212,11 @@ const CONFIG: &[Spec] = &[
         Ok(Command::Config(ConfigCommand::Get { patterns: args.slice(2) }))
     })
     .about("2.0.0", "Returns the configuration parameters that match glob patterns")
-    .costs("O(N) with N the number of settings")
+    .complexity("O(N) with N the number of settings")
     .args(&[Arg::block("parameter", &[Arg::string("parameter")]).multiple()]),
     Spec::new("config|set", -4, ANYTIME.and(ADMIN), config_set)
         .about("2.0.0", "Sets configuration parameters at runtime")
-        .costs("O(N) with N the number of settings")
+        .complexity("O(N) with N the number of settings")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::block("parameter_value", &[Arg::string("parameter"), Arg::string("value")])
             .multiple()]),
@@ -239,7 +242,7 @@ const MEMORY: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|map", 2, ADMIN.and(READONLY), |_| Ok(Command::Memory(MemoryCommand::Map)))
         .about("7.2.4", "Returns the memory segments of each shard, as JSON")
-        .costs("O(N) with N the number of segments")
+        .complexity("O(N) with N the number of segments")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|forecast", 2, READONLY, |_| Ok(Command::Memory(MemoryCommand::Forecast)))
         .about("7.2.4", "Returns each shard's hit-ratio curve for other memory limits, as JSON")
@@ -266,7 +269,7 @@ const MEMORY: &[Spec] = &[
 const SLOWLOG: &[Spec] = &[
     Spec::new("slowlog|get", -2, ADMIN.and(LOADING).and(STALE), slowlog_get)
         .about("2.2.12", "Returns the most recent slow log entries")
-        .costs("O(N) with N the number of entries")
+        .complexity("O(N) with N the number of entries")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .args(&[Arg::integer("count").optional()]),
     Spec::new("slowlog|len", 2, ADMIN.and(LOADING).and(STALE), |_| {
@@ -307,7 +310,7 @@ const LATENCY: &[Spec] = &[
         Ok(Command::Latency(LatencyCommand::Histogram { commands: args.slice(2) }))
     })
     .about("7.0.0", "Returns the latency histograms of commands")
-    .costs("O(N) with N the number of commands")
+    .complexity("O(N) with N the number of commands")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("command").optional().multiple()]),
     Spec::new("latency|commands", 2, ANYTIME.and(ADMIN), |_| {
@@ -322,8 +325,10 @@ const LATENCY: &[Spec] = &[
 ];
 
 fn swapdb(args: Args<'_>) -> Decoded<'_> {
-    let first = database(args.get(1)).map_err(|_| Refused::Text("ERR invalid first DB index"))?;
-    let second = database(args.get(2)).map_err(|_| Refused::Text("ERR invalid second DB index"))?;
+    let first =
+        database(args.get(1)).map_err(|_| CommandError::Static("ERR invalid first DB index"))?;
+    let second =
+        database(args.get(2)).map_err(|_| CommandError::Static("ERR invalid second DB index"))?;
     Ok(Command::SwapDb { dbs: [first, second] })
 }
 
@@ -341,25 +346,25 @@ fn bgsave(args: Args<'_>) -> Decoded<'_> {
     match args.len() {
         1 => Ok(Command::BgSave),
         2 if is(args.get(1), "SCHEDULE") => Ok(Command::BgSave),
-        _ => Err(Refused::Syntax),
+        _ => Err(CommandError::Syntax),
     }
 }
 
 fn shutdown(args: Args<'_>) -> Decoded<'_> {
     let mut shutdown = Shutdown::default();
-    for word in args.slice(1).iter() {
-        match word {
-            _ if is(word, "SAVE") && shutdown.save != Some(false) => shutdown.save = Some(true),
-            _ if is(word, "NOSAVE") && shutdown.save != Some(true) => shutdown.save = Some(false),
-            _ if is(word, "NOW") => shutdown.now = true,
-            _ if is(word, "FORCE") => shutdown.force = true,
-            _ if is(word, "ABORT") => shutdown.abort = true,
-            _ => return Err(Refused::Syntax),
+    for token in args.slice(1).iter() {
+        match token {
+            _ if is(token, "SAVE") && shutdown.save != Some(false) => shutdown.save = Some(true),
+            _ if is(token, "NOSAVE") && shutdown.save != Some(true) => shutdown.save = Some(false),
+            _ if is(token, "NOW") => shutdown.now = true,
+            _ if is(token, "FORCE") => shutdown.force = true,
+            _ if is(token, "ABORT") => shutdown.abort = true,
+            _ => return Err(CommandError::Syntax),
         }
     }
     let other = shutdown.save.is_some() || shutdown.now || shutdown.force;
     if shutdown.abort && other {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
     Ok(Command::Shutdown(shutdown))
 }
@@ -368,9 +373,9 @@ fn memory_usage(args: Args<'_>) -> Decoded<'_> {
     let samples = match args.len() {
         3 => None,
         5 if is(args.get(3), "SAMPLES") => {
-            Some(u64::try_from(integer(args.get(4))?).map_err(|_| Refused::Syntax)?)
+            Some(u64::try_from(integer(args.get(4))?).map_err(|_| CommandError::Syntax)?)
         }
-        _ => return Err(Refused::Syntax),
+        _ => return Err(CommandError::Syntax),
     };
     Ok(Command::Memory(MemoryCommand::Usage { key: args.get(2), samples }))
 }
@@ -381,11 +386,11 @@ const SLOWLOG_COUNT_DEFAULT: u64 = 10;
 fn slowlog_get(args: Args<'_>) -> Decoded<'_> {
     let count = match (args.try_get(2).map(parse_i64), args.len()) {
         (None, _) => Some(SLOWLOG_COUNT_DEFAULT),
-        (Some(_), 4..) => return Err(Refused::WrongArity { command: "slowlog|get" }),
+        (Some(_), 4..) => return Err(CommandError::WrongArity { command: "slowlog|get" }),
         (Some(Some(-1)), _) => None,
         (Some(Some(count)), _) if count >= 0 => Some(count.unsigned_abs()),
         _ => {
-            return Err(Refused::Text("ERR count should be greater than or equal to -1"));
+            return Err(CommandError::Static("ERR count should be greater than or equal to -1"));
         }
     };
     Ok(Command::Slowlog(SlowlogCommand::Get { count }))
@@ -395,19 +400,19 @@ fn slowlog_get(args: Args<'_>) -> Decoded<'_> {
 const COUNT_DEFAULT: u64 = 10;
 
 /// `[COUNT count]`
-fn count(args: Args<'_>) -> Result<u64, Refused> {
-    let mut words = Words::new(args, 1);
-    let Some(word) = words.next() else { return Ok(COUNT_DEFAULT) };
-    if !is(word, "COUNT") || words.left() != 1 {
-        return Err(Refused::Syntax);
+fn count(args: Args<'_>) -> Result<u64, CommandError> {
+    let mut tokens = Tokens::new(args, 1);
+    let Some(token) = tokens.next() else { return Ok(COUNT_DEFAULT) };
+    if !is(token, "COUNT") || tokens.remaining() != 1 {
+        return Err(CommandError::Syntax);
     }
-    words.count()
+    tokens.count()
 }
 
 fn config_set(args: Args<'_>) -> Decoded<'_> {
     let pairs = args.slice(2);
     if !pairs.len().is_multiple_of(2) {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
     Ok(Command::Config(ConfigCommand::Set { pairs: Keys::with_values(pairs) }))
 }

@@ -3,11 +3,11 @@
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 use super::keyspace::scan_options;
-use super::lists::count_of;
+use super::lists::optional_count;
 
 /// A command on a set.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -20,9 +20,9 @@ pub enum SetCommand<'a> {
     /// `SCARD key`
     Len,
     /// `SISMEMBER key member`
-    Has { member: &'a [u8] },
+    IsMember { member: &'a [u8] },
     /// `SMISMEMBER key member…`
-    HasMany { members: Args<'a> },
+    AreMembers { members: Args<'a> },
     /// `SMEMBERS key`
     All,
     /// `SPOP key [count]`
@@ -52,97 +52,97 @@ const SCAN_ARGS: &[Arg] = &[
     Arg::integer("count").after("COUNT").optional(),
 ];
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("sadd", -3, WRITE.and(DENYOOM).and(FAST), |args| {
-        of(args, SetCommand::Add { members: args.slice(2) })
+        with_key(args, SetCommand::Add { members: args.slice(2) })
     })
     .about("1.0.0", "Adds members to a set")
-    .costs("O(log N) for each member")
+    .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("srem", -3, WRITE.and(FAST), |args| {
-        of(args, SetCommand::Remove { members: args.slice(2) })
+        with_key(args, SetCommand::Remove { members: args.slice(2) })
     })
     .about("1.0.0", "Removes members from a set, and the key if none remain")
-    .costs("O(log N) for each member")
+    .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("smove", 4, WRITE.and(FAST), |args| {
-        Ok(Command::MoveMember { keys: Keys::plain(args.range(1..3)), member: args.get(3) })
+        Ok(Command::SetMove { keys: Keys::plain(args.range(1..3)), member: args.get(3) })
     })
     .about("1.0.0", "Moves a member from one set to another")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[Arg::key("source", 0), Arg::key("destination", 1), MEMBER]),
     Spec::new("sismember", 3, READONLY.and(FAST), |args| {
-        of(args, SetCommand::Has { member: args.get(2) })
+        with_key(args, SetCommand::IsMember { member: args.get(2) })
     })
     .about("1.0.0", "Checks whether a value is a member of a set")
-    .costs("O(log N)")
+    .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, MEMBER]),
     Spec::new("smismember", -3, READONLY.and(FAST), |args| {
-        of(args, SetCommand::HasMany { members: args.slice(2) })
+        with_key(args, SetCommand::AreMembers { members: args.slice(2) })
     })
     .about("6.2.0", "Checks whether each of several values is a member of a set")
-    .costs("O(log N) for each member")
+    .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, MEMBER.multiple()]),
-    Spec::new("scard", 2, READONLY.and(FAST), |args| of(args, SetCommand::Len))
+    Spec::new("scard", 2, READONLY.and(FAST), |args| with_key(args, SetCommand::Len))
         .about("1.0.0", "Returns the cardinality of a set")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
-    Spec::new("smembers", 2, READONLY, |args| of(args, SetCommand::All))
+    Spec::new("smembers", 2, READONLY, |args| with_key(args, SetCommand::All))
         .about("1.0.0", "Returns all members of a set")
-        .costs("O(N) with N the members of the set")
+        .complexity("O(N) with N the members of the set")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("spop", -2, WRITE.and(FAST), |args| {
-        of(args, SetCommand::Pop { count: count_of(args)? })
+        with_key(args, SetCommand::Pop { count: optional_count(args)? })
     })
     .about("1.0.0", "Removes and returns random members of a set")
-    .costs("O(log N) for each member")
+    .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
     .args(&[KEY, Arg::integer("count").optional().since("3.2.0")]),
     Spec::new("srandmember", -2, READONLY, |args| {
-        of(args, SetCommand::Random { count: any_count_of(args)? })
+        with_key(args, SetCommand::Random { count: optional_signed_count(args)? })
     })
     .about("1.0.0", "Returns random members of a set")
-    .costs("O(log N) for each member")
+    .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("count").optional().since("2.6.0")]),
-    Spec::new("sscan", -3, READONLY, |args| of(args, SetCommand::Scan(member_scan(args)?)))
+    Spec::new("sscan", -3, READONLY, |args| with_key(args, SetCommand::Scan(member_scan(args)?)))
         .about("2.8.0", "Iterates over the members of a set with a cursor")
-        .costs("O(1) per call, O(N) for a full iteration")
+        .complexity("O(1) per call, O(N) for a full iteration")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(SCAN_ARGS),
 ];
 
-fn of<'a>(args: Args<'a>, command: SetCommand<'a>) -> Decoded<'a> {
-    Ok(Command::Members { key: args.get(1), command })
+fn with_key<'a>(args: Args<'a>, command: SetCommand<'a>) -> Decoded<'a> {
+    Ok(Command::SetMembers { key: args.get(1), command })
 }
 
 /// Parses the arguments of SSCAN or ZSCAN.
-pub(super) fn member_scan(args: Args<'_>) -> Result<MemberScan<'_>, Refused> {
+pub(super) fn member_scan(args: Args<'_>) -> Result<MemberScan<'_>, CommandError> {
     let scan = scan_options(args.slice(1), |_, _| Ok(false))?;
     if scan.type_name.is_some() {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
     Ok(MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count })
 }
 
 /// Parses the optional count after the key, which may be negative.
-pub(super) fn any_count_of(args: Args<'_>) -> Result<Option<i64>, Refused> {
+pub(super) fn optional_signed_count(args: Args<'_>) -> Result<Option<i64>, CommandError> {
     if args.len() > 3 {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
-    let count = args.try_get(2).map(crate::command::words::integer).transpose()?;
+    let count = args.try_get(2).map(crate::command::tokens::integer).transpose()?;
     if count.is_some_and(|count| count.unsigned_abs() > i64::MAX as u64 / 2) {
-        return Err(Refused::Text("ERR value is out of range"));
+        return Err(CommandError::Static("ERR value is out of range"));
     }
     Ok(count)
 }

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
-use crate::command::words::{Words, is};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::{Tokens, is};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 /// The options of SORT.
@@ -33,13 +33,13 @@ impl<'a> Sort<'a> {
         let (options, mut at) = (self.options, 0);
         std::iter::from_fn(move || {
             loop {
-                let word = options.try_get(at)?;
+                let token = options.try_get(at)?;
                 at += match () {
-                    () if is(word, "LIMIT") => 3,
-                    () if ["BY", "GET", "STORE"].iter().any(|option| is(word, option)) => 2,
+                    () if is(token, "LIMIT") => 3,
+                    () if ["BY", "GET", "STORE"].iter().any(|option| is(token, option)) => 2,
                     () => 1,
                 };
-                if is(word, "GET") {
+                if is(token, "GET") {
                     return options.try_get(at - 1);
                 }
             }
@@ -60,27 +60,32 @@ impl<'a> Sort<'a> {
 
 const COSTS: &str = "O(N + M log M) with N elements, M of which are returned";
 const READS: KeySpec = KeySpec::one(1, &["RO", "access"]);
-const PATTERNS: KeySpec = KeySpec::behind(2, &["BY", "GET"], &["RO", "access", "incomplete"]);
+const PATTERNS: KeySpec =
+    KeySpec::after_keyword(2, &["BY", "GET"], &["RO", "access", "incomplete"]);
 const OPTIONS: &[Arg] = &[
     KEY,
     Arg::pattern("by-pattern").after("BY").optional(),
     Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).after("LIMIT").optional(),
-    Arg::pattern("get-pattern").after("GET").optional().multiple().token_each(),
-    Arg::one_of("order", &[Arg::word("ASC"), Arg::word("DESC")]).optional(),
-    Arg::word("ALPHA").optional(),
+    Arg::pattern("get-pattern").after("GET").optional().multiple().multiple_token(),
+    Arg::one_of("order", &[Arg::pure_token("ASC"), Arg::pure_token("DESC")]).optional(),
+    Arg::pure_token("ALPHA").optional(),
     Arg::key("destination", 2).after("STORE").optional(),
 ];
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("sort", -2, WRITE.and(DENYOOM), |args| sort(args, true))
         .about("1.0.0", "Sorts a list, set or sorted set, and returns or stores the result")
-        .costs(COSTS)
+        .complexity(COSTS)
         .categories(CATEGORIES)
-        .keys(&[READS, PATTERNS, KeySpec::behind(2, &["STORE"], &["OW", "update", "incomplete"])])
+        .keys(&[
+            READS,
+            PATTERNS,
+            KeySpec::after_keyword(2, &["STORE"], &["OW", "update", "incomplete"]),
+        ])
         .args(OPTIONS),
     Spec::new("sort_ro", -2, READONLY, |args| sort(args, false))
         .about("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
-        .costs(COSTS)
+        .complexity(COSTS)
         .categories(CATEGORIES)
         .keys(&[READS, PATTERNS])
         .args(all_but_last(OPTIONS)),
@@ -98,25 +103,25 @@ fn sort(args: Args<'_>, may_store: bool) -> Decoded<'_> {
         stores: false,
         options: args.slice(2),
     };
-    let (mut words, mut last) = (Words::new(args, 2), 1);
-    while let Some(word) = words.next() {
+    let (mut tokens, mut last) = (Tokens::new(args, 2), 1);
+    while let Some(token) = tokens.next() {
         match () {
-            () if is(word, "ASC") => sort.descending = false,
-            () if is(word, "DESC") => sort.descending = true,
-            () if is(word, "ALPHA") => sort.alpha = true,
-            () if is(word, "LIMIT") && words.left() >= 2 => {
-                (sort.offset, sort.count) = (words.integer()?, words.integer()?);
+            () if is(token, "ASC") => sort.descending = false,
+            () if is(token, "DESC") => sort.descending = true,
+            () if is(token, "ALPHA") => sort.alpha = true,
+            () if is(token, "LIMIT") && tokens.remaining() >= 2 => {
+                (sort.offset, sort.count) = (tokens.integer()?, tokens.integer()?);
             }
-            () if is(word, "BY") => sort.by = Some(words.value()?),
-            () if is(word, "GET") => drop(words.value()?),
-            () if is(word, "STORE") && may_store => {
-                words.value()?;
-                (sort.stores, last) = (true, args.len() - words.left() - 1);
+            () if is(token, "BY") => sort.by = Some(tokens.value()?),
+            () if is(token, "GET") => drop(tokens.value()?),
+            () if is(token, "STORE") && may_store => {
+                tokens.value()?;
+                (sort.stores, last) = (true, args.len() - tokens.remaining() - 1);
             }
-            () => return Err(Refused::Syntax),
+            () => return Err(CommandError::Syntax),
         }
     }
     let keys = args.range(1..last + 1);
-    let keys = if sort.stores { Keys::target_last(keys) } else { Keys::plain(keys) };
+    let keys = if sort.stores { Keys::destination_last(keys) } else { Keys::plain(keys) };
     Ok(Command::Sort { keys, sort })
 }

@@ -2,8 +2,8 @@
 
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::words::{Words, integer, is};
-use crate::command::{Command, Decoded, Keys, Refused};
+use crate::command::tokens::{Tokens, integer, is};
+use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 /// The ID of a stream entry.
@@ -30,7 +30,7 @@ impl StreamId {
 
     /// The previous ID, or `None` for the lowest.
     #[must_use]
-    pub fn before(self) -> Option<Self> {
+    pub fn previous(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Self { seq, ..self }),
             None => Some(Self { ms: self.ms.checked_sub(1)?, seq: u64::MAX }),
@@ -41,19 +41,19 @@ impl StreamId {
     ///
     /// # Errors
     /// If the ID is malformed.
-    pub fn parse(word: &[u8], seq: u64) -> Result<Self, Refused> {
-        const REFUSED: Refused =
-            Refused::Text("ERR Invalid stream ID specified as stream command argument");
+    pub fn parse(token: &[u8], seq: u64) -> Result<Self, CommandError> {
+        const INVALID: CommandError =
+            CommandError::Static("ERR Invalid stream ID specified as stream command argument");
         let number = |text: &str| -> Option<u64> {
             let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
             text.parse().ok().filter(|_| is_plain)
         };
-        let text = str::from_utf8(word).map_err(|_| REFUSED)?;
+        let text = str::from_utf8(token).map_err(|_| INVALID)?;
         let id = match text.split_once('-') {
             Some((ms, seq)) => number(ms).zip(number(seq)),
             None => number(text).map(|ms| (ms, seq)),
         };
-        id.map(|(ms, seq)| Self { ms, seq }).ok_or(REFUSED)
+        id.map(|(ms, seq)| Self { ms, seq }).ok_or(INVALID)
     }
 }
 
@@ -67,11 +67,11 @@ impl std::fmt::Display for StreamId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
     /// `*`: generate it from the current time.
-    Time,
+    Auto,
     /// `ms-*`: generate only the sequence number.
-    Within(u64),
+    AutoSequence(u64),
     /// An explicit ID.
-    Given(StreamId),
+    Explicit(StreamId),
 }
 
 /// The trimming options of XADD and XTRIM.
@@ -120,7 +120,7 @@ pub enum StreamCommand<'a> {
     /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
     AutoClaim { group: &'a [u8], consumer: &'a [u8], start: StreamId, count: u64, claim: Claim },
     /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`
-    CreateGroup { group: &'a [u8], id: IdOrLast, creates: bool, entries_read: Option<u64> },
+    CreateGroup { group: &'a [u8], id: IdOrLast, mkstream: bool, entries_read: Option<u64> },
     /// `XGROUP SETID key group id|$ [ENTRIESREAD count]`
     SetGroupId { group: &'a [u8], id: IdOrLast, entries_read: Option<u64> },
     /// `XGROUP DESTROY key group`
@@ -171,11 +171,11 @@ pub struct Claim {
 
 impl Claim {
     /// The `retry_count` without RETRYCOUNT: increment the delivery count.
-    pub const COUNTS_ON: u64 = u64::MAX;
+    pub const INCREMENT_COUNT: u64 = u64::MAX;
 
     /// The default options with this minimum idle time.
-    fn after(min_idle_ms: u64) -> Self {
-        let retry_count = Self::COUNTS_ON;
+    fn with_min_idle(min_idle_ms: u64) -> Self {
+        let retry_count = Self::INCREMENT_COUNT;
         Self {
             min_idle_ms,
             delivered: None,
@@ -209,9 +209,9 @@ pub struct StreamRead<'a> {
     /// `NOACK`: do not add the entries to the pending entries list.
     pub no_ack: bool,
     /// See [`Command::block_ms`].
-    pub wait_ms: Option<u64>,
+    pub block_ms: Option<u64>,
     /// `TELLLAST` (Velodrome extension): if there are no new entries, return each stream's last ID.
-    pub tells_last: bool,
+    pub returns_last_ids: bool,
 }
 
 impl<'a> StreamRead<'a> {
@@ -235,61 +235,61 @@ const CONSUMER: Arg = Arg::string("consumer");
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key", 0).multiple(), ID.multiple()]).after("STREAMS");
 const TRIM: &[Arg] = &[
-    Arg::one_of("strategy", &[Arg::word("MAXLEN"), Arg::word("MINID")]),
-    Arg::one_of("operator", &[Arg::word("="), Arg::word("~")]).optional(),
+    Arg::one_of("strategy", &[Arg::pure_token("MAXLEN"), Arg::pure_token("MINID")]),
+    Arg::one_of("operator", &[Arg::pure_token("="), Arg::pure_token("~")]).optional(),
     Arg::string("threshold"),
     Arg::integer("count").after("LIMIT").optional(),
 ];
-const LISTED: &str = "O(log N + M) with M the entries read";
+const RANGE_COST: &str = "O(log N + M) with M the entries read";
 const READS: &[KeySpec] = &[KeySpec::one(1, &["RO", "access"])];
 const UPDATES: &[KeySpec] = &[KeySpec::one(1, &["RW", "update"])];
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("xadd", -5, WRITE.and(DENYOOM).and(FAST), add)
         .about("5.0.0", "Appends an entry to a stream, optionally trimming it")
-        .costs("O(log N), and O(M) for M entries that are trimmed")
+        .complexity("O(log N), and O(M) for M entries that are trimmed")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
             KEY,
-            Arg::word("NOMKSTREAM").optional().since("6.2.0"),
+            Arg::pure_token("NOMKSTREAM").optional().since("6.2.0"),
             Arg::block("trim", TRIM).optional(),
-            Arg::one_of("id-selector", &[Arg::word("*"), ID]),
+            Arg::one_of("id-selector", &[Arg::pure_token("*"), ID]),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ]),
-    Spec::new("xlen", 2, READONLY.and(FAST), |args| of(args, 1, StreamCommand::Len))
+    Spec::new("xlen", 2, READONLY.and(FAST), |args| with_key(args, 1, StreamCommand::Len))
         .about("5.0.0", "Returns the number of entries in a stream")
-        .costs("O(log N)")
+        .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("xrange", -4, READONLY, |args| range(args, false))
         .about("5.0.0", "Returns the stream entries in an ID range")
-        .costs(LISTED)
+        .complexity(RANGE_COST)
         .keys(READS)
         .args(&[KEY, Arg::string("start"), Arg::string("end"), COUNT]),
     Spec::new("xrevrange", -4, READONLY, |args| range(args, true))
         .about("5.0.0", "Returns the stream entries in an ID range, newest first")
-        .costs(LISTED)
+        .complexity(RANGE_COST)
         .keys(READS)
         .args(&[KEY, Arg::string("end"), Arg::string("start"), COUNT]),
     Spec::new("xdel", -3, WRITE.and(FAST), |args| {
-        of(args, 1, StreamCommand::Delete { ids: args.slice(2) })
+        with_key(args, 1, StreamCommand::Delete { ids: args.slice(2) })
     })
     .about("5.0.0", "Deletes stream entries by ID")
-    .costs("O(log N) for each entry")
+    .complexity("O(log N) for each entry")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, ID.multiple()]),
     Spec::new("xtrim", -4, WRITE, |args| {
-        let mut words = Words::new(args, 2);
-        let word = words.value()?;
-        let trim = trim(word, &mut words)?.ok_or(Refused::Syntax)?;
-        if words.left() > 0 {
-            return Err(Refused::Syntax);
+        let mut tokens = Tokens::new(args, 2);
+        let token = tokens.value()?;
+        let trim = trim(token, &mut tokens)?.ok_or(CommandError::Syntax)?;
+        if tokens.remaining() > 0 {
+            return Err(CommandError::Syntax);
         }
-        of(args, 1, StreamCommand::Trim(trim))
+        with_key(args, 1, StreamCommand::Trim(trim))
     })
     .about("5.0.0", "Trims a stream to a maximum length or a minimum ID")
-    .costs("O(log N + M) with M the entries deleted")
+    .complexity("O(log N + M) with M the entries deleted")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::block("trim", TRIM)]),
@@ -304,37 +304,37 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::new("xread", -4, READONLY.and(BLOCKING), |args| read(args, 1, None))
         .about("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
-        .costs(LISTED)
+        .complexity(RANGE_COST)
         .keys(&[KeySpec::streams(1, &["RO", "access"])])
-        .runs_here()
+        .not_routed_by_key()
         .args(&[COUNT, Arg::integer("milliseconds").after("BLOCK").optional(), STREAMS]),
     Spec::new("xreadgroup", -7, WRITE.and(BLOCKING), |args| {
         if !is(args.get(1), "GROUP") {
-            return Err(Refused::Text("ERR Missing GROUP option for XREADGROUP"));
+            return Err(CommandError::Static("ERR Missing GROUP option for XREADGROUP"));
         }
         read(args, 4, Some((args.get(2), args.get(3))))
     })
     .about("5.0.0", "Reads stream entries as a member of a consumer group, optionally blocking")
-    .costs(LISTED)
+    .complexity(RANGE_COST)
     .keys(&[KeySpec::streams(4, &["RO", "access"])])
-    .runs_here()
+    .not_routed_by_key()
     .args(&[
         Arg::block("group-block", &[GROUP, CONSUMER]).after("GROUP"),
         COUNT,
         Arg::integer("milliseconds").after("BLOCK").optional(),
-        Arg::word("NOACK").optional(),
+        Arg::pure_token("NOACK").optional(),
         STREAMS,
     ]),
     Spec::new("xack", -4, WRITE.and(FAST), |args| {
-        of(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
+        with_key(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
     })
     .about("5.0.0", "Acknowledges pending entries of a consumer group")
-    .costs("O(log N) for each entry")
+    .complexity("O(log N) for each entry")
     .keys(UPDATES)
     .args(&[KEY, GROUP, ID.multiple()]),
     Spec::new("xpending", -3, READONLY, pending)
         .about("5.0.0", "Returns the pending entries of a consumer group, or a summary")
-        .costs("O(N) with N the entries listed")
+        .complexity("O(N) with N the entries listed")
         .tips(&["nondeterministic_output"])
         .keys(READS)
         .args(&[
@@ -354,7 +354,7 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::new("xclaim", -6, WRITE.and(FAST), claim)
         .about("5.0.0", "Transfers pending entries to another consumer")
-        .costs("O(log N) for each entry")
+        .complexity("O(log N) for each entry")
         .tips(&["nondeterministic_output"])
         .keys(UPDATES)
         .args(&[
@@ -366,13 +366,13 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::integer("ms").after("IDLE").optional(),
             Arg::unix_time("unix-time-milliseconds").after("TIME").optional(),
             Arg::integer("count").after("RETRYCOUNT").optional(),
-            Arg::word("FORCE").optional(),
-            Arg::word("JUSTID").optional(),
+            Arg::pure_token("FORCE").optional(),
+            Arg::pure_token("JUSTID").optional(),
             Arg::string("lastid").after("LASTID").optional(),
         ]),
     Spec::new("xautoclaim", -6, WRITE.and(FAST), auto_claim)
         .about("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
-        .costs("O(N) with N the entries scanned")
+        .complexity("O(N) with N the entries scanned")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
         .args(&[
@@ -382,38 +382,38 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::string("min-idle-time"),
             Arg::string("start"),
             COUNT,
-            Arg::word("JUSTID").optional(),
+            Arg::pure_token("JUSTID").optional(),
         ]),
     Spec::container("xgroup", "5.0.0", "Manages consumer groups", XGROUP),
     Spec::container("xinfo", "5.0.0", "Inspects streams, consumer groups and consumers", XINFO),
 ];
 
-const ID_OR_LAST: Arg = Arg::one_of("id-selector", &[ID, Arg::word("$")]);
+const ID_OR_LAST: Arg = Arg::one_of("id-selector", &[ID, Arg::pure_token("$")]);
 const ENTRIES_READ: Arg =
     Arg::integer("entries-read").after("ENTRIESREAD").optional().since("7.0.0");
 
 const XGROUP: &[Spec] = &[
     Spec::new("xgroup|create", -5, WRITE.and(DENYOOM), |args| {
-        let (mut creates, mut entries_read) = (false, None);
-        let mut words = Words::new(args, 5);
-        while let Some(word) = words.next() {
+        let (mut mkstream, mut entries_read) = (false, None);
+        let mut tokens = Tokens::new(args, 5);
+        while let Some(token) = tokens.next() {
             match () {
-                () if is(word, "MKSTREAM") => creates = true,
-                () if is(word, "ENTRIESREAD") => entries_read = Some(read_count(&mut words)?),
+                () if is(token, "MKSTREAM") => mkstream = true,
+                () if is(token, "ENTRIESREAD") => entries_read = Some(read_count(&mut tokens)?),
                 () => return unknown_group_command("CREATE"),
             }
         }
         let (group, id) = (args.get(3), id_or_last(args.get(4))?);
-        of(args, 2, StreamCommand::CreateGroup { group, id, creates, entries_read })
+        with_key(args, 2, StreamCommand::CreateGroup { group, id, mkstream, entries_read })
     })
     .about("5.0.0", "Creates a consumer group on a stream")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
-    .args(&[KEY, GROUP, ID_OR_LAST, Arg::word("MKSTREAM").optional(), ENTRIES_READ]),
+    .args(&[KEY, GROUP, ID_OR_LAST, Arg::pure_token("MKSTREAM").optional(), ENTRIES_READ]),
     Spec::new("xgroup|setid", -5, WRITE, |args| {
-        let (mut entries_read, mut words) = (None, Words::new(args, 5));
-        while let Some(word) = words.next() {
-            match is(word, "ENTRIESREAD") {
-                true => entries_read = Some(read_count(&mut words)?),
+        let (mut entries_read, mut tokens) = (None, Tokens::new(args, 5));
+        while let Some(token) = tokens.next() {
+            match is(token, "ENTRIESREAD") {
+                true => entries_read = Some(read_count(&mut tokens)?),
                 false => return unknown_group_command("SETID"),
             }
         }
@@ -423,28 +423,28 @@ const XGROUP: &[Spec] = &[
             id => id_or_last(id)?,
         };
         let group = args.get(3);
-        of(args, 2, StreamCommand::SetGroupId { group, id, entries_read })
+        with_key(args, 2, StreamCommand::SetGroupId { group, id, entries_read })
     })
     .about("5.0.0", "Sets a consumer group's last delivered ID")
     .keys(&[KeySpec::one(2, &["RW", "update"])])
     .args(&[KEY, GROUP, ID_OR_LAST, ENTRIES_READ]),
     Spec::new("xgroup|destroy", 4, WRITE, |args| {
-        of(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
+        with_key(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
     })
     .about("5.0.0", "Deletes a consumer group")
-    .costs("O(N) with N the group's pending entries")
+    .complexity("O(N) with N the group's pending entries")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP]),
     Spec::new("xgroup|createconsumer", 5, WRITE.and(DENYOOM), |args| {
         let (group, consumer) = (args.get(3), args.get(4));
-        of(args, 2, StreamCommand::CreateConsumer { group, consumer })
+        with_key(args, 2, StreamCommand::CreateConsumer { group, consumer })
     })
     .about("6.2.0", "Adds a consumer to a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
     .args(&[KEY, GROUP, CONSUMER]),
     Spec::new("xgroup|delconsumer", 5, WRITE, |args| {
         let (group, consumer) = (args.get(3), args.get(4));
-        of(args, 2, StreamCommand::DeleteConsumer { group, consumer })
+        with_key(args, 2, StreamCommand::DeleteConsumer { group, consumer })
     })
     .about("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
@@ -455,29 +455,29 @@ const XGROUP: &[Spec] = &[
 
 const XINFO: &[Spec] = &[
     Spec::new("xinfo|stream", -3, READONLY, |args| {
-        let mut words = Words::new(args, 3);
-        let full = match words.next() {
+        let mut tokens = Tokens::new(args, 3);
+        let full = match tokens.next() {
             None => None,
-            Some(word) if !is(word, "FULL") => return Err(Refused::Syntax),
-            Some(_) => match words.next() {
+            Some(token) if !is(token, "FULL") => return Err(CommandError::Syntax),
+            Some(_) => match tokens.next() {
                 None => Some(10),
-                Some(word) if is(word, "COUNT") && words.left() == 1 => {
-                    Some(u64::try_from(words.integer()?).unwrap_or(0))
+                Some(token) if is(token, "COUNT") && tokens.remaining() == 1 => {
+                    Some(u64::try_from(tokens.integer()?).unwrap_or(0))
                 }
-                Some(_) => return Err(Refused::Syntax),
+                Some(_) => return Err(CommandError::Syntax),
             },
         };
-        of(args, 2, StreamCommand::Info { full })
+        with_key(args, 2, StreamCommand::Info { full })
     })
     .about("5.0.0", "Returns the metadata of a stream")
     .keys(&[KeySpec::one(2, &["RO", "access"])])
-    .args(&[KEY, Arg::block("full-block", &[Arg::word("FULL"), COUNT]).optional()]),
-    Spec::new("xinfo|groups", 3, READONLY, |args| of(args, 2, StreamCommand::InfoGroups))
+    .args(&[KEY, Arg::block("full-block", &[Arg::pure_token("FULL"), COUNT]).optional()]),
+    Spec::new("xinfo|groups", 3, READONLY, |args| with_key(args, 2, StreamCommand::InfoGroups))
         .about("5.0.0", "Lists the consumer groups of a stream")
         .keys(&[KeySpec::one(2, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("xinfo|consumers", 4, READONLY, |args| {
-        of(args, 2, StreamCommand::InfoConsumers { group: args.get(3) })
+        with_key(args, 2, StreamCommand::InfoConsumers { group: args.get(3) })
     })
     .about("5.0.0", "Lists the consumers in a consumer group")
     .tips(&["nondeterministic_output"])
@@ -487,7 +487,7 @@ const XINFO: &[Spec] = &[
         .about("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
-fn of<'a>(args: Args<'a>, key: usize, command: StreamCommand<'a>) -> Decoded<'a> {
+fn with_key<'a>(args: Args<'a>, key: usize, command: StreamCommand<'a>) -> Decoded<'a> {
     Ok(Command::Stream { key: args.get(key), command })
 }
 
@@ -495,52 +495,55 @@ fn unknown_group_command<'a>(name: &str) -> Decoded<'a> {
     let text = format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XGROUP HELP."
     );
-    Err(Refused::Quoting(text.into()))
+    Err(CommandError::Formatted(text.into()))
 }
 
-fn read_count(words: &mut Words<'_>) -> Result<u64, Refused> {
-    const REFUSED: Refused = Refused::Text("ERR value for ENTRIESREAD must be positive or -1");
-    let count = words.integer()?;
+fn read_count(tokens: &mut Tokens<'_>) -> Result<u64, CommandError> {
+    const INVALID: CommandError =
+        CommandError::Static("ERR value for ENTRIESREAD must be positive or -1");
+    let count = tokens.integer()?;
     // -1 means unknown.
-    if count == -1 { Ok(u64::MAX) } else { u64::try_from(count).map_err(|_| REFUSED) }
+    if count == -1 { Ok(u64::MAX) } else { u64::try_from(count).map_err(|_| INVALID) }
 }
 
-fn id_or_last(word: &[u8]) -> Result<IdOrLast, Refused> {
-    if word == b"$" { Ok(None) } else { StreamId::parse(word, 0).map(Some) }
+fn id_or_last(token: &[u8]) -> Result<IdOrLast, CommandError> {
+    if token == b"$" { Ok(None) } else { StreamId::parse(token, 0).map(Some) }
 }
 
 fn add(args: Args<'_>) -> Decoded<'_> {
-    let (mut if_exists, mut found, mut words) = (false, None, Words::new(args, 2));
+    let (mut if_exists, mut found, mut tokens) = (false, None, Tokens::new(args, 2));
     let id = loop {
-        let Some(word) = words.next() else { return Err(Refused::WrongArity { command: "xadd" }) };
-        if is(word, "NOMKSTREAM") {
+        let Some(token) = tokens.next() else {
+            return Err(CommandError::WrongArity { command: "xadd" });
+        };
+        if is(token, "NOMKSTREAM") {
             if_exists = true;
-        } else if let Some(trim) = trim(word, &mut words)? {
+        } else if let Some(trim) = trim(token, &mut tokens)? {
             if found.is_some() {
-                return Err(Refused::Text(
+                return Err(CommandError::Static(
                     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                 ));
             }
             found = Some(trim);
         } else {
-            break word;
+            break token;
         }
     };
     let id = match id {
-        b"*" => NewId::Time,
+        b"*" => NewId::Auto,
         _ => match id.strip_suffix(b"-*") {
-            Some(ms) => NewId::Within(StreamId::parse(ms, 0)?.ms),
-            None => NewId::Given(StreamId::parse(id, 0)?),
+            Some(ms) => NewId::AutoSequence(StreamId::parse(ms, 0)?.ms),
+            None => NewId::Explicit(StreamId::parse(id, 0)?),
         },
     };
-    if id == NewId::Given(StreamId::default()) {
-        return Err(Refused::Text("ERR The ID specified in XADD must be greater than 0-0"));
+    if id == NewId::Explicit(StreamId::default()) {
+        return Err(CommandError::Static("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let fields = args.slice(args.len() - words.left());
+    let fields = args.slice(args.len() - tokens.remaining());
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
-        return Err(Refused::WrongArity { command: "xadd" });
+        return Err(CommandError::WrongArity { command: "xadd" });
     }
-    of(args, 1, StreamCommand::Add { if_exists, trim: found, id, fields })
+    with_key(args, 1, StreamCommand::Add { if_exists, trim: found, id, fields })
 }
 
 /// The default LIMIT of approximate (`~`) trimming.
@@ -548,51 +551,51 @@ const TRIM_LIMIT: u64 = 10_000;
 
 /// Parses `MAXLEN|MINID [=|~] threshold [LIMIT count]`, starting with `token`. `None` if `token` is
 /// neither keyword.
-fn trim(word: &[u8], words: &mut Words<'_>) -> Result<Option<Trim>, Refused> {
-    let by_len = is(word, "MAXLEN");
-    if !by_len && !is(word, "MINID") {
+fn trim(token: &[u8], tokens: &mut Tokens<'_>) -> Result<Option<Trim>, CommandError> {
+    let by_len = is(token, "MAXLEN");
+    if !by_len && !is(token, "MINID") {
         return Ok(None);
     }
-    let mut threshold = words.value()?;
-    let is_loose = threshold == b"~";
-    if is_loose || threshold == b"=" {
-        threshold = words.value()?;
+    let mut threshold = tokens.value()?;
+    let is_approximate = threshold == b"~";
+    if is_approximate || threshold == b"=" {
+        threshold = tokens.value()?;
     }
     let to = if by_len {
         let len = u64::try_from(integer(threshold)?);
-        TrimTo::Len(len.map_err(|_| Refused::Text("ERR The MAXLEN argument must be >= 0."))?)
+        TrimTo::Len(len.map_err(|_| CommandError::Static("ERR The MAXLEN argument must be >= 0."))?)
     } else {
         TrimTo::Id(StreamId::parse(threshold, 0)?)
     };
-    let mut limit = if is_loose { TRIM_LIMIT } else { 0 };
-    if words.peek().is_some_and(|word| is(word, "LIMIT")) {
-        words.next();
-        let count = u64::try_from(words.integer()?);
-        limit = count.map_err(|_| Refused::Text("ERR The LIMIT argument must be >= 0."))?;
-        if !is_loose {
+    let mut limit = if is_approximate { TRIM_LIMIT } else { 0 };
+    if tokens.peek().is_some_and(|token| is(token, "LIMIT")) {
+        tokens.next();
+        let count = u64::try_from(tokens.integer()?);
+        limit = count.map_err(|_| CommandError::Static("ERR The LIMIT argument must be >= 0."))?;
+        if !is_approximate {
             let text = "ERR syntax error, LIMIT cannot be used without the special ~ option";
-            return Err(Refused::Text(text));
+            return Err(CommandError::Static(text));
         }
     }
     Ok(Some(Trim { to, limit }))
 }
 
 /// Parses the bounds of an ID range into inclusive ones. The prefix `(` marks an exclusive bound.
-fn interval(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Refused> {
+fn interval(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), CommandError> {
     let start = match start {
         b"-" => StreamId::default(),
         b"+" => StreamId::MAX,
         [b'(', id @ ..] => StreamId::parse(id, 0)?
             .next()
-            .ok_or(Refused::Text("ERR invalid start ID for the interval"))?,
+            .ok_or(CommandError::Static("ERR invalid start ID for the interval"))?,
         id => StreamId::parse(id, 0)?,
     };
     let end = match end {
         b"-" => StreamId::default(),
         b"+" => StreamId::MAX,
         [b'(', id @ ..] => StreamId::parse(id, u64::MAX)?
-            .before()
-            .ok_or(Refused::Text("ERR invalid end ID for the interval"))?,
+            .previous()
+            .ok_or(CommandError::Static("ERR invalid end ID for the interval"))?,
         id => StreamId::parse(id, u64::MAX)?,
     };
     Ok((start, end))
@@ -601,102 +604,105 @@ fn interval(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), Refused> {
 fn range(args: Args<'_>, reversed: bool) -> Decoded<'_> {
     let (first, second) = (args.get(2), args.get(3));
     let (start, end) = if reversed { interval(second, first)? } else { interval(first, second)? };
-    let (mut count, mut words) = (None, Words::new(args, 4));
-    while let Some(word) = words.next() {
-        if !is(word, "COUNT") {
-            return Err(Refused::Syntax);
+    let (mut count, mut tokens) = (None, Tokens::new(args, 4));
+    while let Some(token) = tokens.next() {
+        if !is(token, "COUNT") {
+            return Err(CommandError::Syntax);
         }
-        count = Some(u64::try_from(words.integer()?).unwrap_or(0));
+        count = Some(u64::try_from(tokens.integer()?).unwrap_or(0));
     }
-    of(args, 1, StreamCommand::Range { start, end, reversed, count })
+    with_key(args, 1, StreamCommand::Range { start, end, reversed, count })
 }
 
 fn set_id(args: Args<'_>) -> Decoded<'_> {
     let (id, mut entries_added, mut max_deleted) = (StreamId::parse(args.get(2), 0)?, None, None);
-    let mut words = Words::new(args, 3);
-    while let Some(word) = words.next() {
-        if is(word, "ENTRIESADDED") {
-            let refused = Refused::Text("ERR entries_added must be positive");
-            entries_added = Some(u64::try_from(words.integer()?).map_err(|_| refused)?);
-        } else if is(word, "MAXDELETEDID") {
-            max_deleted = Some(StreamId::parse(words.value()?, 0)?);
+    let mut tokens = Tokens::new(args, 3);
+    while let Some(token) = tokens.next() {
+        if is(token, "ENTRIESADDED") {
+            let error = CommandError::Static("ERR entries_added must be positive");
+            entries_added = Some(u64::try_from(tokens.integer()?).map_err(|_| error)?);
+        } else if is(token, "MAXDELETEDID") {
+            max_deleted = Some(StreamId::parse(tokens.value()?, 0)?);
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     if max_deleted.is_some_and(|deleted| id < deleted) {
         let text =
             "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id";
-        return Err(Refused::Text(text));
+        return Err(CommandError::Static(text));
     }
-    of(args, 1, StreamCommand::SetId { id, entries_added, max_deleted })
+    with_key(args, 1, StreamCommand::SetId { id, entries_added, max_deleted })
 }
 
 fn pending(args: Args<'_>) -> Decoded<'_> {
     let (group, mut at) = (args.get(2), 3);
     if args.len() == 3 {
-        return of(args, 1, StreamCommand::Pending { group, range: None });
+        return with_key(args, 1, StreamCommand::Pending { group, range: None });
     }
     let mut idle_ms = 0;
     if is(args.get(3), "IDLE") {
-        idle_ms = u64::try_from(integer(args.try_get(4).ok_or(Refused::Syntax)?)?).unwrap_or(0);
+        idle_ms =
+            u64::try_from(integer(args.try_get(4).ok_or(CommandError::Syntax)?)?).unwrap_or(0);
         at = 5;
     }
-    let (3..=4) = args.len() - at else { return Err(Refused::Syntax) };
+    let (3..=4) = args.len() - at else { return Err(CommandError::Syntax) };
     let count = u64::try_from(integer(args.get(at + 2))?).unwrap_or(0);
     let (start, end) = interval(args.get(at), args.get(at + 1))?;
     let consumer = args.try_get(at + 3);
     let range = Some(PendingRange { idle_ms, start, end, count, consumer });
-    of(args, 1, StreamCommand::Pending { group, range })
+    with_key(args, 1, StreamCommand::Pending { group, range })
 }
 
 /// Parses `min-idle-time`, clamping a negative value to 0.
-fn min_idle(word: &[u8], command: &str) -> Result<u64, Refused> {
-    let refused = || format!("ERR Invalid min-idle-time argument for {command}").into();
-    let idle_ms = integer(word).map_err(|_| Refused::Quoting(refused()))?;
+fn min_idle(token: &[u8], command: &str) -> Result<u64, CommandError> {
+    let error = || format!("ERR Invalid min-idle-time argument for {command}").into();
+    let idle_ms = integer(token).map_err(|_| CommandError::Formatted(error()))?;
     Ok(u64::try_from(idle_ms).unwrap_or(0))
 }
 
 fn claim(args: Args<'_>) -> Decoded<'_> {
     let (group, consumer) = (args.get(2), args.get(3));
     let min_idle_ms = min_idle(args.get(4), "XCLAIM")?;
-    let mut claim = Claim::after(min_idle_ms);
+    let mut claim = Claim::with_min_idle(min_idle_ms);
     let is_id = |at: &usize| StreamId::parse(args.get(*at), 0).is_ok();
     let end = (5..args.len()).find(|at| !is_id(at)).unwrap_or(args.len());
-    let mut words = Words::new(args, end);
-    while let Some(word) = words.next() {
-        let number = |words: &mut Words<'_>, option: &str| {
-            let refused = format!("ERR Invalid {option} option argument for XCLAIM");
-            let number = integer(words.value()?).map_err(|_| Refused::Quoting(refused.into()))?;
+    let mut tokens = Tokens::new(args, end);
+    while let Some(token) = tokens.next() {
+        let number = |tokens: &mut Tokens<'_>, option: &str| {
+            let error = format!("ERR Invalid {option} option argument for XCLAIM");
+            let number =
+                integer(tokens.value()?).map_err(|_| CommandError::Formatted(error.into()))?;
             // A negative time is ignored.
-            Ok::<_, Refused>(u64::try_from(number).ok())
+            Ok::<_, CommandError>(u64::try_from(number).ok())
         };
         match () {
-            () if is(word, "FORCE") => claim.force = true,
-            () if is(word, "JUSTID") => claim.just_id = true,
-            () if words.left() == 0 => return unknown_option(word),
-            () if is(word, "IDLE") => {
-                claim.delivered = number(&mut words, "IDLE")?.map(Delivered::Ago);
+            () if is(token, "FORCE") => claim.force = true,
+            () if is(token, "JUSTID") => claim.just_id = true,
+            () if tokens.remaining() == 0 => return unknown_option(token),
+            () if is(token, "IDLE") => {
+                claim.delivered = number(&mut tokens, "IDLE")?.map(Delivered::Ago);
             }
-            () if is(word, "TIME") => {
-                claim.delivered = number(&mut words, "TIME")?.map(Delivered::At);
+            () if is(token, "TIME") => {
+                claim.delivered = number(&mut tokens, "TIME")?.map(Delivered::At);
             }
-            () if is(word, "RETRYCOUNT") => {
-                let refused = Refused::Text("ERR Invalid RETRYCOUNT option argument for XCLAIM");
-                let count = integer(words.value()?).map_err(|_| refused)?;
-                claim.retry_count = u64::try_from(count).unwrap_or(Claim::COUNTS_ON);
+            () if is(token, "RETRYCOUNT") => {
+                let error =
+                    CommandError::Static("ERR Invalid RETRYCOUNT option argument for XCLAIM");
+                let count = integer(tokens.value()?).map_err(|_| error)?;
+                claim.retry_count = u64::try_from(count).unwrap_or(Claim::INCREMENT_COUNT);
             }
-            () if is(word, "LASTID") => {
-                claim.last_id = StreamId::parse(words.value()?, 0)?;
+            () if is(token, "LASTID") => {
+                claim.last_id = StreamId::parse(tokens.value()?, 0)?;
             }
-            () => return unknown_option(word),
+            () => return unknown_option(token),
         }
     }
-    of(args, 1, StreamCommand::Claim { group, consumer, ids: args.range(5..end), claim })
+    with_key(args, 1, StreamCommand::Claim { group, consumer, ids: args.range(5..end), claim })
 }
 
-fn unknown_option<'a>(word: &[u8]) -> Decoded<'a> {
-    Err(Refused::quoting("ERR Unrecognized XCLAIM option '{}'", word))
+fn unknown_option<'a>(token: &[u8]) -> Decoded<'a> {
+    Err(CommandError::quoting("ERR Unrecognized XCLAIM option '{}'", token))
 }
 
 /// The maximum COUNT of XAUTOCLAIM.
@@ -706,41 +712,42 @@ fn auto_claim(args: Args<'_>) -> Decoded<'_> {
     let (group, consumer) = (args.get(2), args.get(3));
     let min_idle_ms = min_idle(args.get(4), "XAUTOCLAIM")?;
     let (start, _) = interval(args.get(5), b"+")?;
-    let (mut count, mut claim) = (100, Claim::after(min_idle_ms));
-    let mut words = Words::new(args, 6);
-    while let Some(word) = words.next() {
-        if is(word, "COUNT") {
-            let wanted = integer(words.value()?).ok().and_then(|count| u64::try_from(count).ok());
-            let refused = Refused::Text("ERR COUNT must be > 0");
-            count = wanted.filter(|count| (1..=CLAIMED_MAX).contains(count)).ok_or(refused)?;
-        } else if is(word, "JUSTID") {
+    let (mut count, mut claim) = (100, Claim::with_min_idle(min_idle_ms));
+    let mut tokens = Tokens::new(args, 6);
+    while let Some(token) = tokens.next() {
+        if is(token, "COUNT") {
+            let requested =
+                integer(tokens.value()?).ok().and_then(|count| u64::try_from(count).ok());
+            let error = CommandError::Static("ERR COUNT must be > 0");
+            count = requested.filter(|count| (1..=CLAIMED_MAX).contains(count)).ok_or(error)?;
+        } else if is(token, "JUSTID") {
             claim.just_id = true;
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
-    of(args, 1, StreamCommand::AutoClaim { group, consumer, start, count, claim })
+    with_key(args, 1, StreamCommand::AutoClaim { group, consumer, start, count, claim })
 }
 
 fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) -> Decoded<'a> {
-    let (mut count, mut no_ack, mut wait_ms, mut tells_last) = (0, false, None, false);
-    let mut words = Words::new(args, from);
-    while let Some(word) = words.next() {
+    let (mut count, mut no_ack, mut block_ms, mut returns_last_ids) = (0, false, None, false);
+    let mut tokens = Tokens::new(args, from);
+    while let Some(token) = tokens.next() {
         match () {
-            () if is(word, "COUNT") => count = u64::try_from(words.integer()?).unwrap_or(0),
-            () if is(word, "BLOCK") => {
-                let refused = Refused::Text("ERR timeout is not an integer or out of range");
-                let ms = integer(words.value()?).map_err(|_| refused)?;
-                let negative = Refused::Text("ERR timeout is negative");
-                wait_ms = Some(u64::try_from(ms).map_err(|_| negative)?);
+            () if is(token, "COUNT") => count = u64::try_from(tokens.integer()?).unwrap_or(0),
+            () if is(token, "BLOCK") => {
+                let error = CommandError::Static("ERR timeout is not an integer or out of range");
+                let ms = integer(tokens.value()?).map_err(|_| error)?;
+                let negative = CommandError::Static("ERR timeout is negative");
+                block_ms = Some(u64::try_from(ms).map_err(|_| negative)?);
             }
-            () if is(word, "NOACK") && group.is_some() => no_ack = true,
-            () if is(word, "TELLLAST") && group.is_none() => tells_last = true,
-            () if is(word, "STREAMS") => {
-                let (first, left) = (args.len() - words.left(), words.left());
+            () if is(token, "NOACK") && group.is_some() => no_ack = true,
+            () if is(token, "TELLLAST") && group.is_none() => returns_last_ids = true,
+            () if is(token, "STREAMS") => {
+                let (first, left) = (args.len() - tokens.remaining(), tokens.remaining());
                 if left == 0 || !left.is_multiple_of(2) {
                     let name = if group.is_some() { "xreadgroup" } else { "xread" };
-                    return Err(Refused::Quoting(
+                    return Err(CommandError::Formatted(
                         format!(
                             "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{}' must \
                              be specified.",
@@ -755,14 +762,14 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                         b"$" if group.is_none() => {}
                         b">" if group.is_some() => {}
                         b"$" => {
-                            return Err(Refused::Text(
+                            return Err(CommandError::Static(
                                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
                              history of this consumer by specifying a proper ID, or use the > ID to get new \
                              messages. The $ ID would just return an empty result set.",
                             ));
                         }
                         b">" => {
-                            return Err(Refused::Text(
+                            return Err(CommandError::Static(
                                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
                              <group> <consumer> option.",
                             ));
@@ -775,12 +782,12 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                     count,
                     group,
                     no_ack,
-                    wait_ms,
-                    tells_last,
+                    block_ms,
+                    returns_last_ids,
                 }));
             }
-            () => return Err(Refused::Syntax),
+            () => return Err(CommandError::Syntax),
         }
     }
-    Err(Refused::Syntax)
+    Err(CommandError::Syntax)
 }

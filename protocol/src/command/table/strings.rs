@@ -2,8 +2,8 @@
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
-use crate::command::words::{Words, choice, integer, is};
-use crate::command::{Command, Decoded, Expiry, Keys, Refused};
+use crate::command::tokens::{Tokens, choice, integer, is};
+use crate::command::{Command, CommandError, Decoded, Expiry, Keys};
 use crate::resp::Args;
 
 /// `SET` and its variants.
@@ -84,12 +84,12 @@ pub enum LcsReply {
     Matches,
 }
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const SPECS: &[Spec] = &[
     Spec::new("append", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Append { key: args.get(1), value: args.get(2) })
     })
     .about("2.0.0", "Appends to a string, creating the key if it does not exist")
-    .costs("O(N) with N the bytes appended")
+    .complexity("O(N) with N the bytes appended")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("strlen", 2, READONLY.and(FAST), |args| Ok(Command::StrLen { key: args.get(1) }))
@@ -109,8 +109,8 @@ pub(super) const ROWS: &[Spec] = &[
             Arg::one_of(
                 "condition",
                 &[
-                    Arg::word("NX"),
-                    Arg::word("XX"),
+                    Arg::pure_token("NX"),
+                    Arg::pure_token("XX"),
                     IFEQ.since("8.1.0"),
                     IFNE.since("8.4.0"),
                     IFDEQ.since("8.4.0"),
@@ -120,8 +120,11 @@ pub(super) const ROWS: &[Spec] = &[
             )
             .optional()
             .since("2.6.12"),
-            Arg::one_of("answer", &[Arg::word("GET").since("6.2.0"), Arg::word("WITHVERSION")])
-                .optional(),
+            Arg::one_of(
+                "answer",
+                &[Arg::pure_token("GET").since("6.2.0"), Arg::pure_token("WITHVERSION")],
+            )
+            .optional(),
             Arg::integer("client-flags").after("FLAGS").optional(),
             Arg::one_of(
                 "expiration",
@@ -130,17 +133,17 @@ pub(super) const ROWS: &[Spec] = &[
                     Arg::integer("milliseconds").after("PX").since("2.6.12"),
                     Arg::unix_time("unix-time-seconds").after("EXAT").since("6.2.0"),
                     Arg::unix_time("unix-time-milliseconds").after("PXAT").since("6.2.0"),
-                    Arg::word("KEEPTTL").since("6.0.0"),
-                    Arg::word("NOTTL"),
+                    Arg::pure_token("KEEPTTL").since("6.0.0"),
+                    Arg::pure_token("NOTTL"),
                 ],
             )
             .optional(),
         ]),
-    Spec::new("setex", 4, WRITE.and(DENYOOM), |args| timed_set(args, Expiry::Ex, "setex"))
+    Spec::new("setex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Ex, "setex"))
         .about("2.0.0", "Sets a key to a string with a TTL in seconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), Arg::string("value")]),
-    Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| timed_set(args, Expiry::Px, "psetex"))
+    Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Px, "psetex"))
         .about("2.6.0", "Sets a key to a string with a TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), Arg::string("value")]),
@@ -173,7 +176,7 @@ pub(super) const ROWS: &[Spec] = &[
                     Arg::integer("milliseconds").after("PX"),
                     Arg::unix_time("unix-time-seconds").after("EXAT"),
                     Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-                    Arg::word("PERSIST"),
+                    Arg::pure_token("PERSIST"),
                 ],
             )
             .optional(),
@@ -186,7 +189,7 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::MGet { keys: Keys::plain(args.slice(1)) })
     })
     .about("1.0.0", "Returns the strings stored at one or more keys")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard"])
     .keys(&[KeySpec::to_end(1, 1, &["RO", "access"])])
     .args(&[KEY.multiple()]),
@@ -194,7 +197,7 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::MSet { pairs: pairs(args, "mset")? })
     })
     .about("1.0.1", "Sets one or more keys to strings")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "update"])])
     .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
@@ -203,19 +206,19 @@ pub(super) const ROWS: &[Spec] = &[
         Ok(Command::MSetEx { pairs: pairs(args, "msetnx")?, expiry, condition })
     })
     .about("1.0.1", "Sets one or more keys only if none of them exists")
-    .costs("O(N) with N the number of keys")
+    .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "insert"])])
     .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
     Spec::new("msetex", -4, WRITE.and(DENYOOM), msetex)
         .about("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
-        .costs("O(N) with N the number of keys")
+        .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .keys(&[KeySpec::counted(1, 2, &["OW", "update"])])
         .args(&[
             Arg::integer("numkeys"),
             Arg::block("data", &[KEY, Arg::string("value")]).multiple(),
-            Arg::one_of("condition", &[Arg::word("NX"), Arg::word("XX")]).optional(),
+            Arg::one_of("condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")]).optional(),
             Arg::one_of(
                 "expiration",
                 &[
@@ -223,7 +226,7 @@ pub(super) const ROWS: &[Spec] = &[
                     Arg::integer("milliseconds").after("PX"),
                     Arg::unix_time("unix-time-seconds").after("EXAT"),
                     Arg::unix_time("unix-time-milliseconds").after("PXAT"),
-                    Arg::word("KEEPTTL"),
+                    Arg::pure_token("KEEPTTL"),
                 ],
             )
             .optional(),
@@ -258,31 +261,31 @@ pub(super) const ROWS: &[Spec] = &[
     .args(&[KEY, Arg::double("increment")]),
     Spec::new("setrange", 4, WRITE.and(DENYOOM), setrange)
         .about("2.2.0", "Overwrites part of a string, starting at an offset")
-        .costs("O(N) with N the bytes written")
+        .complexity("O(N) with N the bytes written")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("offset"), Arg::string("value")]),
     Spec::new("getrange", 4, READONLY, getrange)
         .about("2.4.0", "Returns a substring by byte offsets")
-        .costs("O(N) with N the bytes read")
+        .complexity("O(N) with N the bytes read")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("substr", 4, READONLY, getrange)
         .about("1.0.0", "Returns a substring by byte offsets; alias of GETRANGE")
-        .costs("O(N) with N the bytes read")
+        .complexity("O(N) with N the bytes read")
         .deprecated("2.0.0", "`GETRANGE`")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("lcs", -3, READONLY, lcs)
         .about("7.0.0", "Returns the longest common subsequence of two strings")
-        .costs("O(N*M) with N and M the strings' lengths")
+        .complexity("O(N*M) with N and M the strings' lengths")
         .keys(&[KeySpec::two(1, &["RO", "access"])])
         .args(&[
             Arg::key("key1", 0),
             Arg::key("key2", 0),
-            Arg::word("LEN").optional(),
-            Arg::word("IDX").optional(),
+            Arg::pure_token("LEN").optional(),
+            Arg::pure_token("IDX").optional(),
             Arg::integer("len").after("MINMATCHLEN").optional(),
-            Arg::word("WITHMATCHLEN").optional(),
+            Arg::pure_token("WITHMATCHLEN").optional(),
         ]),
     Spec::new("delifeq", 3, WRITE.and(FAST), |args| {
         Ok(Command::DelEx { key: args.get(1), condition: SetCondition::IfEq(args.get(2)) })
@@ -296,7 +299,7 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[KEY, Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE, VERSION]).optional()]),
     Spec::new("digest", 2, READONLY.and(FAST), |args| Ok(Command::Digest { key: args.get(1) }))
         .about("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
-        .costs("O(N) with N the string's length")
+        .complexity("O(N) with N the string's length")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("getitem", 2, READONLY.and(FAST), |args| Ok(Command::GetItem { key: args.get(1) }))
@@ -318,8 +321,8 @@ fn set(args: Args<'_>) -> Decoded<'_> {
         return Ok(Command::Set(plain_set(args.get(1), args.get(2))));
     }
     let mut set = plain_set(args.get(1), args.get(2));
-    set_options(&mut set, Words::new(args, 3))?;
-    positive(set.expiry, "set")?;
+    set_options(&mut set, Tokens::new(args, 3))?;
+    check_expiry(set.expiry, "set")?;
     Ok(Command::Set(set))
 }
 
@@ -335,27 +338,28 @@ fn plain_set<'a>(key: &'a [u8], value: &'a [u8]) -> Set<'a> {
     }
 }
 
-fn set_options<'a>(set: &mut Set<'a>, mut words: Words<'a>) -> Result<(), Refused> {
+fn set_options<'a>(set: &mut Set<'a>, mut tokens: Tokens<'a>) -> Result<(), CommandError> {
     let mut number = None;
-    while let Some(word) = words.next() {
-        if is(word, "NX") {
-            settle(&mut set.condition, SetCondition::Nx)?;
-        } else if is(word, "XX") {
-            settle(&mut set.condition, SetCondition::Xx)?;
-        } else if let Some(condition) = comparison(word, &mut words)? {
-            settle(&mut set.condition, condition)?;
-        } else if is(word, "GET") {
-            settle(&mut set.reply, SetReply::OldValue)?;
-        } else if is(word, "WITHVERSION") {
-            settle(&mut set.reply, SetReply::Version)?;
-        } else if is(word, "FLAGS") {
-            set.client_flags = u32::try_from(words.integer()?).map_err(|_| Refused::NotInteger)?;
-        } else if is(word, "KEEPTTL") {
-            settle(&mut set.expiry, Expiry::Keep)?;
-        } else if is(word, "NOTTL") {
-            settle(&mut set.expiry, Expiry::Persist)?;
+    while let Some(token) = tokens.next() {
+        if is(token, "NX") {
+            set_exclusive(&mut set.condition, SetCondition::Nx)?;
+        } else if is(token, "XX") {
+            set_exclusive(&mut set.condition, SetCondition::Xx)?;
+        } else if let Some(condition) = comparison(token, &mut tokens)? {
+            set_exclusive(&mut set.condition, condition)?;
+        } else if is(token, "GET") {
+            set_exclusive(&mut set.reply, SetReply::OldValue)?;
+        } else if is(token, "WITHVERSION") {
+            set_exclusive(&mut set.reply, SetReply::Version)?;
+        } else if is(token, "FLAGS") {
+            set.client_flags =
+                u32::try_from(tokens.integer()?).map_err(|_| CommandError::NotInteger)?;
+        } else if is(token, "KEEPTTL") {
+            set_exclusive(&mut set.expiry, Expiry::Keep)?;
+        } else if is(token, "NOTTL") {
+            set_exclusive(&mut set.expiry, Expiry::Persist)?;
         } else {
-            number = Some(timed(&mut set.expiry, word, &mut words)?);
+            number = Some(parse_expiry_option(&mut set.expiry, token, &mut tokens)?);
         }
     }
     if let Some((text, kind)) = number {
@@ -365,141 +369,147 @@ fn set_options<'a>(set: &mut Set<'a>, mut words: Words<'a>) -> Result<(), Refuse
 }
 
 /// Parses a condition on the current value or version, if `token` starts one.
-fn comparison<'a>(word: &[u8], words: &mut Words<'a>) -> Result<Option<SetCondition<'a>>, Refused> {
-    Ok(Some(if is(word, "IFEQ") {
-        SetCondition::IfEq(words.value()?)
-    } else if is(word, "IFNE") {
-        SetCondition::IfNe(words.value()?)
-    } else if is(word, "IFDEQ") {
-        SetCondition::IfDigest(digest(words.value()?)?)
-    } else if is(word, "IFDNE") {
-        SetCondition::IfNotDigest(digest(words.value()?)?)
-    } else if is(word, "IFVERSION") {
-        SetCondition::IfVersion(version(words)?)
+fn comparison<'a>(
+    token: &[u8],
+    tokens: &mut Tokens<'a>,
+) -> Result<Option<SetCondition<'a>>, CommandError> {
+    Ok(Some(if is(token, "IFEQ") {
+        SetCondition::IfEq(tokens.value()?)
+    } else if is(token, "IFNE") {
+        SetCondition::IfNe(tokens.value()?)
+    } else if is(token, "IFDEQ") {
+        SetCondition::IfDigest(digest(tokens.value()?)?)
+    } else if is(token, "IFDNE") {
+        SetCondition::IfNotDigest(digest(tokens.value()?)?)
+    } else if is(token, "IFVERSION") {
+        SetCondition::IfVersion(version(tokens)?)
     } else {
         return Ok(None);
     }))
 }
 
 /// Parses a digest of 16 hexadecimal digits.
-fn digest(text: &[u8]) -> Result<u64, Refused> {
-    let sound = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
-    let text = std::str::from_utf8(text).ok().filter(|_| sound);
+fn digest(text: &[u8]) -> Result<u64, CommandError> {
+    let is_valid = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
+    let text = std::str::from_utf8(text).ok().filter(|_| is_valid);
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
-        .ok_or(Refused::Text("ERR a digest must have exactly 16 hexadecimal digits"))
+        .ok_or(CommandError::Static("ERR a digest must have exactly 16 hexadecimal digits"))
 }
 
 fn msetex(args: Args<'_>) -> Decoded<'_> {
     let count = usize::try_from(integer(args.get(1)).unwrap_or(0)).unwrap_or(0);
     if count == 0 {
-        return Err(Refused::Text("ERR invalid numkeys value"));
+        return Err(CommandError::Static("ERR invalid numkeys value"));
     }
     if count > (args.len() - 2) / 2 {
-        return Err(Refused::Text("ERR wrong number of key-value pairs"));
+        return Err(CommandError::Static("ERR wrong number of key-value pairs"));
     }
     let end = 2 + 2 * count;
     let mut options = plain_set(b"", b"");
-    set_options(&mut options, Words::new(args, end))?;
+    set_options(&mut options, Tokens::new(args, end))?;
     let Set { expiry, condition, reply, client_flags, .. } = options;
     let simple = matches!(condition, SetCondition::Always | SetCondition::Nx | SetCondition::Xx);
     if !simple || reply != SetReply::Status || client_flags != 0 {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
-    positive(expiry, "msetex")?;
+    check_expiry(expiry, "msetex")?;
     Ok(Command::MSetEx { pairs: Keys::with_values(args.range(2..end)), expiry, condition })
 }
 
 fn delex(args: Args<'_>) -> Decoded<'_> {
-    let mut words = Words::new(args, 2);
-    let condition = match words.next() {
+    let mut tokens = Tokens::new(args, 2);
+    let condition = match tokens.next() {
         None => SetCondition::Always,
-        Some(word) => comparison(word, &mut words)?.ok_or(Refused::Syntax)?,
+        Some(token) => comparison(token, &mut tokens)?.ok_or(CommandError::Syntax)?,
     };
-    if words.left() > 0 {
-        return Err(Refused::Syntax);
+    if tokens.remaining() > 0 {
+        return Err(CommandError::Syntax);
     }
     Ok(Command::DelEx { key: args.get(1), condition })
 }
 
-fn version(words: &mut Words<'_>) -> Result<u64, Refused> {
-    u64::try_from(words.integer()?).map_err(|_| Refused::NotInteger)
+fn version(tokens: &mut Tokens<'_>) -> Result<u64, CommandError> {
+    u64::try_from(tokens.integer()?).map_err(|_| CommandError::NotInteger)
 }
 
 /// Sets one of several mutually exclusive options. Repeating the same option is allowed.
-fn settle<T: Default + PartialEq>(option: &mut T, asked: T) -> Result<(), Refused> {
-    let same = std::mem::discriminant(option) == std::mem::discriminant(&asked);
+fn set_exclusive<T: Default + PartialEq>(option: &mut T, requested: T) -> Result<(), CommandError> {
+    let same = std::mem::discriminant(option) == std::mem::discriminant(&requested);
     if *option != T::default() && !same {
-        return Err(Refused::Syntax);
+        return Err(CommandError::Syntax);
     }
-    *option = asked;
+    *option = requested;
     Ok(())
 }
 
 /// An expiry's number and constructor. The number is parsed last, because conflicting options are
 /// reported before an invalid number.
-type Number<'a> = (&'a [u8], ExpiryOf);
-type ExpiryOf = fn(i64) -> Expiry;
+type UnparsedExpiry<'a> = (&'a [u8], ExpiryConstructor);
+type ExpiryConstructor = fn(i64) -> Expiry;
 
 /// Consumes `EX`, `PX`, `EXAT` or `PXAT` and its number.
-fn timed<'a>(
+fn parse_expiry_option<'a>(
     expiry: &mut Expiry,
-    word: &[u8],
-    words: &mut Words<'a>,
-) -> Result<Number<'a>, Refused> {
-    const KINDS: [(&str, ExpiryOf); 4] =
+    token: &[u8],
+    tokens: &mut Tokens<'a>,
+) -> Result<UnparsedExpiry<'a>, CommandError> {
+    const KINDS: [(&str, ExpiryConstructor); 4] =
         [("EX", Expiry::Ex), ("PX", Expiry::Px), ("EXAT", Expiry::ExAt), ("PXAT", Expiry::PxAt)];
-    let kind = choice(word, &KINDS)?;
-    let text = words.value()?;
-    settle(expiry, kind(0))?;
+    let kind = choice(token, &KINDS)?;
+    let text = tokens.value()?;
+    set_exclusive(expiry, kind(0))?;
     Ok((text, kind))
 }
 
 /// Rejects an expiry that is not positive, or overflows when converted to milliseconds.
-fn positive(expiry: Expiry, command: &'static str) -> Result<(), Refused> {
+fn check_expiry(expiry: Expiry, command: &'static str) -> Result<(), CommandError> {
     match expiry.raw() {
-        Some((number, _)) if number <= 0 => Err(Refused::InvalidExpire { command }),
-        Some((number, true)) if number > i64::MAX / 1000 => Err(Refused::InvalidExpire { command }),
+        Some((number, _)) if number <= 0 => Err(CommandError::InvalidExpire { command }),
+        Some((number, true)) if number > i64::MAX / 1000 => {
+            Err(CommandError::InvalidExpire { command })
+        }
         _ => Ok(()),
     }
 }
 
-fn timed_set<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
+fn setex<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
     let expiry = kind(integer(args.get(2))?);
-    positive(expiry, command)?;
+    check_expiry(expiry, command)?;
     let reply = SetReply::Timed;
     Ok(Command::Set(Set { expiry, reply, ..plain_set(args.get(1), args.get(3)) }))
 }
 
 fn getex(args: Args<'_>) -> Decoded<'_> {
-    let mut words = Words::new(args, 2);
+    let mut tokens = Tokens::new(args, 2);
     let (mut expiry, mut number) = (Expiry::None, None);
-    while let Some(word) = words.next() {
-        if is(word, "PERSIST") {
-            settle(&mut expiry, Expiry::Persist)?;
+    while let Some(token) = tokens.next() {
+        if is(token, "PERSIST") {
+            set_exclusive(&mut expiry, Expiry::Persist)?;
         } else {
-            number = Some(timed(&mut expiry, word, &mut words)?);
+            number = Some(parse_expiry_option(&mut expiry, token, &mut tokens)?);
         }
     }
     let expiry = number.map_or(Some(expiry), |(text, kind)| integer(text).ok().map(kind));
     Ok(Command::GetEx { key: args.get(1), expiry })
 }
 
-fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, Refused> {
+fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, CommandError> {
     if args.len().is_multiple_of(2) {
-        return Err(Refused::WrongArity { command });
+        return Err(CommandError::WrongArity { command });
     }
     Ok(Keys::with_values(args.slice(1)))
 }
 
 fn decrby(args: Args<'_>) -> Decoded<'_> {
-    let delta =
-        integer(args.get(2))?.checked_neg().ok_or(Refused::Text("ERR decrement would overflow"))?;
+    let delta = integer(args.get(2))?
+        .checked_neg()
+        .ok_or(CommandError::Static("ERR decrement would overflow"))?;
     Ok(Command::IncrBy { key: args.get(1), delta })
 }
 
 fn setrange(args: Args<'_>) -> Decoded<'_> {
     let offset = u64::try_from(integer(args.get(2))?)
-        .map_err(|_| Refused::Text("ERR offset is out of range"))?;
+        .map_err(|_| CommandError::Static("ERR offset is out of range"))?;
     Ok(Command::SetRange { key: args.get(1), offset, value: args.get(3) })
 }
 
@@ -511,18 +521,18 @@ fn getrange(args: Args<'_>) -> Decoded<'_> {
 fn lcs(args: Args<'_>) -> Decoded<'_> {
     let (mut len, mut matches) = (false, false);
     let mut lcs = Lcs { reply: LcsReply::Text, match_len_min: 0, with_match_len: false };
-    let mut words = Words::new(args, 3);
-    while let Some(word) = words.next() {
-        if is(word, "IDX") {
+    let mut tokens = Tokens::new(args, 3);
+    while let Some(token) = tokens.next() {
+        if is(token, "IDX") {
             matches = true;
-        } else if is(word, "LEN") {
+        } else if is(token, "LEN") {
             len = true;
-        } else if is(word, "WITHMATCHLEN") {
+        } else if is(token, "WITHMATCHLEN") {
             lcs.with_match_len = true;
-        } else if is(word, "MINMATCHLEN") {
-            lcs.match_len_min = u64::try_from(words.integer()?).unwrap_or(0);
+        } else if is(token, "MINMATCHLEN") {
+            lcs.match_len_min = u64::try_from(tokens.integer()?).unwrap_or(0);
         } else {
-            return Err(Refused::Syntax);
+            return Err(CommandError::Syntax);
         }
     }
     lcs.reply = match (len, matches) {
@@ -530,7 +540,7 @@ fn lcs(args: Args<'_>) -> Decoded<'_> {
         (true, false) => LcsReply::Len,
         (false, true) => LcsReply::Matches,
         (true, true) => {
-            return Err(Refused::Text(
+            return Err(CommandError::Static(
                 "ERR If you want both the length and indexes, please just use IDX.",
             ));
         }

@@ -7,32 +7,32 @@ use std::path::Path;
 use serde_json::json;
 use velodrome_engine::{Change, Effect};
 use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
-use velodrome_storage::disk::Folder;
+use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
 
 use crate::{Failure, print};
 
 /// What to do with the directory.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Task {
+pub(super) enum Action {
     Verify,
     Dump,
     Repair,
 }
 
-pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure> {
+pub(super) fn execute(task: Action, directory: &Path) -> Result<String, Failure> {
     let unusable = |error: std::io::Error| Failure {
         code: UNUSABLE,
         text: format!("{}: {error}", directory.display()),
     };
-    let folder = match task {
-        Task::Repair => {
+    let data_dir = match task {
+        Action::Repair => {
             // `open` would create the directory if its name is misspelt.
             std::fs::metadata(directory).map_err(unusable)?;
-            Folder::open(directory)?
+            DataDir::open(directory)?
         }
-        Task::Verify | Task::Dump => {
-            Folder::open_to_read(directory).map_err(|error| match error.kind() {
+        Action::Verify | Action::Dump => {
+            DataDir::open_to_read(directory).map_err(|error| match error.kind() {
                 ErrorKind::WouldBlock => Failure {
                     code: IN_USE,
                     text: format!(
@@ -45,13 +45,13 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure>
         }
     };
     let (mut changes, mut unknown, mut lines) = (0_u64, 0_u64, String::new());
-    let found = recover(&folder, &mut |piece, _| {
-        for effect in piece.effects(&|_| {}) {
+    let recovered = recover(&data_dir, &mut |chunk, _| {
+        for effect in chunk.effects(&|_| {}) {
             changes += 1;
             match effect {
                 None => unknown += 1,
-                Some(effect) if task == Task::Dump => {
-                    let _ = writeln!(lines, "{}", line_of(&effect));
+                Some(effect) if task == Action::Dump => {
+                    let _ = writeln!(lines, "{}", effect_json(&effect));
                 }
                 Some(_) => {}
             }
@@ -60,14 +60,16 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure>
         lines.clear();
         Ok(())
     });
-    let found = found.map_err(unusable)?;
+    let recovered = recovered.map_err(unusable)?;
     if unknown > 0 {
         let text = format!(
             "{unknown} changes have a format unknown to this version: use the version that wrote them"
         );
         return Err(Failure { code: DAMAGED, text });
     }
-    if let Some(Damage { name, frame, .. }) = found.damage.as_ref().filter(|it| it.is_of_snapshot) {
+    if let Some(Damage { name, frame, .. }) =
+        recovered.damage.as_ref().filter(|it| it.is_of_snapshot)
+    {
         let text = format!(
             "{name} is missing frame {frame}, and only a node can write a new snapshot: \
              restore a backup, or start the node once with --recover truncate to keep the \
@@ -75,9 +77,9 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure>
         );
         return Err(Failure { code: DAMAGED, text });
     }
-    match (task, &found.damage) {
-        (Task::Repair, damage) => {
-            clean(&folder, &found).map_err(unusable)?;
+    match (task, &recovered.damage) {
+        (Action::Repair, damage) => {
+            clean(&data_dir, &recovered).map_err(unusable)?;
             Ok(match damage {
                 Some(damage) => format!("cut off at frame {} of {}\n", damage.frame, damage.name),
                 None => "nothing was lost\n".into(),
@@ -91,14 +93,14 @@ pub(super) fn carry_out(task: Task, directory: &Path) -> Result<String, Failure>
                 damage.name, damage.frame
             ),
         }),
-        (Task::Verify, None) => Ok(summary(directory, &found, changes)),
-        (Task::Dump, None) => Ok(String::new()),
+        (Action::Verify, None) => Ok(summary(directory, &recovered, changes)),
+        (Action::Dump, None) => Ok(String::new()),
     }
 }
 
-fn summary(directory: &Path, found: &Recovered, changes: u64) -> String {
-    let Recovered { next, log_bytes, snapshot_bytes, torn_bytes, .. } = found;
-    if snapshot_bytes + log_bytes == 0 {
+fn summary(directory: &Path, recovered: &Recovered, changes: u64) -> String {
+    let Recovered { next, aof_bytes, snapshot_bytes, torn_bytes, .. } = recovered;
+    if snapshot_bytes + aof_bytes == 0 {
         return format!(
             "{} has no data: neither a snapshot nor an append-only log\n",
             directory.display()
@@ -112,24 +114,24 @@ fn summary(directory: &Path, found: &Recovered, changes: u64) -> String {
     };
     format!(
         "nothing is missing: {changes} items and changes up to frame {}, {snapshot_bytes} \
-         bytes in the snapshot and {log_bytes} in the append-only log{torn}\n",
+         bytes in the snapshot and {aof_bytes} in the append-only log{torn}\n",
         next - 1
     )
 }
 
-fn line_of(effect: &Effect<'_>) -> serde_json::Value {
+fn effect_json(effect: &Effect<'_>) -> serde_json::Value {
     let Effect { slot, db, version, change } = effect;
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let mut line = match change {
-        Change::Written { key, value, deadline_ms, client_flags, tag } => json!({
-            "change": "written", "key": text(key), "value": text(&value.as_bytes()), "deadlineMs": deadline_ms,
+        Change::Written { key, value, expires_at_ms, client_flags, tag } => json!({
+            "change": "written", "key": text(key), "value": text(&value.as_bytes()), "deadlineMs": expires_at_ms,
             "clientFlags": client_flags, "type": tag,
         }),
         Change::Edited { key, before, tag, edits } => json!({
             "change": "edited", "key": text(key), "type": tag, "before": before.0, "edits": text(edits),
         }),
-        Change::Redated { key, deadline_ms } => {
-            json!({ "change": "redated", "key": text(key), "deadlineMs": deadline_ms })
+        Change::ExpirySet { key, expires_at_ms } => {
+            json!({ "change": "redated", "key": text(key), "deadlineMs": expires_at_ms })
         }
         Change::Removed { key, cause } => {
             json!({ "change": "removed", "key": text(key), "cause": format!("{cause:?}").to_lowercase() })

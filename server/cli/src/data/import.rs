@@ -18,14 +18,14 @@ use super::memcached::Memcached;
 use super::rdb::Rdb;
 use super::redis::{Position, Redis};
 use super::target::Target;
-use crate::connection::Node;
+use crate::connection::NodeOptions;
 use crate::table::{duration, number};
-use crate::{Failure, NOT_UNDERSTOOD};
+use crate::{EXIT_USAGE, Failure};
 
 /// Interval between progress reports on a terminal. A checkpoint is written with each report.
-const REPORT_PAUSE: Duration = Duration::from_millis(500);
+const TERMINAL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress reports when standard error is not a terminal.
-const LOG_PAUSE: Duration = Duration::from_secs(10);
+const NON_TERMINAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -65,7 +65,7 @@ pub(super) struct Import {
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
 }
 
 /// A server or file from which keys are imported.
@@ -95,7 +95,7 @@ pub(super) struct Url {
 
 /// The contents of the `--resume` file.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct Checkpoint {
     /// The source address, without credentials.
     from: String,
     database: Option<u64>,
@@ -104,7 +104,7 @@ struct Note {
 }
 
 /// Runs the import and returns its summary.
-pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
+pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     let url = Url::parse(&import.from);
     if import.follow {
         return match &url {
@@ -112,15 +112,15 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
                 let mut target = Target::new(import.node.open()?, false);
                 follow(url, &import.node.trust, &mut target)
             }
-            _ => Err(misused(
+            _ => Err(usage_error(
                 "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),
             )),
         };
     }
-    let note = match (&url, &import.resume) {
-        (Some(url), Some(path)) if url.is_redis => Note::read(path, import, url)?,
+    let checkpoint = match (&url, &import.resume) {
+        (Some(url), Some(path)) if url.is_redis => Checkpoint::read(path, import, url)?,
         (_, Some(_)) => {
-            return Err(misused(
+            return Err(usage_error(
                 "--resume needs a running Redis: use --keep instead to skip the keys that an \
              earlier import copied"
                     .into(),
@@ -130,10 +130,10 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
     };
     let mut source: Box<dyn Source> = match &url {
         Some(url) if url.is_redis => {
-            Box::new(Redis::open(url, &import.node.trust, import.pattern.clone(), note)?)
+            Box::new(Redis::open(url, &import.node.trust, import.pattern.clone(), checkpoint)?)
         }
         Some(_) if import.pattern.is_some() => {
-            return Err(misused(
+            return Err(usage_error(
                 "--pattern is not supported for memcached, which can only list all keys".into(),
             ));
         }
@@ -143,7 +143,7 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
         }
         // Do not echo the argument: it may contain a password.
         None => {
-            return Err(misused(
+            return Err(usage_error(
                 "the source is neither a supported URL nor a file: expected \
                  redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb"
                     .into(),
@@ -155,17 +155,17 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
     let mut has_more = true;
     while has_more {
         has_more = source.copy_page(&mut target)?;
-        target.settle()?;
+        target.flush()?;
         let handled = target.tally.handled();
-        if progress.is_due(handled)
+        if progress.report_if_due(handled)
             && let (Some(path), Some(url)) = (&import.resume, &url)
             && let Some(position) = source.position()
         {
-            Note::of(import, url, position).write(path)?;
+            Checkpoint::of(import, url, position).write(path)?;
         }
         if let Some(rate) = import.rate {
             let due = Duration::from_secs_f64(handled as f64 / f64::from(rate));
-            thread::sleep(due.saturating_sub(progress.began.elapsed()));
+            thread::sleep(due.saturating_sub(progress.started.elapsed()));
         }
     }
     progress.clear();
@@ -173,11 +173,11 @@ pub(super) fn carry_out(import: &Import) -> Result<String, Failure> {
         // A short import never writes a checkpoint.
         let _ = fs::remove_file(path);
     }
-    target.tally.report(progress.began.elapsed())
+    target.tally.report(progress.started.elapsed())
 }
 
-pub(super) fn misused(text: String) -> Failure {
-    Failure { code: NOT_UNDERSTOOD, text }
+pub(super) fn usage_error(text: String) -> Failure {
+    Failure { code: EXIT_USAGE, text }
 }
 
 impl Url {
@@ -205,7 +205,7 @@ impl Url {
     }
 }
 
-impl Note {
+impl Checkpoint {
     fn of(import: &Import, url: &Url, position: &Position) -> Self {
         let (from, database) = (url.address.to_string(), url.database);
         Self { from, database, pattern: import.pattern.clone(), position: position.clone() }
@@ -216,17 +216,17 @@ impl Note {
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(misused(format!("{}: {error}", path.display()))),
+            Err(error) => return Err(usage_error(format!("{}: {error}", path.display()))),
         };
-        let note: Option<Self> = serde_json::from_slice(&text).ok();
-        let fits = |note: &Self| {
-            note.from == url.address.to_string()
-                && note.database == url.database
-                && note.pattern == import.pattern
+        let checkpoint: Option<Self> = serde_json::from_slice(&text).ok();
+        let matches = |checkpoint: &Self| {
+            checkpoint.from == url.address.to_string()
+                && checkpoint.database == url.database
+                && checkpoint.pattern == import.pattern
         };
-        match note.filter(fits) {
-            Some(note) => Ok(Some(note.position)),
-            None => Err(misused(format!(
+        match checkpoint.filter(matches) {
+            Some(checkpoint) => Ok(Some(checkpoint.position)),
+            None => Err(usage_error(format!(
                 "{} belongs to another import: delete it, or specify another file",
                 path.display()
             ))),
@@ -235,17 +235,17 @@ impl Note {
 
     /// Replaces the file atomically.
     fn write(&self, path: &Path) -> Result<(), Failure> {
-        let fresh = path.with_extension("new");
-        let written = fs::write(&fresh, serde_json::to_vec(self)?);
+        let temp_path = path.with_extension("new");
+        let written = fs::write(&temp_path, serde_json::to_vec(self)?);
         written
-            .and_then(|()| fs::rename(&fresh, path))
+            .and_then(|()| fs::rename(&temp_path, path))
             .map_err(|error| Failure { code: 1, text: format!("{}: {error}", path.display()) })
     }
 }
 
 /// Reports progress on standard error.
 struct Progress {
-    began: Instant,
+    started: Instant,
     reported: Instant,
     total: u64,
     on_terminal: bool,
@@ -254,17 +254,18 @@ struct Progress {
 impl Progress {
     fn new(total: u64) -> Self {
         let now = Instant::now();
-        Self { began: now, reported: now, total, on_terminal: io::stderr().is_terminal() }
+        Self { started: now, reported: now, total, on_terminal: io::stderr().is_terminal() }
     }
 
     /// Prints a report if one is due, and returns whether it did.
-    fn is_due(&mut self, handled: u64) -> bool {
-        let pause = if self.on_terminal { REPORT_PAUSE } else { LOG_PAUSE };
-        if self.reported.elapsed() < pause {
+    fn report_if_due(&mut self, handled: u64) -> bool {
+        let interval =
+            if self.on_terminal { TERMINAL_REPORT_INTERVAL } else { NON_TERMINAL_REPORT_INTERVAL };
+        if self.reported.elapsed() < interval {
             return false;
         }
         self.reported = Instant::now();
-        let line = describe(handled, self.total, self.began.elapsed());
+        let line = describe(handled, self.total, self.started.elapsed());
         let (before, after) = if self.on_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         let mut out = io::stderr().lock();
         // A closed standard error must not abort the import.
@@ -279,8 +280,8 @@ impl Progress {
     }
 }
 
-fn describe(handled: u64, total: u64, took: Duration) -> String {
-    let rate = handled as f64 / took.as_secs_f64().max(0.001);
+fn describe(handled: u64, total: u64, elapsed: Duration) -> String {
+    let rate = handled as f64 / elapsed.as_secs_f64().max(0.001);
     let total = total.max(handled);
     let left_ms = (total - handled) as f64 / rate.max(1.0) * 1000.0;
     format!(

@@ -9,10 +9,10 @@ use std::time::Instant;
 use percent_encoding::percent_decode;
 use velodrome_config::Address;
 
-use super::import::{Source, misused};
+use super::import::{Source, usage_error};
 use super::target::Target;
 use crate::Failure;
-use crate::connection::connected;
+use crate::connection::connect_tcp;
 
 const PORT: u16 = 11211;
 /// Keys per `get` request.
@@ -31,12 +31,12 @@ pub(super) struct Memcached {
 /// The server's clock, to which its expiry times refer. It may be skewed against the local clock.
 struct Clock {
     /// The server's Unix time at `at`, in seconds.
-    shown_s: u64,
+    server_time_s: u64,
     at: Instant,
 }
 
 /// A key from the metadump, with its expiry time in Unix seconds.
-struct Listed {
+struct KeyEntry {
     key: Vec<u8>,
     expires_s: Option<u64>,
 }
@@ -46,39 +46,39 @@ impl Memcached {
     pub(super) fn open(address: &Address) -> Result<Self, Failure> {
         let address = address.with_port(PORT);
         let open = || -> io::Result<_> {
-            let mut values = BufReader::new(connected(&address)?);
+            let mut values = BufReader::new(connect_tcp(&address)?);
             let (item_count, clock) = statistics(&mut values)?;
-            let mut list = BufReader::new(connected(&address)?);
+            let mut list = BufReader::new(connect_tcp(&address)?);
             list.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
             Ok((list, values, item_count, clock))
         };
         let (list, values, item_count, clock) =
-            open().map_err(|error| unreadable(&address, &error))?;
+            open().map_err(|error| source_error(&address, &error))?;
         Ok(Self { address, list, values, item_count, clock })
     }
 
-    fn listed(&mut self) -> io::Result<Vec<Listed>> {
+    fn entry(&mut self) -> io::Result<Vec<KeyEntry>> {
         let (mut page, mut line) = (Vec::new(), Vec::new());
         while page.len() < PAGE_KEYS {
             read_line(&mut self.list, &mut line)?;
             if line == b"END" {
                 break;
             }
-            let Some(listed) = Listed::parse(&line) else { return Err(unexpected(&line)) };
-            page.push(listed);
+            let Some(entry) = KeyEntry::parse(&line) else { return Err(unexpected(&line)) };
+            page.push(entry);
         }
         Ok(page)
     }
 
-    fn copy(&mut self, page: &[Listed], target: &mut Target) -> io::Result<Result<(), Failure>> {
+    fn copy(&mut self, page: &[KeyEntry], target: &mut Target) -> io::Result<Result<(), Failure>> {
         let mut request = b"get".to_vec();
-        for listed in page {
-            if listed.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
+        for entry in page {
+            if entry.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
                 target.skip("the key is not valid in the memcached text protocol".into());
                 continue;
             }
             request.push(b' ');
-            request.extend_from_slice(&listed.key);
+            request.extend_from_slice(&entry.key);
         }
         if request.len() == 3 {
             return Ok(Ok(()));
@@ -96,11 +96,10 @@ impl Memcached {
             };
             value.resize(len + 2, 0);
             self.values.read_exact(&mut value)?;
-            let expires_s =
-                page.iter().find(|listed| listed.key == key).and_then(|it| it.expires_s);
+            let expires_s = page.iter().find(|entry| entry.key == key).and_then(|it| it.expires_s);
             let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
-            if let Err(stop) = target.set(key, &value[..len], ttl_ms, client_flags) {
-                return Ok(Err(stop));
+            if let Err(failure) = target.set(key, &value[..len], ttl_ms, client_flags) {
+                return Ok(Err(failure));
             }
         }
     }
@@ -108,12 +107,12 @@ impl Memcached {
 
 impl Clock {
     fn ms_until(&self, at_s: u64) -> u64 {
-        let ms = at_s.saturating_sub(self.shown_s).saturating_mul(1000);
+        let ms = at_s.saturating_sub(self.server_time_s).saturating_mul(1000);
         ms.saturating_sub(self.at.elapsed().as_millis() as u64)
     }
 }
 
-impl Listed {
+impl KeyEntry {
     /// Parses a line such as `key=a%20b exp=1700000000 la=… cas=… fetch=no cls=1 size=63`.
     fn parse(line: &[u8]) -> Option<Self> {
         let mut fields = line.split(|&byte| byte == b' ');
@@ -129,10 +128,10 @@ impl Listed {
 
 /// Parses a value header: `VALUE key flags length`.
 fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
-    let mut words = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
-    let key = words.next()?;
-    let flags = std::str::from_utf8(words.next()?).ok()?.parse().ok()?;
-    let len = std::str::from_utf8(words.next()?).ok()?.parse().ok()?;
+    let mut fields = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
+    let key = fields.next()?;
+    let flags = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let len = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
     (len <= VALUE_LEN_MAX).then_some((key, flags, len))
 }
 
@@ -149,8 +148,8 @@ fn statistics(server: &mut BufReader<TcpStream>) -> io::Result<(u64, Clock)> {
         }
         if let Some(count) = stat(&line, "curr_items") {
             item_count = count;
-        } else if let Some(shown_s) = stat(&line, "time") {
-            clock = Some(Clock { shown_s, at: Instant::now() });
+        } else if let Some(server_time_s) = stat(&line, "time") {
+            clock = Some(Clock { server_time_s, at: Instant::now() });
         }
     }
 }
@@ -187,14 +186,14 @@ impl Source for Memcached {
     }
 
     fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
-        let page = self.listed().map_err(|error| unreadable(&self.address, &error))?;
+        let page = self.entry().map_err(|error| source_error(&self.address, &error))?;
         let copied = self.copy(&page, target);
-        copied.map_err(|error| unreadable(&self.address, &error))??;
+        copied.map_err(|error| source_error(&self.address, &error))??;
         // Only the last page is short.
         Ok(page.len() == PAGE_KEYS)
     }
 }
 
-fn unreadable(address: &str, error: &io::Error) -> Failure {
-    misused(format!("cannot read keys from memcached at {address}: {error}"))
+fn source_error(address: &str, error: &io::Error) -> Failure {
+    usage_error(format!("cannot read keys from memcached at {address}: {error}"))
 }

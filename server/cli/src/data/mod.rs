@@ -29,11 +29,11 @@ unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory
 )]
 pub(super) struct Data {
     #[command(subcommand)]
-    task: Task,
+    task: Action,
 }
 
 #[derive(Subcommand)]
-enum Task {
+enum Action {
     Import(Box<import::Import>),
     /// Check the snapshot and the append-only log in a data directory for lost data
     Verify {
@@ -53,10 +53,14 @@ pub(super) fn run(data: &Data) -> ExitCode {
     finish(
         "data",
         match &data.task {
-            Task::Import(import) => import::carry_out(import),
-            Task::Verify { directory } => directory::carry_out(directory::Task::Verify, directory),
-            Task::Dump { directory } => directory::carry_out(directory::Task::Dump, directory),
-            Task::Repair { directory } => directory::carry_out(directory::Task::Repair, directory),
+            Action::Import(import) => import::execute(import),
+            Action::Verify { directory } => {
+                directory::execute(directory::Action::Verify, directory)
+            }
+            Action::Dump { directory } => directory::execute(directory::Action::Dump, directory),
+            Action::Repair { directory } => {
+                directory::execute(directory::Action::Repair, directory)
+            }
         },
     )
 }

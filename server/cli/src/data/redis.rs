@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use velodrome_data::{dumps_of_object, functions_of};
+use velodrome_data::{parse_functions, restore_payloads_from_rdb};
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
 use super::target::Target;
 use crate::Failure;
-use crate::connection::{Connection, RequestError, Trust, text_of};
+use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
 
 const PORT: u16 = 6379;
 /// The COUNT argument of SCAN.
@@ -30,9 +30,9 @@ pub(super) struct Redis {
     /// The database selected on both the source and the target.
     selected: Option<u64>,
     /// Whether the function libraries have been copied.
-    has_functions: bool,
+    functions_copied: bool,
     /// Whether the source supports hash field expiry.
-    dates_fields: bool,
+    has_field_expiry: bool,
 }
 
 /// A key's name, type and TTL.
@@ -43,7 +43,7 @@ struct Key {
 }
 
 /// The commands that copy one collection type.
-struct Collection {
+struct CollectionCommands {
     /// The command that reads the collection, without the key.
     read: &'static [&'static str],
     /// The command that writes elements, each of which takes `width` arguments.
@@ -51,11 +51,11 @@ struct Collection {
     width: usize,
 }
 
-impl Collection {
-    fn of(kind: &str, dates_fields: bool) -> Option<Self> {
+impl CollectionCommands {
+    fn of(kind: &str, has_field_expiry: bool) -> Option<Self> {
         let (read, write, width): (&[&str], _, _) = match kind {
             // DUMP preserves field TTLs; HGETALL does not.
-            "hash" if dates_fields => (&["DUMP"], "RESTORE", 1),
+            "hash" if has_field_expiry => (&["DUMP"], "RESTORE", 1),
             "hash" => (&["HGETALL"], "HSET", 2),
             "list" => (&["LRANGE", "0", "-1"], "RPUSH", 1),
             "set" => (&["SMEMBERS"], "SADD", 1),
@@ -71,11 +71,11 @@ impl Redis {
     /// Connects, and resumes at `position` if it is given.
     pub(super) fn open(
         url: &Url,
-        trust: &Trust,
+        tls: &TlsOptions,
         pattern: Option<String>,
         position: Option<Position>,
     ) -> Result<Self, Failure> {
-        let mut connection = connect(url, trust)?;
+        let mut connection = connect(url, tls)?;
         let pattern = pattern.unwrap_or_else(|| "*".into());
         let position = match position {
             Some(position) => position,
@@ -87,60 +87,63 @@ impl Redis {
                 Position { databases, cursor: "0".into() }
             }
         };
-        let known = connection.read(&["COMMAND", "INFO", "HPEXPIRETIME"], |reply| match reply {
-            Value::Array(known) => Some(known.iter().any(|it| matches!(it, Value::Array(_)))),
-            _ => Some(false),
-        });
-        let dates_fields = match known {
-            Err(failure @ RequestError::Broken { .. }) => return Err(unreadable(failure)),
+        let known =
+            connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], |reply| match reply {
+                Value::Array(known) => Some(known.iter().any(|it| matches!(it, Value::Array(_)))),
+                _ => Some(false),
+            });
+        let has_field_expiry = match known {
+            Err(failure @ RequestError::Io { .. }) => return Err(source_error(failure)),
             // Old and third-party servers may lack COMMAND INFO.
             known => known.unwrap_or(false),
         };
-        let (selected, has_functions) = (None, false);
-        Ok(Self { connection, pattern, position, selected, has_functions, dates_fields })
+        let (selected, functions_copied) = (None, false);
+        Ok(Self { connection, pattern, position, selected, functions_copied, has_field_expiry })
     }
 
     /// Scans one page. Returns the next cursor and the keys.
     fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), RequestError> {
-        let words = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
-        self.connection.read(&words, |reply| {
+        let args = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
+        self.connection.call_with(&args, |reply| {
             let Value::Array(parts) = reply else { return None };
             let [cursor, Value::Array(names)] = &parts[..] else { return None };
             let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
-            Some((text_of(cursor.as_bytes()?), names.collect::<Option<_>>()?))
+            Some((lossy_string(cursor.as_bytes()?), names.collect::<Option<_>>()?))
         })
     }
 
     fn copy_functions(&mut self, target: &mut Target) -> Result<(), Failure> {
-        let dumped =
-            self.connection.read(&["FUNCTION", "DUMP"], |reply| functions_of(reply.as_bytes()?));
+        let dumped = self
+            .connection
+            .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?));
         match dumped {
             Ok(texts) => texts.iter().try_for_each(|text| target.load_library(text)),
             // Only Redis 7.0 and later support functions.
-            Err(RequestError::Refused(_)) => Ok(()),
-            Err(failure) => Err(unreadable(failure)),
+            Err(RequestError::Rejected(_)) => Ok(()),
+            Err(failure) => Err(source_error(failure)),
         }
     }
 
     /// Copies these keys. Reads are pipelined, and each value is forwarded as it arrives.
     fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut Target) -> Result<(), Failure> {
-        let (source, dates_fields) = (&mut self.connection, self.dates_fields);
+        let (source, has_field_expiry) = (&mut self.connection, self.has_field_expiry);
         let mut requests = Vec::new();
         for name in &names {
             encode_command(&mut requests, &[b"TYPE", name]);
             encode_command(&mut requests, &[b"PTTL", name]);
             encode_command(&mut requests, &[b"GET", name]);
         }
-        source.send(&requests).map_err(unreadable)?;
+        source.send(&requests).map_err(source_error)?;
         let mut collections = Vec::new();
         for name in names {
-            let kind = source.receive(|reply| reply.as_bytes().map(text_of)).map_err(unreadable)?;
+            let kind =
+                source.receive(|reply| reply.as_bytes().map(lossy_string)).map_err(source_error)?;
             let ttl_ms = source.receive(|reply| match reply {
                 Value::Integer(ttl_ms) => Some(u64::try_from(*ttl_ms).ok()),
                 _ => None,
             });
             // PX rejects 0, so round the TTL up to 1 ms.
-            let ttl_ms = ttl_ms.map_err(unreadable)?.map(|ttl_ms| ttl_ms.max(1));
+            let ttl_ms = ttl_ms.map_err(source_error)?.map(|ttl_ms| ttl_ms.max(1));
             let key = Key { name, kind, ttl_ms };
             let copied = source.receive(|reply| match reply {
                 Value::Bulk(value) => Some(target.set(&key.name, value, key.ttl_ms, 0)),
@@ -149,15 +152,15 @@ impl Redis {
             });
             match copied {
                 Ok(copied) => copied?,
-                Err(RequestError::Refused(text)) if text.starts_with("WRONGTYPE") => {
-                    match Collection::of(&key.kind, dates_fields) {
+                Err(RequestError::Rejected(text)) if text.starts_with("WRONGTYPE") => {
+                    match CollectionCommands::of(&key.kind, has_field_expiry) {
                         Some(collection) => collections.push((key, collection)),
                         None => {
                             target.skip(format!("Velodrome does not support type {}", key.kind))
                         }
                     }
                 }
-                Err(failure) => return Err(unreadable(failure)),
+                Err(failure) => return Err(source_error(failure)),
             }
         }
         self.copy_collections(&collections, target)
@@ -165,44 +168,49 @@ impl Redis {
 
     fn copy_collections(
         &mut self,
-        collections: &[(Key, Collection)],
+        collections: &[(Key, CollectionCommands)],
         target: &mut Target,
     ) -> Result<(), Failure> {
         let mut requests = Vec::new();
         for (key, collection) in collections {
-            let words = collection.read.iter().map(|word| word.as_bytes());
-            let mut words: Vec<&[u8]> = words.collect();
-            words.insert(1, &key.name);
-            encode_command(&mut requests, &words);
+            let elements = collection.read.iter().map(|word| word.as_bytes());
+            let mut elements: Vec<&[u8]> = elements.collect();
+            elements.insert(1, &key.name);
+            encode_command(&mut requests, &elements);
         }
-        self.connection.send(&requests).map_err(unreadable)?;
+        self.connection.send(&requests).map_err(source_error)?;
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let now_ms = now_ms as u64;
         for (key, collection) in collections {
             let copied = self.connection.receive(|reply| {
-                let words = match reply {
-                    Value::Array(words) => words,
+                let elements = match reply {
+                    Value::Array(elements) => elements,
                     // The reply to DUMP.
                     Value::Bulk(payload) => {
-                        let deadline_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
-                        return Some(target.restore(&key.name, &parts_of(payload)?, deadline_ms));
+                        let expires_at_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
+                        return Some(target.restore(
+                            &key.name,
+                            &split_dump(payload)?,
+                            expires_at_ms,
+                        ));
                     }
                     Value::Null => return Some(Ok(())),
                     _ => return None,
                 };
-                let mut words: Vec<&[u8]> = words.iter().filter_map(Value::as_bytes).collect();
+                let mut elements: Vec<&[u8]> =
+                    elements.iter().filter_map(Value::as_bytes).collect();
                 if collection.write == "ZADD" {
                     // ZRANGE returns member then score; ZADD takes score then member.
-                    words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                    elements.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
                 }
                 // The key expired after the scan.
-                if words.is_empty() {
+                if elements.is_empty() {
                     return Some(Ok(()));
                 }
                 let command = (collection.write, collection.width);
-                Some(target.set_collection(&key.name, command, &words, key.ttl_ms))
+                Some(target.set_collection(&key.name, command, &elements, key.ttl_ms))
             });
-            copied.map_err(unreadable)??;
+            copied.map_err(source_error)??;
         }
         Ok(())
     }
@@ -210,22 +218,22 @@ impl Redis {
 
 impl Source for Redis {
     fn count(&mut self) -> Result<u64, Failure> {
-        let wanted = &self.position.databases;
+        let remaining = &self.position.databases;
         let all = databases(&mut self.connection)?;
-        Ok(all.iter().filter(|(db, _)| wanted.contains(db)).map(|(_, keys)| keys).sum())
+        Ok(all.iter().filter(|(db, _)| remaining.contains(db)).map(|(_, keys)| keys).sum())
     }
 
     fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
-        if !std::mem::replace(&mut self.has_functions, true) {
+        if !std::mem::replace(&mut self.functions_copied, true) {
             self.copy_functions(target)?;
         }
         let Some(&database) = self.position.databases.front() else { return Ok(false) };
         if self.selected != Some(database) {
-            self.connection.ask(&["SELECT", &database.to_string()]).map_err(unreadable)?;
+            self.connection.call(&["SELECT", &database.to_string()]).map_err(source_error)?;
             target.select(database)?;
             self.selected = Some(database);
         }
-        let (cursor, names) = self.page().map_err(unreadable)?;
+        let (cursor, names) = self.page().map_err(source_error)?;
         self.copy(names, target)?;
         if cursor == "0" {
             self.position.databases.pop_front();
@@ -240,28 +248,28 @@ impl Source for Redis {
 }
 
 /// Connects and authenticates.
-pub(super) fn connect(url: &Url, trust: &Trust) -> Result<Connection, Failure> {
+pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure> {
     let address = url.address.with_port(PORT);
     let mut connection =
-        Connection::open(&address, url.is_encrypted.then_some(trust)).map_err(unreadable)?;
+        Connection::open(&address, url.is_encrypted.then_some(tls)).map_err(source_error)?;
     if !url.password.is_empty() {
-        let words = ["AUTH", &url.user, &url.password];
-        let words = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>();
-        connection.ask(&words).map_err(unreadable)?;
+        let args = ["AUTH", &url.user, &url.password];
+        let args = args.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>();
+        connection.call(&args).map_err(source_error)?;
     }
     Ok(connection)
 }
 
 /// Splits a DUMP payload into RESTORE chunks. The payload ends with a 2-byte version and an 8-byte
 /// checksum.
-fn parts_of(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn split_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (kind, object) = payload.get(..payload.len().checked_sub(10)?)?.split_first()?;
-    dumps_of_object(*kind, object)
+    restore_payloads_from_rdb(*kind, object)
 }
 
 /// Returns the non-empty databases with their key counts.
 fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
-    let info = connection.ask(&["INFO", "keyspace"]).map_err(unreadable)?;
+    let info = connection.call(&["INFO", "keyspace"]).map_err(source_error)?;
     let database = |line: &str| {
         let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
         Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
@@ -270,12 +278,12 @@ fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
 }
 
 /// Converts a failed request to the source into an error for the user.
-fn unreadable(failure: RequestError) -> Failure {
+fn source_error(failure: RequestError) -> Failure {
     match failure {
-        RequestError::Broken { address, error } => {
-            super::import::misused(format!("cannot reach Redis at {address}: {error}"))
+        RequestError::Io { address, error } => {
+            super::import::usage_error(format!("cannot reach Redis at {address}: {error}"))
         }
-        RequestError::Refused(text)
+        RequestError::Rejected(text)
             if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") =>
         {
             Failure {
@@ -283,7 +291,7 @@ fn unreadable(failure: RequestError) -> Failure {
                 text: "the source requires a valid password: use redis://:PASSWORD@HOST".into(),
             }
         }
-        RequestError::Refused(text) => {
+        RequestError::Rejected(text) => {
             Failure { code: 1, text: format!("the source rejected a command: {text}") }
         }
     }

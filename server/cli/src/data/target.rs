@@ -36,8 +36,8 @@ pub(super) struct Tally {
     kept: u64,
     /// Keys that could not be copied, by reason.
     skipped: BTreeMap<String, u64>,
-    refused: u64,
-    first_refusal: String,
+    rejected: u64,
+    first_rejection: String,
 }
 
 impl Target {
@@ -48,8 +48,8 @@ impl Target {
 
     /// Selects the database for subsequent keys.
     pub(super) fn select(&mut self, database: u64) -> Result<(), Failure> {
-        self.settle()?;
-        self.connection.ask(&["SELECT", &database.to_string()])?;
+        self.flush()?;
+        self.connection.call(&["SELECT", &database.to_string()])?;
         Ok(())
     }
 
@@ -61,18 +61,18 @@ impl Target {
         client_flags: u32,
     ) -> Result<(), Failure> {
         let (ttl, flags) = (ttl_ms.map(|ttl_ms| ttl_ms.to_string()), client_flags.to_string());
-        let mut words: Vec<&[u8]> = vec![b"SET", key, value];
+        let mut args: Vec<&[u8]> = vec![b"SET", key, value];
         match &ttl {
-            Some(ttl) => words.extend([&b"PX"[..], ttl.as_bytes()]),
-            None => words.push(b"NOTTL"),
+            Some(ttl) => args.extend([&b"PX"[..], ttl.as_bytes()]),
+            None => args.push(b"NOTTL"),
         }
         if client_flags != 0 {
-            words.extend([&b"FLAGS"[..], flags.as_bytes()]);
+            args.extend([&b"FLAGS"[..], flags.as_bytes()]);
         }
         if self.keep {
-            words.push(b"NX");
+            args.push(b"NX");
         }
-        self.send(&[&words])
+        self.send(&[&args])
     }
 
     /// Replaces the key with a collection. `command` adds elements, each of which takes `width`
@@ -81,16 +81,16 @@ impl Target {
         &mut self,
         key: &[u8],
         (command, width): (&str, usize),
-        words: &[&[u8]],
+        args: &[&[u8]],
         ttl_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        if self.keep && self.has(key)? {
+        if self.keep && self.exists(key)? {
             self.tally.kept += 1;
             return Ok(());
         }
-        let writes = words.chunks(ROWS_PER_REQUEST * width);
+        let writes = args.chunks(ROWS_PER_REQUEST * width);
         let writes: Vec<Vec<&[u8]>> =
-            writes.map(|words| [&[command.as_bytes(), key], words].concat()).collect();
+            writes.map(|args| [&[command.as_bytes(), key], args].concat()).collect();
         let ttl = ttl_ms.map(|ttl_ms| ttl_ms.to_string());
         let expire = match &ttl {
             Some(ttl) => vec![&b"PEXPIRE"[..], key, ttl.as_bytes()],
@@ -108,17 +108,17 @@ impl Target {
         &mut self,
         key: &[u8],
         payloads: &[Vec<u8>],
-        deadline_ms: Option<u64>,
+        expires_at_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        if self.keep && self.has(key)? {
+        if self.keep && self.exists(key)? {
             self.tally.kept += 1;
             return Ok(());
         }
-        let deadline_ms = deadline_ms.unwrap_or(0).to_string();
+        let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
         let request = |(at, payload)| -> [&[u8]; 6] {
-            let (how, payload): (&[u8], &Vec<u8>) =
+            let (mode, payload): (&[u8], &Vec<u8>) =
                 (if at == 0 { b"REPLACE" } else { b"APPEND" }, payload);
-            [b"RESTORE", key, deadline_ms.as_bytes(), payload, how, b"ABSTTL"]
+            [b"RESTORE", key, expires_at_ms.as_bytes(), payload, mode, b"ABSTTL"]
         };
         let requests: Vec<_> = payloads.iter().enumerate().map(request).collect();
         self.send(&requests.iter().map(<[_; 6]>::as_slice).collect::<Vec<_>>())
@@ -126,30 +126,30 @@ impl Target {
 
     /// Loads a function library.
     pub(super) fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
-        self.settle()?;
-        let (mut request, words) = (Vec::new(), [&b"FUNCTION"[..], b"LOAD", b"REPLACE", text]);
+        self.flush()?;
+        let (mut request, args) = (Vec::new(), [&b"FUNCTION"[..], b"LOAD", b"REPLACE", text]);
         if self.keep {
-            encode_command(&mut request, &[words[0], words[1], text]);
+            encode_command(&mut request, &[args[0], args[1], text]);
         } else {
-            encode_command(&mut request, &words);
+            encode_command(&mut request, &args);
         }
         self.connection.send(&request)?;
         match self.connection.receive(|_| Some(())) {
             Ok(()) => self.tally.libraries += 1,
-            Err(RequestError::Refused(text)) if self.keep && text.ends_with("already exists") => {}
-            Err(RequestError::Refused(text)) => self.tally.refuse(text),
+            Err(RequestError::Rejected(text)) if self.keep && text.ends_with("already exists") => {}
+            Err(RequestError::Rejected(text)) => self.tally.record_rejection(text),
             Err(failure) => return Err(failure.into()),
         }
         Ok(())
     }
 
     /// Counts a key that cannot be copied.
-    pub(super) fn skip(&mut self, why: String) {
-        *self.tally.skipped.entry(why).or_default() += 1;
+    pub(super) fn skip(&mut self, reason: String) {
+        *self.tally.skipped.entry(reason).or_default() += 1;
     }
 
-    fn has(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        self.settle()?;
+    fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        self.flush()?;
         let mut request = Vec::new();
         encode_command(&mut request, &[b"EXISTS", key]);
         self.connection.send(&request)?;
@@ -158,30 +158,30 @@ impl Target {
 
     /// Queues the requests for one key or one replicated write.
     pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
-        requests.iter().for_each(|words| encode_command(&mut self.requests, words));
+        requests.iter().for_each(|args| encode_command(&mut self.requests, args));
         self.replies_due.push(requests.len());
-        if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.settle() }
+        if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.flush() }
     }
 
     /// Flushes the pipeline and waits for all replies.
-    pub(super) fn settle(&mut self) -> Result<(), Failure> {
+    pub(super) fn flush(&mut self) -> Result<(), Failure> {
         self.connection.send(&self.requests)?;
         // Free the buffer, which a large value may have grown.
         self.requests = Vec::new();
         for replies in std::mem::take(&mut self.replies_due) {
-            let (mut is_new, mut refusal) = (true, None);
+            let (mut is_new, mut rejection) = (true, None);
             for _ in 0..replies {
                 match self.connection.receive(|reply| Some(*reply != Value::Null)) {
                     Ok(done) => is_new &= done,
                     // Such an error affects only this key, so the import continues.
-                    Err(RequestError::Refused(text)) if text.starts_with("ERR ") => {
-                        refusal = Some(text)
+                    Err(RequestError::Rejected(text)) if text.starts_with("ERR ") => {
+                        rejection = Some(text)
                     }
                     Err(failure) => return Err(failure.into()),
                 }
             }
-            match refusal {
-                Some(text) => self.tally.refuse(text),
+            match rejection {
+                Some(text) => self.tally.record_rejection(text),
                 None if is_new => self.tally.copied += 1,
                 None => self.tally.kept += 1,
             }
@@ -191,20 +191,20 @@ impl Target {
 }
 
 impl Tally {
-    fn refuse(&mut self, text: String) {
-        if self.refused == 0 {
-            self.first_refusal = text;
+    fn record_rejection(&mut self, text: String) {
+        if self.rejected == 0 {
+            self.first_rejection = text;
         }
-        self.refused += 1;
+        self.rejected += 1;
     }
 
     pub(super) fn handled(&self) -> u64 {
-        self.copied + self.kept + self.refused + self.skipped.values().sum::<u64>()
+        self.copied + self.kept + self.rejected + self.skipped.values().sum::<u64>()
     }
 
     /// Returns the summary, as an error if any key was rejected.
-    pub(super) fn report(&self, took: Duration) -> Result<String, Failure> {
-        let seconds = took.as_secs_f64();
+    pub(super) fn report(&self, elapsed: Duration) -> Result<String, Failure> {
+        let seconds = elapsed.as_secs_f64();
         let keys = if self.copied == 1 { "key" } else { "keys" };
         let mut text = format!("{} {keys} copied in {seconds:.1} s.\n", number(self.copied));
         if self.libraries > 0 {
@@ -217,19 +217,19 @@ impl Tally {
                 number(self.kept)
             );
         }
-        for (why, count) in &self.skipped {
-            text += &format!("{} skipped: {why}.\n", number(*count));
+        for (reason, count) in &self.skipped {
+            text += &format!("{} skipped: {reason}.\n", number(*count));
         }
-        match self.refusals() {
+        match self.rejections() {
             None => Ok(text),
-            Some(refusals) => Err(Failure { code: 1, text: text + &refusals }),
+            Some(rejections) => Err(Failure { code: 1, text: text + &rejections }),
         }
     }
 
     /// Describes the keys or changes that the node rejected, if any.
-    pub(super) fn refusals(&self) -> Option<String> {
-        let (refused, why) = (number(self.refused), &self.first_refusal);
-        let text = format!("{refused} rejected by the node. The first error was: {why}");
-        (self.refused > 0).then_some(text)
+    pub(super) fn rejections(&self) -> Option<String> {
+        let (rejected, reason) = (number(self.rejected), &self.first_rejection);
+        let text = format!("{rejected} rejected by the node. The first error was: {reason}");
+        (self.rejected > 0).then_some(text)
     }
 }

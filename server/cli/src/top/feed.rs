@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use velodrome_monitoring::sample::{Reading, Sample};
 
 use crate::Failure;
-use crate::connection::{Connection, Node, RequestError};
+use crate::connection::{Connection, NodeOptions, RequestError};
 use crate::top::lists::{List, Lists, Tab};
 
 /// A message from the polling thread to the UI.
@@ -14,52 +14,52 @@ pub(super) enum Update {
     Sample(Box<Sample>),
     List(Tab, List),
     /// Polling failed with this error. It is retried.
-    Silent(String),
+    PollFailed(String),
 }
 
 /// A connection, with the previous reading from which rates are computed.
 pub(super) struct Feed {
     connection: Connection,
-    before: Reading,
+    previous: Reading,
     lists: Lists,
     /// The header line: version, address and I/O driver.
-    pub(super) about: String,
+    pub(super) title: String,
 }
 
 impl Feed {
-    pub(super) fn open(node: &Node) -> Result<Self, Failure> {
+    pub(super) fn open(node: &NodeOptions) -> Result<Self, Failure> {
         let mut connection = node.open()?;
-        let before = read(&mut connection)?;
-        let info = connection.ask(&["INFO", "server"])?;
+        let previous = read(&mut connection)?;
+        let info = connection.call(&["INFO", "server"])?;
         let field =
             |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         let (version, driver) = (field("velodrome_version"), field("multiplexing_api"));
-        let about = format!(
+        let title = format!(
             "velodrome {}  {}  {}",
             version.unwrap_or_default(),
             node.address().unwrap_or_default(),
             driver.unwrap_or_default()
         );
-        Ok(Self { connection, before, lists: Lists::default(), about })
+        Ok(Self { connection, previous, lists: Lists::default(), title })
     }
 
     /// Returns the metrics for the interval since the previous call.
     pub(super) fn sample(&mut self) -> Result<Sample, Failure> {
         let now = read(&mut self.connection)?;
-        let sample = Sample::between(&self.before, &now);
-        self.before = now;
+        let sample = Sample::between(&self.previous, &now);
+        self.previous = now;
         Ok(sample)
     }
 
     fn list(&mut self, tab: Tab) -> Result<List, RequestError> {
-        self.lists.ask(&mut self.connection, tab)
+        self.lists.fetch(&mut self.connection, tab)
     }
 
     /// Polls a sample and the current tab's list once per interval, and the list immediately when
     /// `tabs` delivers a tab switch. Returns when the UI exits.
-    pub(super) fn follow(
+    pub(super) fn poll(
         self,
-        node: &Node,
+        node: &NodeOptions,
         interval: Duration,
         tabs: &Receiver<Tab>,
         updates: &Sender<Update>,
@@ -68,8 +68,8 @@ impl Feed {
         let mut next = Instant::now();
         loop {
             let is_due = match tabs.recv_timeout(next.saturating_duration_since(Instant::now())) {
-                Ok(wanted) => {
-                    tab = wanted;
+                Ok(selected) => {
+                    tab = selected;
                     false
                 }
                 Err(RecvTimeoutError::Timeout) => true,
@@ -78,22 +78,22 @@ impl Feed {
             if is_due {
                 next = Instant::now() + interval;
             }
-            let told = match feed.take() {
+            let result = match feed.take() {
                 Some(feed) => Ok(feed),
                 None => Feed::open(node),
             };
-            let told = told.and_then(|mut feed| {
+            let result = result.and_then(|mut feed| {
                 let sample = if is_due { Some(feed.sample()?) } else { None };
                 let list = feed.list(tab)?;
                 Ok((feed, sample, list))
             });
-            let sent = match told {
-                Ok((asked, sample, list)) => {
-                    feed = Some(asked);
+            let sent = match result {
+                Ok((connected, sample, list)) => {
+                    feed = Some(connected);
                     let sample = sample.map(|sample| updates.send(Update::Sample(sample.into())));
                     sample.unwrap_or(Ok(())).and_then(|()| updates.send(Update::List(tab, list)))
                 }
-                Err(Failure { text, .. }) => updates.send(Update::Silent(text)),
+                Err(Failure { text, .. }) => updates.send(Update::PollFailed(text)),
             };
             if sent.is_err() {
                 return;
@@ -103,5 +103,5 @@ impl Feed {
 }
 
 fn read(connection: &mut Connection) -> Result<Reading, Failure> {
-    Ok(serde_json::from_str(&connection.ask(&["GAUGES"])?)?)
+    Ok(serde_json::from_str(&connection.call(&["GAUGES"])?)?)
 }

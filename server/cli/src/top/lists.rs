@@ -7,13 +7,13 @@ use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::sample::Latency;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, NO_RIGHT, RequestError, text_of};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, lossy_string};
 use crate::keys::hot_keys;
-use crate::table::{bytes, duration, number, shown};
+use crate::table::{bytes, duration, number, sanitise};
 use crate::top::micros;
 
 /// Maximum number of hot keys and slow log entries to request.
-const ROWS_ASKED: u32 = 100;
+const ROWS_MAX: u32 = 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tab {
@@ -86,7 +86,7 @@ impl Cell {
     }
 
     fn text(text: &str) -> Self {
-        Self { text: shown(text), number: None }
+        Self { text: sanitise(text), number: None }
     }
 }
 
@@ -98,38 +98,38 @@ pub(super) type List = Vec<Vec<Cell>>;
 pub(super) struct Lists {
     /// The call count of each command at the previous poll.
     calls: BTreeMap<String, u64>,
-    told: Option<Instant>,
+    polled_at: Option<Instant>,
 }
 
 impl Lists {
     /// Fetches a tab's list. A permission error is shown as its only row, so the other tabs stay
     /// usable.
-    pub(super) fn ask(
+    pub(super) fn fetch(
         &mut self,
         connection: &mut Connection,
         tab: Tab,
     ) -> Result<List, RequestError> {
         match self.read(connection, tab) {
-            Err(RequestError::Refused(why)) if why.starts_with(NO_RIGHT) => {
+            Err(RequestError::Rejected(reason)) if reason.starts_with(NOPERM_PREFIX) => {
                 let mut row = vec![Cell::text(""); tab.columns().len()];
                 *row.last_mut().expect("every tab has columns") =
-                    Cell::text(&why[NO_RIGHT.len()..]);
+                    Cell::text(&reason[NOPERM_PREFIX.len()..]);
                 Ok(vec![row])
             }
-            answer => answer,
+            reply => reply,
         }
     }
 
     fn read(&mut self, connection: &mut Connection, tab: Tab) -> Result<List, RequestError> {
         match tab {
             Tab::Commands => {
-                let commands = connection.read(&["LATENCY", "COMMANDS"], |reply| {
+                let commands = connection.call_with(&["LATENCY", "COMMANDS"], |reply| {
                     serde_json::from_slice(reply.as_bytes()?).ok()
                 });
                 Ok(self.commands(commands?))
             }
             Tab::HotKeys => {
-                let keys = hot_keys(connection, ROWS_ASKED)?.into_iter().map(|key| {
+                let keys = hot_keys(connection, ROWS_MAX)?.into_iter().map(|key| {
                     let share = format!("{:.1} %", key.share * 100.0);
                     vec![
                         Cell::count(key.accesses),
@@ -141,13 +141,13 @@ impl Lists {
                 Ok(keys.collect())
             }
             Tab::Clients => {
-                let text = connection.ask(&["CLIENT", "LIST"])?;
+                let text = connection.call(&["CLIENT", "LIST"])?;
                 Ok(text.lines().map(client).collect())
             }
             Tab::SlowLog => {
                 let now_s = std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |s| s.as_secs());
-                let count = ROWS_ASKED.to_string();
-                connection.read(&["SLOWLOG", "GET", &count], |reply| {
+                let count = ROWS_MAX.to_string();
+                connection.call_with(&["SLOWLOG", "GET", &count], |reply| {
                     let Value::Array(entries) = reply else { return None };
                     entries.iter().map(|entry| slow(entry, now_s)).collect()
                 })
@@ -157,12 +157,13 @@ impl Lists {
 
     fn commands(&mut self, commands: Vec<CommandLatency>) -> List {
         let now = Instant::now();
-        let passed_s = self.told.replace(now).map(|told| (now - told).as_secs_f64());
+        let elapsed_s =
+            self.polled_at.replace(now).map(|polled_at| (now - polled_at).as_secs_f64());
         let row = |command: CommandLatency| {
             let CommandLatency { name, calls, failed, total, executed, .. } = command;
             // CONFIG RESETSTAT resets the counters.
             let before = self.calls.insert(name.clone(), calls).filter(|before| *before <= calls);
-            let per_s = match (before, passed_s) {
+            let per_s = match (before, elapsed_s) {
                 (Some(before), Some(s)) => (calls - before) as f64 / s.max(0.001),
                 _ => 0.0,
             };
@@ -192,19 +193,19 @@ fn field<'a>(line: &'a str, separator: char, name: &str) -> &'a str {
 /// Converts a line of CLIENT LIST to a row.
 fn client(line: &str) -> Vec<Cell> {
     let text = |name: &str| field(line, ' ', name);
-    let figure = |name: &str| text(name).parse::<u64>().unwrap_or(0);
-    let time = |name: &str| Cell::number(figure(name) as f64, duration(figure(name) * 1000));
-    let memory = figure("tot-mem");
-    let traffic = figure("net-in-per-s") + figure("net-out-per-s");
+    let numeric = |name: &str| text(name).parse::<u64>().unwrap_or(0);
+    let time = |name: &str| Cell::number(numeric(name) as f64, duration(numeric(name) * 1000));
+    let memory = numeric("tot-mem");
+    let traffic = numeric("net-in-per-s") + numeric("net-out-per-s");
     vec![
-        Cell::count(figure("cmds-per-s")),
+        Cell::count(numeric("cmds-per-s")),
         Cell::number(traffic as f64, bytes(traffic)),
         Cell::text(text("user")),
         Cell::number(memory as f64, bytes(memory)),
         time("idle"),
         Cell::text(&text("cmd").replace('|', " ")),
         time("age"),
-        Cell::count(figure("db")),
+        Cell::count(numeric("db")),
         Cell::text(format!("{} {}", text("name"), text("lib-name")).trim()),
         Cell::text(text("addr")),
     ]
@@ -217,13 +218,13 @@ fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
     else {
         return None;
     };
-    let words: Vec<String> = args.iter().filter_map(Value::as_bytes).map(text_of).collect();
+    let args: Vec<String> = args.iter().filter_map(Value::as_bytes).map(lossy_string).collect();
     let (ago_s, us) = (now_s.saturating_sub(*at_s as u64), *us as u64);
     Some(vec![
         Cell::number(us as f64, micros(us)),
         Cell::number(ago_s as f64, duration(ago_s * 1000)),
-        Cell::text(&client.as_bytes().map(text_of).unwrap_or_default()),
-        Cell::text(&words.join(" ")),
+        Cell::text(&client.as_bytes().map(lossy_string).unwrap_or_default()),
+        Cell::text(&args.join(" ")),
     ])
 }
 
@@ -243,7 +244,7 @@ mod tests {
         assert_eq!(texts(&client(line))[..3], ["1,200", "1.0 KiB", "shop"]);
         assert_eq!(texts(&client(line))[3..], expected);
         let mut lists = Lists::default();
-        let told = |calls| {
+        let stats = |calls| {
             let p99_us = 12;
             let latency = Latency { p50_us: 1, p95_us: 2, p99_us, p999_us: 40 };
             let (name, total_ms) = ("client|id".into(), 9.0);
@@ -256,12 +257,12 @@ mod tests {
                 total_ms,
             }]
         };
-        let first = lists.commands(told(10));
+        let first = lists.commands(stats(10));
         assert_eq!(texts(&first[0]), ["0", "12 µs", "-", "3", "10", "client id"]);
-        lists.told = lists.told.map(|told| told - std::time::Duration::from_secs(2));
-        let later = lists.commands(told(4010));
+        lists.polled_at = lists.polled_at.map(|stats| stats - std::time::Duration::from_secs(2));
+        let later = lists.commands(stats(4010));
         assert!(later[0][0].number.is_some_and(|per_s| (1900.0..=2000.0).contains(&per_s)));
-        assert_eq!(lists.commands(told(5))[0][0].number, Some(0.0), "after CONFIG RESETSTAT");
+        assert_eq!(lists.commands(stats(5))[0][0].number, Some(0.0), "after CONFIG RESETSTAT");
         assert_eq!(first[0].len(), Tab::Commands.columns().len());
     }
 

@@ -16,7 +16,7 @@ use clap::Parser;
 use velodrome_monitoring::sample::Sample;
 use velodrome_monitoring::sizes::SizingReport;
 
-use crate::connection::Node;
+use crate::connection::NodeOptions;
 use crate::table::{bytes, number};
 use crate::top::feed::Feed;
 use crate::{Failure, finish};
@@ -51,19 +51,19 @@ pub(super) struct Top {
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     interval: u16,
     #[command(flatten)]
-    node: Node,
+    node: NodeOptions,
 }
 
 pub(super) fn run(top: &Top) -> ExitCode {
-    finish("top", if top.sizes { tell_sizes(top) } else { carry_out(top).map(|()| String::new()) })
+    finish("top", if top.sizes { sizing_report(top) } else { execute(top).map(|()| String::new()) })
 }
 
-fn tell_sizes(top: &Top) -> Result<String, Failure> {
-    let sizes = top.node.open()?.read(&["MEMORY", "FORECAST"], SizingReport::of_reply)?;
+fn sizing_report(top: &Top) -> Result<String, Failure> {
+    let sizes = top.node.open()?.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply)?;
     Ok(if top.json { serde_json::to_string(&sizes)? + "\n" } else { sizes::report(&sizes) })
 }
 
-fn carry_out(top: &Top) -> Result<(), Failure> {
+fn execute(top: &Top) -> Result<(), Failure> {
     let interval = Duration::from_secs(top.interval.into());
     let feed = Feed::open(&top.node)?;
     if io::stdout().is_terminal() && !top.once && !top.json {

@@ -10,32 +10,33 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Failure;
-use crate::connection::Node;
+use crate::connection::NodeOptions;
 use crate::top::feed::Feed;
-use crate::top::view::{View, Wish};
+use crate::top::view::{UiAction, View};
 
 /// Input polling timeout, which bounds the delay before an update is drawn.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Guard that keeps the terminal in raw mode on the alternate screen until dropped.
-struct Taken(DefaultTerminal);
+struct TerminalGuard(DefaultTerminal);
 
-impl Drop for Taken {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
         ratatui::restore();
     }
 }
 
 /// Runs the UI until the user quits.
-pub(super) fn show(node: &Node, feed: Feed, interval: Duration) -> Result<(), Failure> {
-    let mut view = View::new(feed.about.clone());
-    let (tabs, wanted) = mpsc::channel();
+pub(super) fn show(node: &NodeOptions, feed: Feed, interval: Duration) -> Result<(), Failure> {
+    let mut view = View::new(feed.title.clone());
+    let (tabs, tab_switches) = mpsc::channel();
     let (sender, updates) = mpsc::channel();
     let node = node.clone();
     // Never joined: the thread may be blocked on the node.
-    std::thread::spawn(move || feed.follow(&node, interval, &wanted, &sender));
-    let broken = |error: io::Error| Failure { code: 1, text: format!("terminal error: {error}") };
-    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(broken)?;
+    std::thread::spawn(move || feed.poll(&node, interval, &tab_switches, &sender));
+    let terminal_error =
+        |error: io::Error| Failure { code: 1, text: format!("terminal error: {error}") };
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(terminal_error)?;
     // Signals need their own thread, because crossterm never returns once the terminal has hung up.
     std::thread::spawn(move || {
         if signals.forever().next().is_some() {
@@ -44,28 +45,28 @@ pub(super) fn show(node: &Node, feed: Feed, interval: Duration) -> Result<(), Fa
         }
     });
     // This also installs a panic hook that restores the terminal.
-    let mut terminal = Taken(ratatui::try_init().map_err(broken)?);
-    let mut is_changed = true;
+    let mut terminal = TerminalGuard(ratatui::try_init().map_err(terminal_error)?);
+    let mut needs_redraw = true;
     loop {
         for update in updates.try_iter() {
-            is_changed |= view.take(update);
+            needs_redraw |= view.apply(update);
         }
-        if is_changed {
-            terminal.0.draw(|frame| view.draw(frame)).map_err(broken)?;
+        if needs_redraw {
+            terminal.0.draw(|frame| view.draw(frame)).map_err(terminal_error)?;
         }
-        is_changed = event::poll(LOOK_PAUSE).map_err(broken)?;
-        if !is_changed {
+        needs_redraw = event::poll(POLL_INTERVAL).map_err(terminal_error)?;
+        if !needs_redraw {
             continue;
         }
-        let Event::Key(key) = event::read().map_err(broken)? else { continue };
+        let Event::Key(key) = event::read().map_err(terminal_error)? else { continue };
         if key.kind == KeyEventKind::Release {
             continue;
         }
-        match view.press(key) {
-            Wish::Nothing => {}
+        match view.handle_key(key) {
+            UiAction::Nothing => {}
             // Fails only if the polling thread has exited.
-            Wish::List(tab) => _ = tabs.send(tab),
-            Wish::End => return Ok(()),
+            UiAction::List(tab) => _ = tabs.send(tab),
+            UiAction::Quit => return Ok(()),
         }
     }
 }

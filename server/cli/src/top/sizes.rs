@@ -2,7 +2,7 @@
 
 use velodrome_monitoring::sizes::SizingReport;
 
-use crate::table::{bar, bytes, number, shown, table};
+use crate::table::{bar, bytes, number, sanitise, table};
 
 pub(super) fn report(sizes: &SizingReport) -> String {
     let mut parts = vec![format!("{}\n", sizes.advice)];
@@ -42,7 +42,7 @@ fn prefixes(sizes: &SizingReport) -> String {
             percent(it.memory_share),
             percent(it.hit_share),
             it.hit_ratio.map_or("-".into(), percent),
-            if it.prefix.is_empty() { "(others)".into() } else { shown(&it.prefix) },
+            if it.prefix.is_empty() { "(others)".into() } else { sanitise(&it.prefix) },
         ]
     }));
     table(&rows, 5)

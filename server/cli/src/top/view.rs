@@ -21,7 +21,7 @@ use crate::top::{hits, micros};
 /// Samples kept for the throughput sparkline.
 const HISTORY_MAX: usize = 300;
 /// Minimum terminal height for showing the sparkline.
-const DRAWN_HEIGHT_MIN: u16 = 20;
+const SPARKLINE_HEIGHT_MIN: u16 = 20;
 /// Width of a shard's CPU bar.
 const LOAD_WIDTH: usize = 10;
 
@@ -52,59 +52,59 @@ forwarded: share of its clients' commands that
 
 /// What the event loop must do after a key press.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum UiAction {
     Nothing,
     /// Fetch the list of the newly selected tab.
     List(Tab),
-    End,
+    Quit,
 }
 
 /// A list's sort column and direction.
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
     column: usize,
-    rises: bool,
+    ascending: bool,
 }
 
 pub(super) struct View {
-    about: String,
+    title: String,
     sample: Option<Sample>,
     /// Commands per second, newest first.
     history: VecDeque<u64>,
-    silent: Option<String>,
+    poll_error: Option<String>,
     tab: Tab,
     list: List,
     orders: [Order; Tab::ALL.len()],
     filter: String,
-    is_typing: bool,
+    is_editing_filter: bool,
     is_paused: bool,
-    is_helping: bool,
-    scrolled: usize,
+    shows_help: bool,
+    scroll_offset: usize,
 }
 
 impl View {
-    pub(super) fn new(about: String) -> Self {
+    pub(super) fn new(title: String) -> Self {
         let mut orders = [Order::default(); Tab::ALL.len()];
         // Newest slow log entries first.
-        orders[Tab::SlowLog as usize] = Order { column: 1, rises: true };
+        orders[Tab::SlowLog as usize] = Order { column: 1, ascending: true };
         Self {
-            about,
+            title,
             sample: None,
             history: VecDeque::new(),
-            silent: None,
+            poll_error: None,
             tab: Tab::default(),
             list: List::new(),
             orders,
             filter: String::new(),
-            is_typing: false,
+            is_editing_filter: false,
             is_paused: false,
-            is_helping: false,
-            scrolled: 0,
+            shows_help: false,
+            scroll_offset: 0,
         }
     }
 
     /// Applies an update. Returns whether a redraw is needed.
-    pub(super) fn take(&mut self, update: Update) -> bool {
+    pub(super) fn apply(&mut self, update: Update) -> bool {
         if self.is_paused {
             // Switching tabs while paused still loads the new list.
             let Update::List(tab, list) = update else { return false };
@@ -116,120 +116,127 @@ impl View {
         }
         match update {
             Update::Sample(sample) => {
-                self.silent = None;
+                self.poll_error = None;
                 self.history.push_front(sample.ops);
                 self.history.truncate(HISTORY_MAX);
                 self.sample = Some(*sample);
             }
             Update::List(tab, list) if tab == self.tab => self.list = list,
             Update::List(..) => return false,
-            Update::Silent(why) => self.silent = Some(why),
+            Update::PollFailed(reason) => self.poll_error = Some(reason),
         }
         true
     }
 
-    pub(super) fn press(&mut self, key: KeyEvent) -> Wish {
+    pub(super) fn handle_key(&mut self, key: KeyEvent) -> UiAction {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
-            return Wish::End;
+            return UiAction::Quit;
         }
-        if self.is_helping {
-            self.is_helping = false;
-            return Wish::Nothing;
+        if self.shows_help {
+            self.shows_help = false;
+            return UiAction::Nothing;
         }
-        if self.is_typing {
+        if self.is_editing_filter {
             self.edit(key.code);
-            return Wish::Nothing;
+            return UiAction::Nothing;
         }
         let tabs = Tab::ALL.len();
         let columns = self.tab.columns().len();
         let order = &mut self.orders[self.tab as usize];
         match key.code {
-            KeyCode::Char('q') => return Wish::End,
-            KeyCode::Esc if self.filter.is_empty() => return Wish::End,
+            KeyCode::Char('q') => return UiAction::Quit,
+            KeyCode::Esc if self.filter.is_empty() => return UiAction::Quit,
             KeyCode::Esc => self.filter.clear(),
-            KeyCode::Char('?' | 'h') => self.is_helping = true,
-            KeyCode::Char('/') => self.is_typing = true,
+            KeyCode::Char('?' | 'h') => self.shows_help = true,
+            KeyCode::Char('/') => self.is_editing_filter = true,
             KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
             KeyCode::Char('s') => order.column = (order.column + 1) % columns,
             KeyCode::Char('S') => order.column = (order.column + columns - 1) % columns,
-            KeyCode::Char('r') => order.rises = !order.rises,
-            KeyCode::Up => self.scrolled = self.scrolled.saturating_sub(1),
-            KeyCode::Down => self.scrolled += 1,
-            KeyCode::PageUp => self.scrolled = self.scrolled.saturating_sub(10),
-            KeyCode::PageDown => self.scrolled += 10,
-            KeyCode::Home => self.scrolled = 0,
-            KeyCode::Tab | KeyCode::Right => return self.turn_to(self.tab as usize + 1),
-            KeyCode::BackTab | KeyCode::Left => return self.turn_to(self.tab as usize + tabs - 1),
-            KeyCode::Char(digit @ '1'..='4') => return self.turn_to(digit as usize - '1' as usize),
+            KeyCode::Char('r') => order.ascending = !order.ascending,
+            KeyCode::Up => self.scroll_offset = self.scroll_offset.saturating_sub(1),
+            KeyCode::Down => self.scroll_offset += 1,
+            KeyCode::PageUp => self.scroll_offset = self.scroll_offset.saturating_sub(10),
+            KeyCode::PageDown => self.scroll_offset += 10,
+            KeyCode::Home => self.scroll_offset = 0,
+            KeyCode::Tab | KeyCode::Right => return self.switch_tab(self.tab as usize + 1),
+            KeyCode::BackTab | KeyCode::Left => {
+                return self.switch_tab(self.tab as usize + tabs - 1);
+            }
+            KeyCode::Char(digit @ '1'..='4') => {
+                return self.switch_tab(digit as usize - '1' as usize);
+            }
             _ => {}
         }
-        Wish::Nothing
+        UiAction::Nothing
     }
 
     fn edit(&mut self, key: KeyCode) {
         match key {
-            KeyCode::Char(letter) => self.filter.push(letter),
+            KeyCode::Char(ch) => self.filter.push(ch),
             KeyCode::Backspace => _ = self.filter.pop(),
-            KeyCode::Enter => self.is_typing = false,
+            KeyCode::Enter => self.is_editing_filter = false,
             KeyCode::Esc => {
                 self.filter.clear();
-                self.is_typing = false;
+                self.is_editing_filter = false;
             }
             _ => {}
         }
     }
 
-    fn turn_to(&mut self, tab: usize) -> Wish {
+    fn switch_tab(&mut self, tab: usize) -> UiAction {
         self.tab = Tab::ALL[tab % Tab::ALL.len()];
         self.list.clear();
-        self.scrolled = 0;
-        Wish::List(self.tab)
+        self.scroll_offset = 0;
+        UiAction::List(self.tab)
     }
 
     pub(super) fn draw(&mut self, frame: &mut Frame<'_>) {
         let area = frame.area();
-        let head = self.head(area.width);
+        let header = self.header(area.width);
         let cores = self.sample.as_ref().map_or(0, |sample| sample.cores.cpu.len()) as u16;
-        let drawn = if area.height >= DRAWN_HEIGHT_MIN { 3 } else { 0 };
+        let sparkline_height = if area.height >= SPARKLINE_HEIGHT_MIN { 3 } else { 0 };
         let [top, history, middle, tabs, bottom] = Layout::vertical([
-            Constraint::Length(head.height() as u16),
-            Constraint::Length(drawn),
+            Constraint::Length(header.height() as u16),
+            Constraint::Length(sparkline_height),
             // The lists keep at least half of the screen.
             Constraint::Length((cores + 1).min(area.height / 3) + 1),
             Constraint::Length(1),
             Constraint::Fill(1),
         ])
         .areas(area);
-        frame.render_widget(Paragraph::new(head), top);
+        frame.render_widget(Paragraph::new(header), top);
         let history_shown: Vec<u64> = self.history.iter().copied().collect();
-        let drawing = Sparkline::default().data(&history_shown).style(Color::Cyan);
-        frame.render_widget(drawing.direction(RenderDirection::RightToLeft), history);
+        let sparkline = Sparkline::default().data(&history_shown).style(Color::Cyan);
+        frame.render_widget(sparkline.direction(RenderDirection::RightToLeft), history);
         let rows = self.sample.as_ref().map(core_rows).unwrap_or_default();
-        let room = usize::from(middle.height.saturating_sub(2));
+        let rows_available = usize::from(middle.height.saturating_sub(2));
         // If not all shards fit, show the busiest.
-        let order = Order { column: usize::from(rows.len() > room), rises: rows.len() <= room };
+        let order = Order {
+            column: usize::from(rows.len() > rows_available),
+            ascending: rows.len() <= rows_available,
+        };
         draw_table(frame, middle, CORES, &sorted(rows.iter(), order), None);
         frame.render_widget(self.tabs(), tabs);
         let order = self.orders[self.tab as usize];
-        let wanted = self.filter.to_lowercase();
+        let needle = self.filter.to_lowercase();
         let matches =
-            |row: &&Vec<Cell>| row.iter().any(|cell| cell.text.to_lowercase().contains(&wanted));
+            |row: &&Vec<Cell>| row.iter().any(|cell| cell.text.to_lowercase().contains(&needle));
         let rows = sorted(self.list.iter().filter(matches), order);
-        self.scrolled = self.scrolled.min(rows.len().saturating_sub(1));
-        draw_table(frame, bottom, self.tab.columns(), &rows[self.scrolled..], Some(order));
-        if self.is_helping {
+        self.scroll_offset = self.scroll_offset.min(rows.len().saturating_sub(1));
+        draw_table(frame, bottom, self.tab.columns(), &rows[self.scroll_offset..], Some(order));
+        if self.shows_help {
             draw_help(frame, area);
         }
     }
 
     /// The header, wrapped to `width`.
-    fn head(&self, width: u16) -> Text<'static> {
-        let mut text = Text::from(Line::from(vec![self.about.clone().bold()]));
+    fn header(&self, width: u16) -> Text<'static> {
+        let mut text = Text::from(Line::from(vec![self.title.clone().bold()]));
         if self.is_paused {
             text.lines[0].push_span("  PAUSED".yellow().bold());
         }
-        if let Some(why) = &self.silent {
-            text.push_line(why.clone().red());
+        if let Some(reason) = &self.poll_error {
+            text.push_line(reason.clone().red());
         }
         let Some(sample) = &self.sample else { return text };
         let full = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
@@ -241,7 +248,7 @@ impl View {
         );
         let p99 =
             |latency: Option<Latency>| latency.map_or("-".into(), |latency| micros(latency.p99_us));
-        let figures = [
+        let metrics = [
             ("ops/s", number(sample.ops)),
             ("hits", hits(sample)),
             ("p99", format!("{} ({} execution)", p99(sample.total), p99(sample.executed))),
@@ -251,13 +258,13 @@ impl View {
             ("clients", number(sample.connections)),
         ];
         let mut line = Line::default();
-        for (name, figure) in figures {
-            let len = name.len() + figure.chars().count() + 3;
+        for (name, value) in metrics {
+            let len = name.len() + value.chars().count() + 3;
             if line.width() > 0 && line.width() + len > usize::from(width) + 2 {
                 text.push_line(std::mem::take(&mut line));
             }
             line.push_span(format!("{name} ").dim());
-            line.push_span(Span::from(figure).bold());
+            line.push_span(Span::from(value).bold());
             line.push_span("  ");
         }
         text.push_line(line);
@@ -270,7 +277,7 @@ impl View {
             let title = format!(" {} ", tab.title());
             line.push_span(if tab == self.tab { title.reversed().bold() } else { title.into() });
         }
-        match (self.is_typing, self.filter.is_empty()) {
+        match (self.is_editing_filter, self.filter.is_empty()) {
             (true, _) => line.push_span(format!("  /{}▏", self.filter).yellow()),
             (false, false) => line.push_span(format!("  filter: {}", self.filter).yellow()),
             (false, true) => line.push_span("  ? for help".dim()),
@@ -292,13 +299,13 @@ fn core_rows(sample: &Sample) -> List {
             "·".repeat(LOAD_WIDTH.saturating_sub(filled)),
             busy * 100.0
         );
-        let (waited, away) = (share(&cores.queued_us, core), share(&cores.crossing, core));
+        let (queued, forwarded) = (share(&cores.queued_us, core), share(&cores.crossing, core));
         vec![
             Cell::number(core as f64, core.to_string()),
             Cell::number(busy, load),
             Cell::number(0.0, number(count(&cores.ops, core))),
-            Cell::number(waited, format!("{waited:.1} µs")),
-            Cell::number(away, format!("{:.0} %", away * 100.0)),
+            Cell::number(queued, format!("{queued:.1} µs")),
+            Cell::number(forwarded, format!("{:.0} %", forwarded * 100.0)),
             Cell::number(0.0, number(count(&cores.connections, core))),
             Cell::number(0.0, number(count(&cores.items, core))),
             Cell::number(0.0, bytes(count(&cores.memory_bytes, core))),
@@ -314,10 +321,10 @@ fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'
             return Ordering::Equal;
         };
         match (one.number, other.number) {
-            (Some(one), Some(other)) if order.rises => one.total_cmp(&other),
+            (Some(one), Some(other)) if order.ascending => one.total_cmp(&other),
             (Some(one), Some(other)) => other.total_cmp(&one),
             // Text sorts in ascending order by default, unlike numbers.
-            _ if order.rises => other.text.cmp(&one.text),
+            _ if order.ascending => other.text.cmp(&one.text),
             _ => one.text.cmp(&other.text),
         }
     });
@@ -326,7 +333,7 @@ fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'
 
 /// Returns the indexes of the columns that fit: always the last, which identifies the row, and as many
 /// of the others as possible.
-fn fitting(columns: &[Column], width: u16) -> Vec<usize> {
+fn visible_columns(columns: &[Column], width: u16) -> Vec<usize> {
     let last = columns.len() - 1;
     let mut left = width.saturating_sub(columns[last].1);
     let fits = |at: &usize| {
@@ -346,14 +353,14 @@ fn draw_table(
     rows: &[&Vec<Cell>],
     order: Option<Order>,
 ) {
-    let shown = fitting(columns, area.width);
+    let shown = visible_columns(columns, area.width);
     let is_number = |at: usize| rows.first().is_some_and(|row| row[at].number.is_some());
     let align = |at| if is_number(at) { Alignment::Right } else { Alignment::Left };
     let widths = shown.iter().map(|at| match *at == columns.len() - 1 && !is_number(*at) {
         true => Constraint::Fill(1),
         false => Constraint::Length(columns[*at].1),
     });
-    let head = Row::new(shown.iter().map(|at| {
+    let header = Row::new(shown.iter().map(|at| {
         let is_sorted = order.is_some_and(|order| order.column == *at);
         let style = if is_sorted { Style::new().underlined().bold() } else { Style::new().dim() };
         TableCell::from(Text::styled(columns[*at].0, style).alignment(align(*at)))
@@ -362,18 +369,18 @@ fn draw_table(
         let text = |at: &usize| Text::from(row[*at].text.as_str()).alignment(align(*at));
         Row::new(shown.iter().map(text))
     });
-    frame.render_widget(Table::new(rows, widths).header(head), area);
+    frame.render_widget(Table::new(rows, widths).header(header), area);
 }
 
 fn draw_help(frame: &mut Frame<'_>, area: Rect) {
     let help = Text::from(HELP);
     let (width, height) = (help.width() as u16 + 4, help.height() as u16 + 2);
-    let place = area.centered(Constraint::Length(width), Constraint::Length(height));
-    frame.render_widget(Clear, place);
+    let popup = area.centered(Constraint::Length(width), Constraint::Length(height));
+    frame.render_widget(Clear, popup);
     frame.render_widget(
         Paragraph::new(help)
             .block(Block::bordered().title(" Keys ").padding(Padding::horizontal(1))),
-        place,
+        popup,
     );
 }
 
@@ -419,26 +426,30 @@ mod tests {
 
     fn press(view: &mut View, keys: &str) {
         for key in keys.chars() {
-            assert_eq!(view.press(KeyEvent::from(KeyCode::Char(key))), Wish::Nothing, "{key}");
+            assert_eq!(
+                view.handle_key(KeyEvent::from(KeyCode::Char(key))),
+                UiAction::Nothing,
+                "{key}"
+            );
         }
     }
 
     fn view() -> View {
         let mut view = View::new("velodrome".into());
-        view.take(Update::Sample(sample(2).into()));
+        view.apply(Update::Sample(sample(2).into()));
         let row = |per_s: f64, name: &str| {
             let number = |number: f64| Cell::number(number, number.to_string());
             let name = Cell { text: name.into(), number: None };
             vec![number(per_s), number(1.0), number(1.0), number(1.0), number(1.0), name]
         };
-        view.take(Update::List(Tab::Commands, vec![row(5.0, "set"), row(90.0, "get")]));
+        view.apply(Update::List(Tab::Commands, vec![row(5.0, "set"), row(90.0, "get")]));
         view
     }
 
     #[test]
     fn renders_at_every_terminal_size() {
         let mut view = view();
-        view.take(Update::Sample(sample(64).into()));
+        view.apply(Update::Sample(sample(64).into()));
         for (width, height) in [(1, 1), (9, 40), (40, 12), (80, 24), (300, 100)] {
             for _ in 0..2 {
                 screen(&mut view, width, height);
@@ -461,8 +472,8 @@ mod tests {
         let mut view = view();
         let order = |view: &mut View| {
             let shown = screen(view, 100, 30);
-            let place = |name| shown.lines().position(|line| line.contains(name));
-            (place("90"), place("set"))
+            let line_of = |name| shown.lines().position(|line| line.contains(name));
+            (line_of("90"), line_of("set"))
         };
         let (get, set) = order(&mut view);
         assert!(get < set);
@@ -472,23 +483,26 @@ mod tests {
         press(&mut view, "/SE");
         let (get, set) = order(&mut view);
         assert!(get.is_none() && set.is_some());
-        view.press(KeyEvent::from(KeyCode::Esc));
+        view.handle_key(KeyEvent::from(KeyCode::Esc));
         assert!(order(&mut view).0.is_some());
-        assert_eq!(view.press(KeyEvent::from(KeyCode::Tab)), Wish::List(Tab::HotKeys));
-        assert_eq!(view.press(KeyEvent::from(KeyCode::BackTab)), Wish::List(Tab::Commands));
-        assert_eq!(view.press(KeyEvent::from(KeyCode::Char('q'))), Wish::End);
+        assert_eq!(view.handle_key(KeyEvent::from(KeyCode::Tab)), UiAction::List(Tab::HotKeys));
+        assert_eq!(
+            view.handle_key(KeyEvent::from(KeyCode::BackTab)),
+            UiAction::List(Tab::Commands)
+        );
+        assert_eq!(view.handle_key(KeyEvent::from(KeyCode::Char('q'))), UiAction::Quit);
     }
 
     #[test]
     fn pausing_freezes_the_display() {
         let mut view = view();
         press(&mut view, " ");
-        assert!(!view.take(Update::Sample(sample(3).into())));
+        assert!(!view.apply(Update::Sample(sample(3).into())));
         assert!(screen(&mut view, 80, 24).contains("PAUSED"));
         press(&mut view, " ");
-        assert!(view.take(Update::Silent("node unreachable".into())));
+        assert!(view.apply(Update::PollFailed("node unreachable".into())));
         assert!(screen(&mut view, 80, 24).contains("node unreachable"));
-        assert!(view.take(Update::Sample(sample(3).into())));
+        assert!(view.apply(Update::Sample(sample(3).into())));
         assert!(!screen(&mut view, 80, 24).contains("node unreachable"));
     }
 }

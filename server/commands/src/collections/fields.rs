@@ -9,21 +9,21 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, FieldCommand, Keys, TimeUnit};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use super::hashes::values;
-use super::{change, settle, to_change, wrong_type};
-use crate::deadline::holds;
-use crate::limits::FIELD_DEADLINE_MS_MAX;
-use crate::{Listener, Moment, invalid_expire, refuse};
+use super::hashes::write_values;
+use super::{apply_edits, apply_or_replace_reply, look_up_for_write, wrong_type};
+use crate::expire::condition_allows;
+use crate::limits::FIELD_EXPIRY_MS_MAX;
+use crate::{CommandEffects, ExecContext, invalid_expire, write_engine_error};
 
 /// The error while the cluster has nodes of the previous release, which would misread expiring
 /// fields.
-pub(crate) const OLDER_NODES: &str = "ERR some nodes of the cluster do not support hash field \
+pub(crate) const FIELD_TTL_UNSUPPORTED: &str = "ERR some nodes of the cluster do not support hash field \
                                       expiration yet: upgrade all of them first";
 
 /// How a command changes a field's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Until {
-    Kept,
+enum FieldExpiry {
+    Keep,
     /// Unix time in milliseconds, or 0 for no expiry.
     At(u64),
     /// The time has passed, so the field is deleted immediately.
@@ -31,10 +31,10 @@ enum Until {
 }
 
 pub(super) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &FieldCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let (expiry, name) = match command {
@@ -46,26 +46,28 @@ pub(super) fn run(
         FieldCommand::Persist { .. } => (Expiry::Persist, ""),
         FieldCommand::GetDel { .. } => (Expiry::Px(0), ""),
     };
-    let Ok(found) = to_change(engine, key, Kind::Hash, moment) else { return wrong_type(out) };
-    let Some(until) = until(expiry, moment) else { return invalid_expire(name, out) };
-    if matches!(until, Until::At(1..)) && !engine.effects().repeats_edits() {
-        return out.error(OLDER_NODES);
+    let Ok(found) = look_up_for_write(engine, key, Kind::Hash, ctx) else { return wrong_type(out) };
+    let Some(field_expiry) = field_expiry(expiry, ctx) else { return invalid_expire(name, out) };
+    if matches!(field_expiry, FieldExpiry::At(1..)) && !engine.effects().supports_edits() {
+        return out.error(FIELD_TTL_UNSUPPORTED);
     }
     let start = out.bytes().len();
-    let mut fields = Fields::of(found.view());
+    let mut fields = FieldOverlay::of(found.view());
     match command {
         FieldCommand::SetEx { pairs, exist, .. } => {
             let is_met = |exist| pairs.iter().all(|(name, _)| fields.get(name).is_some() == exist);
             if !exist.is_none_or(is_met) {
                 return out.integer(0);
             }
-            let edits = fields.written(pairs, until);
+            let edits = fields.write_edits(pairs, field_expiry);
             drop(found);
-            return set(engine, key, (&edits, pairs, until), moment, out);
+            return set(engine, key, (&edits, pairs, field_expiry), ctx, out);
         }
         FieldCommand::Expire { fields: names, condition, .. } => {
             out.array(names.len());
-            names.iter().for_each(|name| out.integer(fields.expire(name, until, *condition)));
+            names
+                .iter()
+                .for_each(|name| out.integer(fields.expire(name, field_expiry, *condition)));
         }
         FieldCommand::Persist { fields: names } => {
             out.array(names.len());
@@ -74,49 +76,49 @@ pub(super) fn run(
         FieldCommand::GetEx { fields: names, .. } | FieldCommand::GetDel { fields: names } => {
             let found = names.iter().map(|name| {
                 let value = fields.get(name).map(|row| row.value);
-                fields.redate(name, until);
+                fields.set_expiry(name, field_expiry);
                 value
             });
-            if !values(found.collect(), moment, out) {
+            if !write_values(found.collect(), ctx, out) {
                 return;
             }
         }
     }
     let edits = fields.edits;
     drop(found);
-    engine.effects_mut().tell_as(match until {
-        Until::Past => &["hdel"],
-        Until::At(0) => &["hpersist"],
-        Until::At(_) | Until::Kept => &["hexpire"],
+    engine.effects_mut().set_event_names(match field_expiry {
+        FieldExpiry::Past => &["hdel"],
+        FieldExpiry::At(0) => &["hpersist"],
+        FieldExpiry::At(_) | FieldExpiry::Keep => &["hexpire"],
     });
-    settle(engine, key, &edits, moment, start, out);
-    engine.effects_mut().tell_as(&[]);
+    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+    engine.effects_mut().set_event_names(&[]);
 }
 
 /// Applies the edits of HSETEX. Already expired fields are written and then deleted, so that both
 /// keyspace notifications fire.
 fn set(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    (edits, pairs, until): (&Edits, &Keys<'_>, Until),
-    moment: &Moment,
+    (edits, pairs, field_expiry): (&Edits, &Keys<'_>, FieldExpiry),
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    engine.effects_mut().tell_as(match until {
-        Until::At(1..) => &["hset", "hexpire"],
+    engine.effects_mut().set_event_names(match field_expiry {
+        FieldExpiry::At(1..) => &["hset", "hexpire"],
         _ => &["hset"],
     });
-    let mut done = change(engine, key, edits, moment);
-    if until == Until::Past && done.is_ok() {
-        let mut gone = Edits::new(Kind::Hash);
-        pairs.iter().for_each(|(name, _)| gone.remove(name));
-        engine.effects_mut().tell_as(&["hdel"]);
-        done = change(engine, key, &gone, moment);
+    let mut result = apply_edits(engine, key, edits, ctx);
+    if field_expiry == FieldExpiry::Past && result.is_ok() {
+        let mut removals = Edits::new(Kind::Hash);
+        pairs.iter().for_each(|(name, _)| removals.remove(name));
+        engine.effects_mut().set_event_names(&["hdel"]);
+        result = apply_edits(engine, key, &removals, ctx);
     }
-    engine.effects_mut().tell_as(&[]);
-    match done {
+    engine.effects_mut().set_event_names(&[]);
+    match result {
         Ok(()) => out.integer(1),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
@@ -130,28 +132,28 @@ fn name(expiry: Expiry) -> &'static str {
 }
 
 /// Resolves an expiry option against the current time; `None` if it is too far ahead.
-fn until(expiry: Expiry, moment: &Moment) -> Option<Until> {
-    let now_ms = moment.wall_ms();
-    Some(match expiry.deadline_ms(now_ms).ok()? {
-        None if expiry == Expiry::Persist => Until::At(0),
-        None => Until::Kept,
+fn field_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<FieldExpiry> {
+    let now_ms = ctx.wall_ms();
+    Some(match expiry.expires_at_ms(now_ms).ok()? {
+        None if expiry == Expiry::Persist => FieldExpiry::At(0),
+        None => FieldExpiry::Keep,
         Some(at_ms) => match u64::try_from(at_ms).unwrap_or(0) {
-            at_ms if at_ms > FIELD_DEADLINE_MS_MAX => return None,
-            at_ms if at_ms <= now_ms => Until::Past,
-            at_ms => Until::At(at_ms),
+            at_ms if at_ms > FIELD_EXPIRY_MS_MAX => return None,
+            at_ms if at_ms <= now_ms => FieldExpiry::Past,
+            at_ms => FieldExpiry::At(at_ms),
         },
     })
 }
 
 /// A hash overlaid with the command's changes so far, since a command may name a field twice.
-struct Fields<'a> {
+struct FieldOverlay<'a> {
     hash: View<'a>,
     /// The new expiry times of changed fields; `None` for deleted ones.
     changed: BTreeMap<&'a [u8], Option<u64>>,
     edits: Edits,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldOverlay<'a> {
     fn of(hash: View<'a>) -> Self {
         Self { hash, changed: BTreeMap::new(), edits: Edits::new(Kind::Hash) }
     }
@@ -160,83 +162,90 @@ impl<'a> Fields<'a> {
         let row = self.hash.get(name)?;
         match self.changed.get(name) {
             None => Some(row),
-            Some(deadline_ms) => deadline_ms.map(|ms| Row::dated(row.name, row.value, ms)),
+            Some(expires_at_ms) => {
+                expires_at_ms.map(|ms| Row::with_expiry(row.name, row.value, ms))
+            }
         }
     }
 
     /// Sets or clears a field's expiry time, or deletes the field if that time has passed.
-    fn redate(&mut self, name: &[u8], until: Until) {
+    fn set_expiry(&mut self, name: &[u8], field_expiry: FieldExpiry) {
         let Some(row) = self.get(name) else { return };
-        let deadline_ms = match until {
-            Until::Kept => return,
-            Until::At(0) if row.deadline_ms() == 0 => return,
-            Until::At(at_ms) => {
-                self.edits.date(row.name, at_ms);
+        let expires_at_ms = match field_expiry {
+            FieldExpiry::Keep => return,
+            FieldExpiry::At(0) if row.expires_at_ms() == 0 => return,
+            FieldExpiry::At(at_ms) => {
+                self.edits.set_expiry(row.name, at_ms);
                 Some(at_ms)
             }
-            Until::Past => {
+            FieldExpiry::Past => {
                 self.edits.remove(row.name);
                 None
             }
         };
-        self.changed.insert(row.name, deadline_ms);
+        self.changed.insert(row.name, expires_at_ms);
     }
 
     /// Applies HEXPIRE to a field and returns its result code.
-    fn expire(&mut self, name: &[u8], until: Until, condition: ExpireCondition) -> i64 {
+    fn expire(
+        &mut self,
+        name: &[u8],
+        field_expiry: FieldExpiry,
+        condition: ExpireCondition,
+    ) -> i64 {
         let Some(row) = self.get(name) else { return -2 };
-        let before_ms = Some(row.deadline_ms() as i64).filter(|ms| *ms > 0);
-        let new_ms = if let Until::At(at_ms) = until { at_ms as i64 } else { 0 };
-        if !holds(condition, before_ms, new_ms) {
+        let before_ms = Some(row.expires_at_ms() as i64).filter(|ms| *ms > 0);
+        let new_ms = if let FieldExpiry::At(at_ms) = field_expiry { at_ms as i64 } else { 0 };
+        if !condition_allows(condition, before_ms, new_ms) {
             return 0;
         }
-        self.redate(name, until);
-        if until == Until::Past { 2 } else { 1 }
+        self.set_expiry(name, field_expiry);
+        if field_expiry == FieldExpiry::Past { 2 } else { 1 }
     }
 
     /// Applies HPERSIST to a field and returns its result code.
     fn persist(&mut self, name: &[u8]) -> i64 {
-        match self.get(name).map(|row| row.deadline_ms()) {
+        match self.get(name).map(|row| row.expires_at_ms()) {
             None => -2,
             Some(0) => -1,
             Some(_) => {
-                self.redate(name, Until::At(0));
+                self.set_expiry(name, FieldExpiry::At(0));
                 1
             }
         }
     }
 
     /// The edits that write these fields.
-    fn written(&self, pairs: &Keys<'_>, until: Until) -> Edits {
+    fn write_edits(&self, pairs: &Keys<'_>, field_expiry: FieldExpiry) -> Edits {
         let mut edits = Edits::new(Kind::Hash);
         for (name, value) in pairs.iter() {
-            let deadline_ms = match until {
-                Until::Kept => self.get(name).map_or(0, |row| row.deadline_ms()),
-                Until::At(at_ms) => at_ms,
-                Until::Past => 0,
+            let expires_at_ms = match field_expiry {
+                FieldExpiry::Keep => self.get(name).map_or(0, |row| row.expires_at_ms()),
+                FieldExpiry::At(at_ms) => at_ms,
+                FieldExpiry::Past => 0,
             };
-            edits.put(&Row::dated(name, value.unwrap_or_default(), deadline_ms));
+            edits.put(&Row::with_expiry(name, value.unwrap_or_default(), expires_at_ms));
         }
         edits
     }
 }
 
 /// Replies to HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
-pub(super) fn deadlines(
+pub(super) fn write_ttls(
     hash: &View<'_>,
     names: Args<'_>,
     (unit, absolute): (TimeUnit, bool),
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     out.array(names.len());
     for name in names.iter() {
-        out.integer(match hash.get(name).map(|row| row.deadline_ms()) {
+        out.integer(match hash.get(name).map(|row| row.expires_at_ms()) {
             None => -2,
             Some(0) => -1,
-            Some(deadline_ms) => {
-                let since_ms = if absolute { 0 } else { moment.wall_ms() };
-                let ms = deadline_ms.saturating_sub(since_ms) as i64;
+            Some(expires_at_ms) => {
+                let since_ms = if absolute { 0 } else { ctx.wall_ms() };
+                let ms = expires_at_ms.saturating_sub(since_ms) as i64;
                 if unit == TimeUnit::Seconds { (ms + 999) / 1000 } else { ms }
             }
         });
@@ -249,13 +258,13 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::conversation::{Conversation, START_MS, check};
+    use crate::test_client::{START_MS, TestClient, check};
 
     #[test]
     fn field_ttls_are_set_and_removed() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let at = |ms: u64| format!("*2 :{ms} :-1");
-        conversation.check(&[
+        client.check(&[
             ("HEXPIRE h 10 FIELDS 1 a", "*1 :-2"),
             ("HSET h a 1 b 2 c 3", ":3"),
             ("HEXPIRE h 10 FIELDS 2 a z", "*2 :1 :-2"),
@@ -279,8 +288,8 @@ mod tests {
             ("HPEXPIRE h 0 FIELDS 3 a b a", "*3 :2 :2 :-2"),
             ("HLEN h", ":0"),
         ]);
-        while conversation.engine.maintain(conversation.moment.now_ms, 9).more {}
-        conversation.check(&[("EXISTS h", ":0")]);
+        while client.engine.maintain(client.ctx.now_ms, 9).more {}
+        client.check(&[("EXISTS h", ":0")]);
     }
 
     #[test]
@@ -360,27 +369,27 @@ mod tests {
 
     #[test]
     fn field_ttls_are_rejected_while_older_nodes_are_present() {
-        let mut conversation = Conversation::new();
-        let refused = format!("-{OLDER_NODES}");
-        conversation.engine.effects_mut().has_older = true;
-        conversation.check(&[
-            ("HSETEX h EX 10 FIELDS 1 a 1", &refused),
+        let mut client = TestClient::new();
+        let error = format!("-{FIELD_TTL_UNSUPPORTED}");
+        client.engine.effects_mut().has_older_nodes = true;
+        client.check(&[
+            ("HSETEX h EX 10 FIELDS 1 a 1", &error),
             ("HSETEX h FIELDS 1 a 1", ":1"),
-            ("HEXPIRE h 10 FIELDS 1 a", &refused),
-            ("HGETEX h EX 10 FIELDS 1 a", &refused),
+            ("HEXPIRE h 10 FIELDS 1 a", &error),
+            ("HGETEX h EX 10 FIELDS 1 a", &error),
             ("HGETEX h FIELDS 1 a", "*1 $1 1"),
             ("HPERSIST h FIELDS 1 a", "*1 :-1"),
         ]);
-        conversation.engine.effects_mut().has_older = false;
-        conversation.check(&[("HEXPIRE h 10 FIELDS 1 a", "*1 :1")]);
+        client.engine.effects_mut().has_older_nodes = false;
+        client.check(&[("HEXPIRE h 10 FIELDS 1 a", "*1 :1")]);
     }
 
     #[test]
     fn random_fields_have_not_expired() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let fields: String = (0..400).map(|n| format!(" {n} v")).collect();
-        conversation.say(&format!("HSETEX h PX 10 FIELDS 400{fields}"));
-        conversation.check(&[
+        client.send(&format!("HSETEX h PX 10 FIELDS 400{fields}"));
+        client.check(&[
             ("HSET h a 1", ":1"),
             ("@ 10", ""),
             ("HRANDFIELD h", "$1 a"),
@@ -398,13 +407,15 @@ mod tests {
     fn hashes_match_a_model() {
         let mut rng = SmallRng::seed_from_u64(4);
         for fields in [12, 300] {
-            let (mut conversation, mut model) = (Conversation::new(), Model::new());
+            let (mut client, mut model) = (TestClient::new(), Model::new());
             for round in 0..6_000 {
-                let now_ms = conversation.moment.now_ms;
-                model.retain(|_, (_, until)| until.is_none_or(|until| until > now_ms));
+                let now_ms = client.ctx.now_ms;
+                model.retain(|_, (_, expires_at)| {
+                    expires_at.is_none_or(|expires_at| expires_at > now_ms)
+                });
                 let (field, ms) = (rng.random_range(0..fields), rng.random_range(1..3_000_u64));
                 let known = model.get(&field).copied();
-                let until = Some(now_ms + ms);
+                let expires_at = Some(now_ms + ms);
                 let (request, expected) = match rng.random_range(0..9) {
                     0 => {
                         model.insert(field, (round, None));
@@ -414,12 +425,12 @@ mod tests {
                         )
                     }
                     1 => {
-                        model.insert(field, (round, until));
+                        model.insert(field, (round, expires_at));
                         (format!("HSETEX h PX {ms} FIELDS 1 {field} {round}"), ":1".to_owned())
                     }
                     2 | 3 => {
                         if let Some(known) = model.get_mut(&field) {
-                            known.1 = until;
+                            known.1 = expires_at;
                         }
                         let reply = if known.is_some() { "*1 :1" } else { "*1 :-2" };
                         (format!("HPEXPIRE h {ms} FIELDS 1 {field}"), reply.to_owned())
@@ -435,7 +446,7 @@ mod tests {
                     }
                     6 => {
                         let left = known.map_or(-2, |known| {
-                            known.1.map_or(-1, |until| (until - now_ms) as i64)
+                            known.1.map_or(-1, |expires_at| (expires_at - now_ms) as i64)
                         });
                         (format!("HPTTL h FIELDS 1 {field}"), format!("*1 :{left}"))
                     }
@@ -446,10 +457,10 @@ mod tests {
                         (format!("HGET h {field}"), reply.unwrap_or("$-1".to_owned()))
                     }
                 };
-                assert_eq!(conversation.say(&request), expected, "{round}: {request}");
-                conversation.moment.now_ms += rng.random_range(0..20);
+                assert_eq!(client.send(&request), expected, "{round}: {request}");
+                client.ctx.now_ms += rng.random_range(0..20);
                 if rng.random_bool(0.2) {
-                    conversation.engine.maintain(conversation.moment.now_ms, 2);
+                    client.engine.maintain(client.ctx.now_ms, 2);
                 }
             }
         }

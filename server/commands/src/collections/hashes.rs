@@ -2,31 +2,34 @@
 
 use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{HashChange, HashCommand, HashRead};
+use velodrome_protocol::command::{HashCommand, HashRead, HashWrite};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::random::Sample;
-use super::{all, bulk_or_null, change, distinct, fields, look_up, scan, to_change, wrong_type};
-use crate::decimal::{self, NoSum};
-use crate::{Listener, Moment, refuse};
+use super::{
+    apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write, scan,
+    write_all_rows, wrong_type,
+};
+use crate::decimal::{self, SumError};
+use crate::{CommandEffects, ExecContext, write_engine_error};
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &HashCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let changed = match command {
         HashCommand::Read(HashRead::Random { count, with_values }) => {
-            return random(engine, (*count, *with_values), key, moment, out);
+            return random(engine, (*count, *with_values), key, ctx, out);
         }
-        HashCommand::Read(command) => match look_up(engine, key, Kind::Hash, moment) {
-            Ok(found) => return answer(&found.view(), command, moment, out),
+        HashCommand::Read(command) => match look_up_for_read(engine, key, Kind::Hash, ctx) {
+            Ok(found) => return write_reply(&found.view(), command, ctx, out),
             Err(_) => return wrong_type(out),
         },
-        HashCommand::Fields(command) => return fields::run(engine, command, key, moment, out),
-        HashCommand::Change(command) => match to_change(engine, key, Kind::Hash, moment) {
+        HashCommand::Fields(command) => return fields::run(engine, command, key, ctx, out),
+        HashCommand::Write(command) => match look_up_for_write(engine, key, Kind::Hash, ctx) {
             Ok(found) => changed(&found.view(), command),
             Err(_) => return wrong_type(out),
         },
@@ -35,8 +38,8 @@ pub(crate) fn run(
         Ok(changed) => changed,
         Err(text) => return out.error(text),
     };
-    if let Err(refused) = change(engine, key, &edits, moment) {
-        return refuse(engine, &refused, out);
+    if let Err(error) = apply_edits(engine, key, &edits, ctx) {
+        return write_engine_error(engine, &error, out);
     }
     match reply {
         Reply::Ok => out.ok(),
@@ -53,12 +56,12 @@ enum Reply {
 }
 
 /// The edits that a command makes to a hash, and its reply.
-fn changed(hash: &View<'_>, command: &HashChange<'_>) -> Result<(Edits, Reply), &'static str> {
+fn changed(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply), &'static str> {
     let mut edits = Edits::new(Kind::Hash);
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
-    let deadline_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.deadline_ms());
+    let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());
     let reply = match command {
-        HashChange::Set { pairs } | HashChange::MSet { pairs } => {
+        HashWrite::Set { pairs } | HashWrite::MSet { pairs } => {
             let mut new = Vec::new();
             for (name, value) in pairs.iter() {
                 if hash.get(name).is_none() {
@@ -66,54 +69,57 @@ fn changed(hash: &View<'_>, command: &HashChange<'_>) -> Result<(Edits, Reply), 
                 }
                 edits.put(&Row { name, value: value.unwrap_or_default(), score: 0.0 });
             }
-            let counts = matches!(command, HashChange::Set { .. });
-            if counts { Reply::Number(distinct(new)) } else { Reply::Ok }
+            let counts = matches!(command, HashWrite::Set { .. });
+            if counts { Reply::Number(count_distinct(new)) } else { Reply::Ok }
         }
-        HashChange::SetNx { field, .. } if hash.get(field).is_some() => Reply::Number(0),
-        HashChange::SetNx { field: name, value } => {
+        HashWrite::SetNx { field, .. } if hash.get(field).is_some() => Reply::Number(0),
+        HashWrite::SetNx { field: name, value } => {
             edits.put(&Row { name, value, score: 0.0 });
             Reply::Number(1)
         }
-        HashChange::Del { fields } => {
-            let known: Vec<_> = fields.iter().filter(|field| hash.get(field).is_some()).collect();
-            known.iter().for_each(|field| edits.remove(field));
-            Reply::Number(distinct(known))
+        HashWrite::Del { fields } => {
+            let existing: Vec<_> =
+                fields.iter().filter(|field| hash.get(field).is_some()).collect();
+            existing.iter().for_each(|field| edits.remove(field));
+            Reply::Number(count_distinct(existing))
         }
-        HashChange::IncrBy { field, delta } => {
+        HashWrite::IncrBy { field, delta } => {
             let old = value_of(field).map_or(Some(0), parse_i64);
             let old = old.ok_or("ERR hash value is not an integer")?;
             let sum = old.checked_add(*delta).ok_or("ERR increment or decrement would overflow")?;
-            edits.put(&Row::dated(field, sum.to_string().as_bytes(), deadline_of(field)));
+            edits.put(&Row::with_expiry(field, sum.to_string().as_bytes(), expiry_of(field)));
             Reply::Number(sum)
         }
-        HashChange::IncrByFloat { field, delta } => {
+        HashWrite::IncrByFloat { field, delta } => {
             // Validate the increment first, whatever the field contains.
-            decimal::sum(b"0", delta).map_err(|no_sum| match no_sum {
-                NoSum::NotANumber => "ERR value is not a valid float",
-                NoSum::Infinite => "ERR value is NaN or Infinity",
+            decimal::sum(b"0", delta).map_err(|error| match error {
+                SumError::NotANumber => "ERR value is not a valid float",
+                SumError::Infinite => "ERR value is NaN or Infinity",
             })?;
             let old = value_of(field).unwrap_or(b"0");
-            let sum = decimal::sum(old, delta).map_err(|no_sum| match no_sum {
-                NoSum::NotANumber => "ERR hash value is not a float",
-                NoSum::Infinite => "ERR increment would produce NaN or Infinity",
+            let sum = decimal::sum(old, delta).map_err(|error| match error {
+                SumError::NotANumber => "ERR hash value is not a float",
+                SumError::Infinite => "ERR increment would produce NaN or Infinity",
             })?;
-            edits.put(&Row::dated(field, sum.as_bytes(), deadline_of(field)));
+            edits.put(&Row::with_expiry(field, sum.as_bytes(), expiry_of(field)));
             Reply::Text(sum)
         }
     };
     Ok((edits, reply))
 }
 
-fn answer(hash: &View<'_>, command: &HashRead<'_>, moment: &Moment, out: &mut Encoder<'_>) {
+fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: &mut Encoder<'_>) {
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
     let len = || hash.len() as usize;
     match command {
         HashRead::Get { field } => bulk_or_null(value_of(field), out),
-        HashRead::MGet { fields } => _ = values(fields.iter().map(value_of).collect(), moment, out),
-        HashRead::Deadlines { fields, unit, absolute } => {
-            fields::deadlines(hash, *fields, (*unit, *absolute), moment, out);
+        HashRead::MGet { fields } => {
+            _ = write_values(fields.iter().map(value_of).collect(), ctx, out)
         }
-        HashRead::GetAll => all(hash, out),
+        HashRead::Ttls { fields, unit, absolute } => {
+            fields::write_ttls(hash, *fields, (*unit, *absolute), ctx, out);
+        }
+        HashRead::GetAll => write_all_rows(hash, out),
         HashRead::Keys => {
             out.array(len());
             hash.rows().for_each(|row| out.bulk(row.name));
@@ -126,22 +132,28 @@ fn answer(hash: &View<'_>, command: &HashRead<'_>, moment: &Moment, out: &mut En
         HashRead::Len => out.integer(len() as i64),
         HashRead::StrLen { field } => out.integer(value_of(field).map_or(0, <[u8]>::len) as i64),
         HashRead::Random { .. } => unreachable!("handled by `run`"),
-        HashRead::Scan { scan: options, names_only } => scan(hash, options, out, |row, out| {
-            out.bulk(row.name);
-            if *names_only {
-                return 1;
-            }
-            out.bulk(row.value);
-            2
-        }),
+        HashRead::Scan { scan: options, no_values: names_only } => {
+            scan(hash, options, out, |row, out| {
+                out.bulk(row.name);
+                if *names_only {
+                    return 1;
+                }
+                out.bulk(row.value);
+                2
+            })
+        }
     }
 }
 
 /// Replies with values, some of which may be missing. Returns false if they exceed the budget.
-pub(super) fn values(found: Vec<Option<&[u8]>>, moment: &Moment, out: &mut Encoder<'_>) -> bool {
+pub(super) fn write_values(
+    found: Vec<Option<&[u8]>>,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) -> bool {
     // The same long value may be requested many times.
     let len: usize = found.iter().flatten().map(|value| value.len()).sum();
-    if let Err(over) = moment.result_limit.budget().check(len) {
+    if let Err(over) = ctx.result_limit.budget().check(len) {
         over.write(out);
         return false;
     }
@@ -151,25 +163,25 @@ pub(super) fn values(found: Vec<Option<&[u8]>>, moment: &Moment, out: &mut Encod
 }
 
 fn random(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     (count, with_values): (Option<i64>, bool),
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let (len, has_expired) = match look_up(engine, key, Kind::Hash, moment) {
+    let (len, has_expired) = match look_up_for_read(engine, key, Kind::Hash, ctx) {
         Ok(found) => (found.view().len(), found.view().hidden() > 0),
         Err(_) => return wrong_type(out),
     };
-    let places = if has_expired { places_without_expired(engine, key, moment) } else { None };
-    let len = places.as_ref().map_or(len, |places| places.len() as u64);
-    let sample = match (Sample::draw(engine, len, count.unwrap_or(1), moment), places) {
-        (Ok(sample), Some(places)) => sample.among(&places),
+    let ranks = if has_expired { unexpired_ranks(engine, key, ctx) } else { None };
+    let len = ranks.as_ref().map_or(len, |ranks| ranks.len() as u64);
+    let sample = match (Sample::draw(engine, len, count.unwrap_or(1), ctx), ranks) {
+        (Ok(sample), Some(ranks)) => sample.map_positions(&ranks),
         (Ok(sample), None) => sample,
         (Err(over), _) => return over.write(out),
     };
-    let Ok(found) = to_change(engine, key, Kind::Hash, moment) else { return };
-    let mut rows = match sample.rows(found.view(), with_values, moment) {
+    let Ok(found) = look_up_for_write(engine, key, Kind::Hash, ctx) else { return };
+    let mut rows = match sample.rows(found.view(), with_values, ctx) {
         Ok(rows) => rows,
         Err(over) => return over.write(out),
     };
@@ -189,20 +201,20 @@ fn random(
 /// The ranks of a hash's live fields, if expired ones remain that cannot be removed right now;
 /// otherwise `None`.
 #[cold]
-fn places_without_expired(
-    engine: &mut Engine<impl Listener>,
+fn unexpired_ranks(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Option<Vec<u64>> {
-    engine.expire_fields(key, moment.now_ms);
-    let found = to_change(engine, key, Kind::Hash, moment).ok()?;
+    engine.expire_fields(key, ctx.now_ms);
+    let found = look_up_for_write(engine, key, Kind::Hash, ctx).ok()?;
     let hash = found.view();
-    (hash.hidden() > 0).then(|| hash.shown_places())
+    (hash.hidden() > 0).then(|| hash.visible_ranks())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn fields_are_written_and_read() {
@@ -254,9 +266,9 @@ mod tests {
 
     #[test]
     fn a_hash_keeps_its_ttl_across_writes_rename_and_copy() {
-        let mut conversation = Conversation::new();
-        conversation.moment.default_ttl_ms = 5_000;
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.ctx.default_ttl_ms = 5_000;
+        client.check(&[
             ("HSET h a 1", ":1"),
             ("PTTL h", ":5000"),
             ("EXPIRE h 10", ":1"),
@@ -276,22 +288,22 @@ mod tests {
     #[test]
     fn other_types_are_rejected() {
         const WRONG: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        let mut conversation = Conversation::new();
-        conversation.check(&[("SET s 1", "+OK"), ("HSET h a 1", ":1")]);
+        let mut client = TestClient::new();
+        client.check(&[("SET s 1", "+OK"), ("HSET h a 1", ":1")]);
         let strings = "GET|GETEX|GETDEL|GETSET v|SET v GET|SET v IFEQ v|APPEND x|STRLEN|INCR|DECR|\
                        INCRBYFLOAT 1|SETRANGE 0 x|GETRANGE 0 1|GETBIT 0|SETBIT 0 1|BITCOUNT|\
                        BITPOS 1|BITFIELD GET u8 0|DELIFEQ v";
         for request in strings.split('|') {
             let (name, rest) = request.split_once(' ').unwrap_or((request, ""));
-            conversation.check(&[(&format!("{name} h {rest}"), WRONG)]);
+            client.check(&[(&format!("{name} h {rest}"), WRONG)]);
         }
         let hashes = "HSET a 1|HSETNX a 1|HGET a|HMGET a|HGETALL|HKEYS|HVALS|HLEN|HEXISTS a|\
                       HDEL a|HINCRBY a 1|HINCRBYFLOAT a 1|HSTRLEN a|HSCAN 0";
         for request in hashes.split('|') {
             let (name, rest) = request.split_once(' ').unwrap_or((request, ""));
-            conversation.check(&[(&format!("{name} s {rest}"), WRONG)]);
+            client.check(&[(&format!("{name} s {rest}"), WRONG)]);
         }
-        conversation.check(&[
+        client.check(&[
             ("MGET h s", "*2 $-1 $1 1"),
             ("MGET h", "*1 $-1"),
             ("BITOP OR d s h", WRONG),
@@ -307,10 +319,10 @@ mod tests {
     /// digit if the encoding began with the field count.
     #[test]
     fn no_hash_is_a_number() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         for field in 0..60 {
-            conversation.check(&[(&format!("HSET h {field} \"\""), ":1")]);
-            let reply = conversation.say("INCR h");
+            client.check(&[(&format!("HSET h {field} \"\""), ":1")]);
+            let reply = client.send("INCR h");
             assert!(reply.starts_with("-WRONGTYPE"), "{reply}");
         }
     }
@@ -333,9 +345,9 @@ mod tests {
 
     #[test]
     fn a_hash_has_any_number_of_fields() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let fields: String = (0..20_000).map(|n| format!(" {n} v")).collect();
-        conversation.check(&[
+        client.check(&[
             (&format!("HSET h{fields}"), ":20000"),
             (&format!("HSET h other v{fields}"), ":1"),
             ("HSET h 7 w", ":0"),
@@ -352,7 +364,7 @@ mod tests {
         ]);
         let (mut cursor, mut found) = ("0".to_owned(), std::collections::BTreeSet::new());
         loop {
-            let reply = conversation.say(&format!("HSCAN h {cursor} COUNT 1000 NOVALUES"));
+            let reply = client.send(&format!("HSCAN h {cursor} COUNT 1000 NOVALUES"));
             let words: Vec<&str> = reply.split(' ').collect();
             words[4..]
                 .iter()
@@ -369,8 +381,8 @@ mod tests {
 
     #[test]
     fn random_fields_are_returned() {
-        let mut conversation = Conversation::new();
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.check(&[
             ("HRANDFIELD h", "$-1"),
             ("HRANDFIELD h 5", "*0"),
             ("HSET h a 1", ":1"),
@@ -380,7 +392,7 @@ mod tests {
             ("HRANDFIELD h -2 WITHVALUES", "*4 $1 a $1 1 $1 a $1 1"),
             ("HRANDFIELD h 0", "*0"),
         ]);
-        conversation.proto = velodrome_protocol::resp::Proto::Resp3;
-        conversation.check(&[("HRANDFIELD h 1 WITHVALUES", "*1 *2 $1 a $1 1")]);
+        client.proto = velodrome_protocol::resp::Proto::Resp3;
+        client.check(&[("HRANDFIELD h 1 WITHVALUES", "*1 *2 $1 a $1 1")]);
     }
 }

@@ -2,29 +2,32 @@
 
 use velodrome_collections::{Edits, Kind, View};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{End, ListCommand, Refused};
+use velodrome_protocol::command::{CommandError, End, ListCommand};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
-use super::{bulk_or_null, change, look_up, places, row_at, settle, to_change, wrong_type};
+use super::{
+    apply_edits, apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write,
+    resolve_range, row_at, wrong_type,
+};
 use crate::transfer::NO_KEY;
-use crate::{Listener, Moment, refuse};
+use crate::{CommandEffects, ExecContext, write_engine_error};
 
 const OUT_OF_RANGE: &str = "ERR index out of range";
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &ListCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    if is_reading(command) {
-        return match look_up(engine, key, Kind::List, moment) {
-            Ok(found) => answer(&found.view(), command, out),
+    if is_read_only(command) {
+        return match look_up_for_read(engine, key, Kind::List, ctx) {
+            Ok(found) => write_reply(&found.view(), command, out),
             Err(_) => wrong_type(out),
         };
     }
-    let Ok(found) = to_change(engine, key, Kind::List, moment) else { return wrong_type(out) };
+    let Ok(found) = look_up_for_write(engine, key, Kind::List, ctx) else { return wrong_type(out) };
     let (view, start) = (found.view(), out.written_len());
     let edits = match command {
         ListCommand::Push { end, elements, if_exists } => {
@@ -32,23 +35,23 @@ pub(crate) fn run(
             if *if_exists && len == 0 {
                 return out.integer(0);
             }
-            for (element, place) in elements.iter().zip(len..) {
-                edits.insert(if *end == End::First { 0 } else { place }, element);
+            for (element, position) in elements.iter().zip(len..) {
+                edits.insert(if *end == End::First { 0 } else { position }, element);
             }
             let count = elements.len() as i64;
             drop(found);
             // Reply with the length only once the push has succeeded; blocked clients may then pop
             // from it.
-            return match change(engine, key, &edits, moment) {
+            return match apply_edits(engine, key, &edits, ctx) {
                 Ok(()) => out.integer(len as i64 + count),
-                Err(refused) => refuse(engine, &refused, out),
+                Err(error) => write_engine_error(engine, &error, out),
             };
         }
         ListCommand::Pop { end, count } => pop(&view, *end, *count, out),
         ListCommand::Set { index, element } => set(&view, index, element, out),
         ListCommand::Trim { start, stop } => {
             let (kept, len, mut edits) =
-                (places(*start, *stop, view.len()), view.len(), Edits::new(Kind::List));
+                (resolve_range(*start, *stop, view.len()), view.len(), Edits::new(Kind::List));
             if kept.end < len {
                 edits.cut(kept.end, len - kept.end);
             }
@@ -65,10 +68,10 @@ pub(crate) fn run(
         ListCommand::Remove { count, element } => remove(&view, *count, element, out),
         ListCommand::Insert { after, pivot, element } => {
             let mut edits = Edits::new(Kind::List);
-            let place = view.rows().position(|row| row.name == *pivot);
-            match place {
-                Some(place) => {
-                    edits.insert(place as u64 + u64::from(*after), element);
+            let position = view.rows().position(|row| row.name == *pivot);
+            match position {
+                Some(position) => {
+                    edits.insert(position as u64 + u64::from(*after), element);
                     out.integer(view.len() as i64 + 1);
                 }
                 None => out.integer(if view.is_empty() { 0 } else { -1 }),
@@ -78,10 +81,10 @@ pub(crate) fn run(
         _ => return,
     };
     drop(found);
-    settle(engine, key, &edits, moment, start, out);
+    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
-fn is_reading(command: &ListCommand<'_>) -> bool {
+fn is_read_only(command: &ListCommand<'_>) -> bool {
     matches!(
         command,
         ListCommand::Len
@@ -91,39 +94,40 @@ fn is_reading(command: &ListCommand<'_>) -> bool {
     )
 }
 
-fn answer(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
+fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
     match command {
         ListCommand::Len => out.integer(list.len() as i64),
-        ListCommand::Get { index } => match place_of(index, list.len()) {
+        ListCommand::Get { index } => match resolve_index(index, list.len()) {
             _ if list.is_empty() => out.null(),
-            Ok(place) => bulk_or_null(place.map(|place| row_at(list, place).name), out),
-            Err(refused) => out.error(&refused.to_string()),
+            Ok(position) => bulk_or_null(position.map(|position| row_at(list, position).name), out),
+            Err(error) => out.error(&error.to_string()),
         },
         ListCommand::Range { start, stop } => {
-            let range = places(*start, *stop, list.len());
+            let range = resolve_range(*start, *stop, list.len());
             let count = (range.end - range.start) as usize;
             out.array(count);
             list.rows_from(range.start).take(count).for_each(|row| out.bulk(row.name));
         }
         ListCommand::Find { element, rank, count, len_max } => {
             let wanted = count.map_or(1, |count| if count == 0 { u64::MAX } else { count });
-            let looks = if *len_max == 0 { usize::MAX } else { *len_max as usize };
+            let scan_limit = if *len_max == 0 { usize::MAX } else { *len_max as usize };
             let skipped = rank.unsigned_abs() as usize - 1;
-            let (len, is) = (list.len(), |row: &[u8]| row == *element);
+            let (len, is_match) = (list.len(), |row: &[u8]| row == *element);
             let found: Vec<u64> = if *rank > 0 {
-                let places = (0..).zip(list.rows()).take(looks).filter(|(_, row)| is(row.name));
-                places.map(|(at, _)| at).skip(skipped).take(wanted as usize).collect()
+                let positions =
+                    (0..).zip(list.rows()).take(scan_limit).filter(|(_, row)| is_match(row.name));
+                positions.map(|(at, _)| at).skip(skipped).take(wanted as usize).collect()
             } else {
-                let rows = (0..len).rev().zip(list.rows_before(len)).take(looks);
-                let places = rows.filter(|(_, row)| is(row.name)).map(|(at, _)| at);
-                places.skip(skipped).take(wanted as usize).collect()
+                let rows = (0..len).rev().zip(list.rows_before(len)).take(scan_limit);
+                let positions = rows.filter(|(_, row)| is_match(row.name)).map(|(at, _)| at);
+                positions.skip(skipped).take(wanted as usize).collect()
             };
             match (count, found.first()) {
                 (Some(_), _) => {
                     out.array(found.len());
-                    found.iter().for_each(|place| out.integer(*place as i64));
+                    found.iter().for_each(|position| out.integer(*position as i64));
                 }
-                (None, Some(place)) => out.integer(*place as i64),
+                (None, Some(position)) => out.integer(*position as i64),
                 (None, None) => out.null(),
             }
         }
@@ -132,10 +136,10 @@ fn answer(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
 }
 
 /// Resolves an index to a position. Negative indexes count from the end.
-fn place_of(index: &[u8], len: u64) -> Result<Option<u64>, Refused> {
-    let index = parse_i64(index).ok_or(Refused::NotInteger)?;
-    let place = if index < 0 { len as i64 + index } else { index };
-    Ok(u64::try_from(place).ok().filter(|place| *place < len))
+fn resolve_index(index: &[u8], len: u64) -> Result<Option<u64>, CommandError> {
+    let index = parse_i64(index).ok_or(CommandError::NotInteger)?;
+    let position = if index < 0 { len as i64 + index } else { index };
+    Ok(u64::try_from(position).ok().filter(|position| *position < len))
 }
 
 /// Writes the elements at one end of a list. Returns the edits that remove them.
@@ -149,14 +153,14 @@ fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> 
         None => {}
     }
     if taken > 0 {
-        show_end(list, end, taken, out);
+        write_from_end(list, end, taken, out);
         edits.cut(if end == End::First { 0 } else { len - taken }, taken);
     }
     edits
 }
 
 /// Writes `count` elements, starting at one end of a list.
-pub(crate) fn show_end(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) {
+pub(crate) fn write_from_end(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) {
     match end {
         End::First => list.rows().take(count as usize).for_each(|row| out.bulk(row.name)),
         End::Last => {
@@ -168,14 +172,14 @@ pub(crate) fn show_end(list: &View<'_>, end: End, count: u64, out: &mut Encoder<
 
 fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> Edits {
     let mut edits = Edits::new(Kind::List);
-    match place_of(index, list.len()) {
+    match resolve_index(index, list.len()) {
         _ if list.is_empty() => out.error(NO_KEY),
-        Err(refused) => out.error(&refused.to_string()),
+        Err(error) => out.error(&error.to_string()),
         Ok(None) => out.error(OUT_OF_RANGE),
-        Ok(Some(place)) => {
+        Ok(Some(position)) => {
             // Insert first, so that the list is never empty in between.
-            edits.insert(place, element);
-            edits.cut(place + 1, 1);
+            edits.insert(position, element);
+            edits.cut(position + 1, 1);
             out.ok();
         }
     }
@@ -185,25 +189,25 @@ fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> 
 /// LREM: removes up to `count` equal elements from the start, or from the end if it is negative, or all for 0.
 fn remove(list: &View<'_>, count: i64, element: &[u8], out: &mut Encoder<'_>) -> Edits {
     let wanted = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let (len, is) = (list.len(), |row: &[u8]| row == element);
+    let (len, is_match) = (list.len(), |row: &[u8]| row == element);
     let mut found: Vec<u64> = if count >= 0 {
-        let places = (0..).zip(list.rows()).filter(|(_, row)| is(row.name));
-        places.take(wanted).map(|(at, _)| at).collect()
+        let positions = (0..).zip(list.rows()).filter(|(_, row)| is_match(row.name));
+        positions.take(wanted).map(|(at, _)| at).collect()
     } else {
         let rows = (0..len).rev().zip(list.rows_before(len));
-        rows.filter(|(_, row)| is(row.name)).take(wanted).map(|(at, _)| at).collect()
+        rows.filter(|(_, row)| is_match(row.name)).take(wanted).map(|(at, _)| at).collect()
     };
     // Remove from the end, so that the remaining positions stay valid.
     found.sort_unstable();
     let mut edits = Edits::new(Kind::List);
-    found.iter().rev().for_each(|place| edits.cut(*place, 1));
+    found.iter().rev().for_each(|position| edits.cut(*position, 1));
     out.integer(found.len() as i64);
     edits
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn push_and_pop_at_both_ends() {
@@ -305,11 +309,11 @@ mod tests {
 
     #[test]
     fn a_long_list_is_a_queue() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         for number in 0..5_000 {
-            conversation.check(&[(&format!("RPUSH l job:{number}"), &format!(":{}", number + 1))]);
+            client.check(&[(&format!("RPUSH l job:{number}"), &format!(":{}", number + 1))]);
         }
-        conversation.check(&[
+        client.check(&[
             ("OBJECT ENCODING l", "$9 quicklist"),
             ("LINDEX l 2500", "$8 job:2500"),
             ("LPOS l job:4999", ":4999"),
@@ -317,8 +321,8 @@ mod tests {
         ]);
         for number in 10..4_990 {
             let job = format!("job:{number}");
-            conversation.check(&[("LPOP l", &format!("${} {job}", job.len()))]);
+            client.check(&[("LPOP l", &format!("${} {job}", job.len()))]);
         }
-        conversation.check(&[("EXISTS l", ":0")]);
+        client.check(&[("EXISTS l", ":0")]);
     }
 }

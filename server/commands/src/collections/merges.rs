@@ -4,116 +4,119 @@ use std::collections::{HashMap, HashSet};
 
 use velodrome_collections::{Kind, Row, View, flat, sort_if_intset};
 use velodrome_engine::{Engine, Item, Key};
-use velodrome_protocol::command::{Aggregate, Merge, MergeHow, MergeReply};
+use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::{Found, WrongType, replace, sorted, wrong_type};
+use super::{CollectionRef, WrongType, sorted, store_result, wrong_type};
 use crate::limits::ELEMENT_OVERHEAD_BYTES;
-use crate::transfer::{Carried, hashed};
-use crate::{Listener, Mentions, Moment, OverBudget};
+use crate::transfer::{ItemTransfer, hash_key};
+use crate::{CommandEffects, ExecContext, KeyCounts, OverBudget};
 
 /// Members with their scores.
 type Merged<'a> = Vec<(&'a [u8], f64)>;
 
 /// Merges sets that are all on this shard.
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     merge: &Merge<'_>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let mentions = sources_of(merge);
+    let key_counts = sources_of(merge);
     let keys: Vec<Key<'_>> =
-        mentions.distinct().iter().map(|(key, _)| hashed(engine, db, key)).collect();
-    if !moment.no_touch {
+        key_counts.distinct().iter().map(|(key, _)| hash_key(engine, db, key)).collect();
+    if !ctx.no_touch {
         for key in &keys {
-            engine.touch(key, moment.now_ms);
+            engine.touch(key, ctx.now_ms);
         }
     }
     let seed = engine.collection_seed();
     let sources = keys.iter().map(|key| {
-        let item = engine.peek(key, moment.now_ms);
-        Found::of(item, kind_of(item, merge), seed)
+        let item = engine.peek(key, ctx.now_ms);
+        CollectionRef::of(item, kind_of(item, merge), seed)
     });
-    let Ok(sources) = sources.collect::<Result<Vec<Found<'_>>, WrongType>>() else {
+    let Ok(sources) = sources.collect::<Result<Vec<CollectionRef<'_>>, WrongType>>() else {
         return wrong_type(out);
     };
-    if let Some(text) = merge.refused {
+    if let Some(text) = merge.deferred_error {
         return out.error(text);
     }
-    let distinct: Vec<View<'_>> = sources.iter().map(Found::view).collect();
-    let views = match operands(&distinct, &mentions, merge, moment) {
+    let distinct: Vec<View<'_>> = sources.iter().map(CollectionRef::view).collect();
+    let views = match operands(&distinct, &key_counts, merge, ctx) {
         Ok(views) => views,
         Err(over) => return over.write(out),
     };
-    let rows = rows_of(&views, merge);
+    let rows = merged_rows(&views, merge);
     if !merge.stores {
-        return answer(&rows, merge, out);
+        return write_reply(&rows, merge, out);
     }
     let (kind, count) = (result_kind(merge), rows.len());
     let flat = flat(kind, rows.iter().map(|(name, score)| Row::scored(name, *score)));
     drop(sources);
-    let target = hashed(engine, db, merge.keys.key(0));
-    replace(engine, &target, (kind, &flat, count as i64), moment, out);
+    let target = hash_key(engine, db, merge.keys.key(0));
+    store_result(engine, &target, (kind, &flat, count as i64), ctx, out);
 }
 
 /// Merges sets fetched from other shards: one per distinct key, `None` if it is missing. Writes the
 /// reply, or returns the item to store and its cardinality.
 pub fn merge_fetched(
     merge: &Merge<'_>,
-    fetched: &[Option<Carried>],
+    fetched: &[Option<ItemTransfer>],
     seed: u64,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<(Carried, i64)> {
-    let sources: Option<Vec<_>> =
-        fetched.iter().map(|item| Carried::members(item.as_ref(), merge.sorted, seed)).collect();
+) -> Option<(ItemTransfer, i64)> {
+    let sources: Option<Vec<_>> = fetched
+        .iter()
+        .map(|item| ItemTransfer::members(item.as_ref(), merge.sorted, seed))
+        .collect();
     let Some(sources) = sources else {
         wrong_type(out);
         return None;
     };
-    if let Some(text) = merge.refused {
+    if let Some(text) = merge.deferred_error {
         out.error(text);
         return None;
     }
     let distinct: Vec<View<'_>> = sources.iter().map(|source| source.view()).collect();
-    let views = operands(&distinct, &sources_of(merge), merge, moment);
+    let views = operands(&distinct, &sources_of(merge), merge, ctx);
     let views = views.inspect_err(|over| over.write(out)).ok()?;
-    let rows = rows_of(&views, merge);
+    let rows = merged_rows(&views, merge);
     if !merge.stores {
-        answer(&rows, merge, out);
+        write_reply(&rows, merge, out);
         return None;
     }
     let (kind, count) = (result_kind(merge), rows.len() as i64);
     let flat = flat(kind, rows.iter().map(|(name, score)| Row::scored(name, *score)));
-    Some((Carried::collection(kind, flat, moment), count))
+    Some((ItemTransfer::collection(kind, flat, ctx), count))
 }
 
-fn sources_of<'a>(merge: &Merge<'a>) -> Mentions<'a> {
-    Mentions::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key))
+fn sources_of<'a>(merge: &Merge<'a>) -> KeyCounts<'a> {
+    KeyCounts::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key))
 }
 
 /// The operands, given one set per distinct key. A repeated key is read again only if it
 /// contributes to the scores, and that work is charged to the budget.
 fn operands<'a>(
     distinct: &[View<'a>],
-    mentions: &Mentions<'_>,
+    key_counts: &KeyCounts<'_>,
     merge: &Merge<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> Result<Vec<View<'a>>, OverBudget> {
-    if merge.how == MergeHow::Diff && mentions.distinct()[0].1 > 1 {
+    if merge.operation == SetOperation::Diff && key_counts.distinct()[0].1 > 1 {
         return Ok(vec![distinct[0]; 2]);
     }
-    if merge.how == MergeHow::Diff || !merge.sorted {
+    if merge.operation == SetOperation::Diff || !merge.sorted {
         return Ok(distinct.to_vec());
     }
-    let mut budget = moment.result_limit.budget();
-    for (view, (_, count)) in distinct.iter().zip(mentions.distinct()).filter(|(_, it)| it.1 > 1) {
+    let mut budget = ctx.result_limit.budget();
+    for (view, (_, count)) in distinct.iter().zip(key_counts.distinct()).filter(|(_, it)| it.1 > 1)
+    {
         let len = view.rows().map(|row| row.name.len() + ELEMENT_OVERHEAD_BYTES).sum();
         budget.charge_each(*count as u64 - 1, len)?;
     }
-    Ok(mentions.order().iter().map(|at| distinct[*at]).collect())
+    Ok(key_counts.order().iter().map(|at| distinct[*at]).collect())
 }
 
 fn result_kind(merge: &Merge<'_>) -> Kind {
@@ -127,15 +130,15 @@ fn kind_of(item: Option<Item<'_>>, merge: &Merge<'_>) -> Kind {
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
 }
 
-fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
+fn merged_rows<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
     let weight = |at| merge.weights.try_get(at).and_then(parse_f64).unwrap_or(1.0);
     let weights: Vec<f64> = (0..views.len()).map(weight).collect();
     let score = |at: usize, row: &Row<'_>| {
         let score = if views[at].kind() == Kind::Set { 1.0 } else { row.score };
-        number(score * weights[at])
+        normalise_score(score * weights[at])
     };
     let aggregate = |one: f64, other: f64| match merge.aggregate {
-        Aggregate::Sum => number(one + other),
+        Aggregate::Sum => normalise_score(one + other),
         Aggregate::Min => one.min(other),
         Aggregate::Max => one.max(other),
     };
@@ -143,14 +146,14 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
         MergeReply::Count(limit) if limit > 0 => limit as usize,
         _ => usize::MAX,
     };
-    let mut rows: Merged<'a> = match merge.how {
-        MergeHow::Union => {
-            let (mut rows, mut places) = (Merged::new(), HashMap::new());
+    let mut rows: Merged<'a> = match merge.operation {
+        SetOperation::Union => {
+            let (mut rows, mut positions) = (Merged::new(), HashMap::new());
             for (at, view) in views.iter().enumerate() {
                 for row in view.rows() {
                     let score = score(at, &row);
-                    let place = *places.entry(row.name).or_insert(rows.len());
-                    match rows.get_mut(place) {
+                    let position = *positions.entry(row.name).or_insert(rows.len());
+                    match rows.get_mut(position) {
                         Some((_, sum)) => *sum = aggregate(*sum, score),
                         None => rows.push((row.name, score)),
                     }
@@ -158,7 +161,7 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
             }
             rows
         }
-        MergeHow::Inter => {
+        SetOperation::Inter => {
             let smallest = (0..views.len()).min_by_key(|at| views[*at].len()).unwrap_or(0);
             let in_all = |row: Row<'a>| {
                 let mut sum: Option<f64> = None;
@@ -171,16 +174,16 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
             };
             views[smallest].rows().filter_map(in_all).take(limit).collect()
         }
-        MergeHow::Diff => {
+        SetOperation::Diff => {
             // Probing every small set for every member would be quadratic.
             let (small, large): (Vec<&View<'a>>, Vec<_>) =
                 views[1..].iter().partition(|it| it.len() < views[0].len());
             let removed: HashSet<&[u8]> =
                 small.into_iter().flat_map(View::rows).map(|row| row.name).collect();
-            let only_here = |row: &Row<'a>| {
+            let is_only_in_first = |row: &Row<'a>| {
                 !removed.contains(row.name) && large.iter().all(|it| it.get(row.name).is_none())
             };
-            let rows = views[0].rows().filter(only_here);
+            let rows = views[0].rows().filter(is_only_in_first);
             rows.map(|row| (row.name, score(0, &row))).collect()
         }
     };
@@ -193,11 +196,11 @@ fn rows_of<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
 }
 
 /// Maps NaN (opposite infinities) to 0 as Redis does, and -0 to 0.
-fn number(score: f64) -> f64 {
+fn normalise_score(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
-fn answer(rows: &Merged<'_>, merge: &Merge<'_>, out: &mut Encoder<'_>) {
+fn write_reply(rows: &Merged<'_>, merge: &Merge<'_>, out: &mut Encoder<'_>) {
     match merge.reply {
         MergeReply::Count(_) => out.integer(rows.len() as i64),
         MergeReply::Members if !merge.sorted => {
@@ -206,7 +209,7 @@ fn answer(rows: &Merged<'_>, merge: &Merge<'_>, out: &mut Encoder<'_>) {
         }
         reply => {
             let scored = rows.iter().map(|(name, score)| Row::scored(name, *score));
-            sorted::show(scored, rows.len(), reply == MergeReply::Scores, out);
+            sorted::write_members(scored, rows.len(), reply == MergeReply::Scores, out);
         }
     }
 }

@@ -18,14 +18,14 @@ pub(crate) mod streams;
 use std::borrow::Cow;
 
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
-use velodrome_engine::{Engine, Item, Key, Refused, ValueRef};
+use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
 use velodrome_protocol::command::MemberScan;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
 use crate::limits::SCAN_ITEMS_MAX;
-use crate::{Listener, Moment, refuse};
+use crate::{CommandEffects, ExecContext, write_engine_error};
 
 /// The error for a key of the wrong type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -49,7 +49,7 @@ pub fn flags_of(kind: Kind) -> u32 {
 }
 
 /// The client flags that GETITEM returns for a hash with expiring fields.
-pub const FIELDS_EXPIRE: u32 = u32::from_be_bytes(*b"HTTL");
+pub const EXPIRING_HASH_FLAGS: u32 = u32::from_be_bytes(*b"HTTL");
 
 /// The collection type that the client flags in a GETITEM reply indicate.
 #[must_use]
@@ -62,7 +62,7 @@ pub fn kind_of_flags(flags: u32) -> Kind {
 pub(crate) struct WrongType;
 
 /// A key's collection; empty if the key does not exist.
-pub(crate) struct Found<'e> {
+pub(crate) struct CollectionRef<'e> {
     kind: Kind,
     seed: u64,
     wall_ms: u64,
@@ -74,7 +74,7 @@ enum Value<'e> {
     Tree(&'e Collection),
 }
 
-impl<'e> Found<'e> {
+impl<'e> CollectionRef<'e> {
     /// The collection of an item.
     pub(crate) fn of(item: Option<Item<'e>>, kind: Kind, seed: u64) -> Result<Self, WrongType> {
         let value = match item {
@@ -87,8 +87,8 @@ impl<'e> Found<'e> {
     }
 
     /// Hides the hash fields that have expired by now.
-    pub(crate) fn at(self, moment: &Moment) -> Self {
-        Self { wall_ms: moment.wall_ms(), ..self }
+    pub(crate) fn at(self, ctx: &ExecContext) -> Self {
+        Self { wall_ms: ctx.wall_ms(), ..self }
     }
 
     pub(crate) fn view(&self) -> View<'_> {
@@ -101,91 +101,91 @@ impl<'e> Found<'e> {
 }
 
 /// Finds a collection for a command that reads it.
-pub(crate) fn look_up<'e>(
-    engine: &'e mut Engine<impl Listener>,
+pub(crate) fn look_up_for_read<'e>(
+    engine: &'e mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     kind: Kind,
-    moment: &Moment,
-) -> Result<Found<'e>, WrongType> {
+    ctx: &ExecContext,
+) -> Result<CollectionRef<'e>, WrongType> {
     let seed = engine.collection_seed();
-    Ok(Found::of(read(engine, key, moment), kind, seed)?.at(moment))
+    Ok(CollectionRef::of(read(engine, key, ctx), kind, seed)?.at(ctx))
 }
 
 /// Finds a collection for a command that changes it.
-pub(crate) fn to_change<'e>(
-    engine: &'e Engine<impl Listener>,
+pub(crate) fn look_up_for_write<'e>(
+    engine: &'e Engine<impl CommandEffects>,
     key: &Key<'_>,
     kind: Kind,
-    moment: &Moment,
-) -> Result<Found<'e>, WrongType> {
-    let item = engine.peek(key, moment.now_ms);
-    Ok(Found::of(item, kind, engine.collection_seed())?.at(moment))
+    ctx: &ExecContext,
+) -> Result<CollectionRef<'e>, WrongType> {
+    let item = engine.peek(key, ctx.now_ms);
+    Ok(CollectionRef::of(item, kind, engine.collection_seed())?.at(ctx))
 }
 
 /// Applies the edits, if there are any.
-pub(crate) fn change(
-    engine: &mut Engine<impl Listener>,
+pub(crate) fn apply_edits(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     edits: &Edits,
-    moment: &Moment,
-) -> Result<(), Refused> {
+    ctx: &ExecContext,
+) -> Result<(), EngineError> {
     match edits.is_empty() {
         true => Ok(()),
-        false => engine.edit(key, edits, moment.default_deadline(), moment.now_ms),
+        false => engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms),
     }
 }
 
 /// Applies edits whose keyspace events are not named after their command.
-fn change_as(
-    engine: &mut Engine<impl Listener>,
+fn apply_edits_with_events(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     edits: &Edits,
     events: &'static [&'static str],
-    moment: &Moment,
-) -> Result<(), Refused> {
-    engine.effects_mut().tell_as(events);
-    let changed = change(engine, key, edits, moment);
-    engine.effects_mut().tell_as(&[]);
+    ctx: &ExecContext,
+) -> Result<(), EngineError> {
+    engine.effects_mut().set_event_names(events);
+    let changed = apply_edits(engine, key, edits, ctx);
+    engine.effects_mut().set_event_names(&[]);
     changed
 }
 
 /// Applies edits whose reply has already been written from `start` on. If the engine rejects them,
 /// replaces that reply with the error.
-pub(crate) fn settle(
-    engine: &mut Engine<impl Listener>,
+pub(crate) fn apply_or_replace_reply(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     edits: &Edits,
-    moment: &Moment,
+    ctx: &ExecContext,
     start: usize,
     out: &mut Encoder<'_>,
 ) {
-    if let Err(refused) = change(engine, key, edits, moment) {
+    if let Err(error) = apply_edits(engine, key, edits, ctx) {
         out.bytes().truncate(start);
-        refuse(engine, &refused, out);
+        write_engine_error(engine, &error, out);
     }
 }
 
 /// Replaces the key's value with a collection of `count` rows, and replies with `count`. An empty
 /// collection deletes the key.
-pub(crate) fn replace(
-    engine: &mut Engine<impl Listener>,
+pub(crate) fn store_result(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     (kind, flat, count): (Kind, &[u8], i64),
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     if count == 0 {
-        engine.delete(key, moment.now_ms);
+        engine.delete(key, ctx.now_ms);
         return out.integer(0);
     }
-    match engine.set_collection(key, kind, flat, moment.default_deadline(), moment.now_ms) {
+    match engine.set_collection(key, kind, flat, ctx.default_expiry(), ctx.now_ms) {
         Ok(()) => out.integer(count),
-        Err(refused) => refuse(engine, &refused, out),
+        Err(error) => write_engine_error(engine, &error, out),
     }
 }
 
 /// The number of distinct names.
-pub(crate) fn distinct(mut names: Vec<&[u8]>) -> i64 {
+pub(crate) fn count_distinct(mut names: Vec<&[u8]>) -> i64 {
     names.sort_unstable();
     names.dedup();
     names.len() as i64
@@ -193,16 +193,16 @@ pub(crate) fn distinct(mut names: Vec<&[u8]>) -> i64 {
 
 /// Resolves inclusive indexes to a range. Negative indexes count from the end; the range is empty
 /// if `start` is after `stop`.
-pub(crate) fn places(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
+pub(crate) fn resolve_range(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     let len = len as i64;
-    let place = |at: i64| if at < 0 { len + at } else { at };
-    let (start, stop) = (place(start).max(0), place(stop).min(len - 1));
+    let position = |at: i64| if at < 0 { len + at } else { at };
+    let (start, stop) = (position(start).max(0), position(stop).min(len - 1));
     if start > stop { 0..0 } else { start as u64..stop as u64 + 1 }
 }
 
 /// The row at this position.
-pub(crate) fn row_at<'a>(view: &View<'a>, place: u64) -> Row<'a> {
-    view.rows_from(place).next().unwrap_or_default()
+pub(crate) fn row_at<'a>(view: &View<'a>, position: u64) -> Row<'a> {
+    view.rows_from(position).next().unwrap_or_default()
 }
 
 /// Replies to HSCAN, SSCAN or ZSCAN. `write_row` returns the number of reply elements that it
@@ -211,10 +211,10 @@ pub(crate) fn scan(
     view: &View<'_>,
     scan: &MemberScan<'_>,
     out: &mut Encoder<'_>,
-    mut show: impl FnMut(&Row<'_>, &mut Encoder<'_>) -> usize,
+    mut write_row: impl FnMut(&Row<'_>, &mut Encoder<'_>) -> usize,
 ) {
     let (mut rows, mut replies, proto) = (Vec::new(), 0, out.proto());
-    let mut part = Encoder::new(&mut rows, proto);
+    let mut rows_out = Encoder::new(&mut rows, proto);
     // Redis returns a compactly encoded collection in one call.
     let count = match view.encoding() {
         "listpack" | "listpackex" | "intset" => SCAN_ITEMS_MAX,
@@ -222,7 +222,7 @@ pub(crate) fn scan(
     };
     let next = view.scan(scan.cursor, count, &mut |row| {
         if scan.pattern.is_none_or(|pattern| glob::matches(pattern, row.name)) {
-            replies += show(&row, &mut part);
+            replies += write_row(&row, &mut rows_out);
         }
     });
     out.array(2);
@@ -232,13 +232,13 @@ pub(crate) fn scan(
 }
 
 /// Writes all rows of a collection, in the usual reply form of its type.
-pub(crate) fn all(view: &View<'_>, out: &mut Encoder<'_>) {
+pub(crate) fn write_all_rows(view: &View<'_>, out: &mut Encoder<'_>) {
     let len = view.len() as usize;
     match view.kind() {
         Kind::Hash | Kind::Stream => out.map(len),
         Kind::List => out.array(len),
         Kind::Set => out.set(len),
-        Kind::Sorted => return sorted::show(view.rows(), len, true, out),
+        Kind::Sorted => return sorted::write_members(view.rows(), len, true, out),
     }
     view.rows().for_each(|row| {
         out.bulk(row.name);

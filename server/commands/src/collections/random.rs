@@ -7,7 +7,7 @@ use velodrome_engine::Engine;
 
 use super::row_at;
 use crate::limits::ELEMENT_OVERHEAD_BYTES;
-use crate::{Listener, Moment, OverBudget};
+use crate::{CommandEffects, ExecContext, OverBudget};
 
 /// Longest score in a reply.
 const SCORE_LEN_MAX: usize = 24;
@@ -16,7 +16,7 @@ const DRAWS_PER_INDEXED_ROW: u64 = 8;
 
 /// The positions of random rows.
 pub(super) struct Sample {
-    places: Vec<u64>,
+    positions: Vec<u64>,
     may_repeat: bool,
 }
 
@@ -24,16 +24,16 @@ impl Sample {
     /// Draws up to `count` distinct positions out of `len` rows, or exactly `-count`, which may
     /// repeat.
     pub(super) fn draw(
-        engine: &mut Engine<impl Listener>,
+        engine: &mut Engine<impl CommandEffects>,
         len: u64,
         count: i64,
-        moment: &Moment,
+        ctx: &ExecContext,
     ) -> Result<Self, OverBudget> {
         let wanted = count.unsigned_abs();
-        let places = match () {
+        let positions = match () {
             () if len == 0 => Vec::new(),
             () if count < 0 => {
-                moment.result_limit.budget().charge_each(wanted, ELEMENT_OVERHEAD_BYTES)?;
+                ctx.result_limit.budget().charge_each(wanted, ELEMENT_OVERHEAD_BYTES)?;
                 (0..wanted).map(|_| engine.random_below(len)).collect()
             }
             () if wanted >= len => (0..len).collect(),
@@ -41,21 +41,21 @@ impl Sample {
                 // A Fisher-Yates shuffle that stores only the positions that it has swapped.
                 let mut swapped = HashMap::new();
                 let draw = |at: u64| {
-                    let place = at + engine.random_below(len - at);
-                    let found = swapped.get(&place).copied().unwrap_or(place);
+                    let position = at + engine.random_below(len - at);
+                    let found = swapped.get(&position).copied().unwrap_or(position);
                     let last = swapped.get(&at).copied().unwrap_or(at);
-                    swapped.insert(place, last);
+                    swapped.insert(position, last);
                     found
                 };
                 (0..wanted).map(draw).collect()
             }
         };
-        Ok(Self { places, may_repeat: count < -1 })
+        Ok(Self { positions, may_repeat: count < -1 })
     }
 
     /// Maps a sample drawn from a subset of the rows to their actual positions.
-    pub(super) fn among(mut self, places: &[u64]) -> Self {
-        self.places.iter_mut().for_each(|place| *place = places[*place as usize]);
+    pub(super) fn map_positions(mut self, positions: &[u64]) -> Self {
+        self.positions.iter_mut().for_each(|position| *position = positions[*position as usize]);
         self
     }
 
@@ -65,23 +65,23 @@ impl Sample {
         self,
         view: View<'a>,
         with_values: bool,
-        moment: &Moment,
+        ctx: &ExecContext,
     ) -> Result<impl ExactSizeIterator<Item = Row<'a>> + use<'a>, OverBudget> {
-        let is_dense = self.places.len() as u64 / DRAWS_PER_INDEXED_ROW > view.len();
+        let is_dense = self.positions.len() as u64 / DRAWS_PER_INDEXED_ROW > view.len();
         let index: Vec<Row<'a>> =
             if is_dense && view.hidden() == 0 { view.rows().collect() } else { Vec::new() };
-        let row = move |place: u64| match index.get(place as usize) {
+        let row = move |position: u64| match index.get(position as usize) {
             Some(row) => *row,
-            None => row_at(&view, place),
+            None => row_at(&view, position),
         };
         if self.may_repeat {
-            let lens = self.places.iter().map(|place| row(*place)).flat_map(|row| {
+            let lens = self.positions.iter().map(|position| row(*position)).flat_map(|row| {
                 let value =
                     if view.kind() == Kind::Sorted { SCORE_LEN_MAX } else { row.value.len() };
                 [row.name.len()].into_iter().chain(with_values.then_some(value))
             });
-            moment.result_limit.budget().charge_elements(lens)?;
+            ctx.result_limit.budget().charge_elements(lens)?;
         }
-        Ok(self.places.into_iter().map(row))
+        Ok(self.positions.into_iter().map(row))
     }
 }

@@ -6,20 +6,23 @@ use velodrome_protocol::command::SetCommand;
 use velodrome_protocol::resp::Encoder;
 
 use super::random::Sample;
-use super::{all, distinct, look_up, scan, settle, to_change, wrong_type};
-use crate::{Listener, Moment};
+use super::{
+    apply_or_replace_reply, count_distinct, look_up_for_read, look_up_for_write, scan,
+    write_all_rows, wrong_type,
+};
+use crate::{CommandEffects, ExecContext};
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &SetCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let start = out.written_len();
     let edits = match command {
         SetCommand::Add { members } | SetCommand::Remove { members } => {
-            let Ok(found) = to_change(engine, key, Kind::Set, moment) else {
+            let Ok(found) = look_up_for_write(engine, key, Kind::Set, ctx) else {
                 return wrong_type(out);
             };
             let (view, mut edits) = (found.view(), Edits::new(Kind::Set));
@@ -32,7 +35,7 @@ pub(crate) fn run(
                     false => edits.remove(member),
                 }
             }
-            out.integer(distinct(changed));
+            out.integer(count_distinct(changed));
             edits
         }
         SetCommand::Pop { .. } | SetCommand::Random { .. } => {
@@ -41,14 +44,14 @@ pub(crate) fn run(
                 SetCommand::Random { count } => (*count, false),
                 _ => return,
             };
-            let Ok(found) = look_up(engine, key, Kind::Set, moment) else {
+            let Ok(found) = look_up_for_read(engine, key, Kind::Set, ctx) else {
                 return wrong_type(out);
             };
             let len = found.view().len();
-            let sample = Sample::draw(engine, len, count.unwrap_or(1), moment);
-            let Ok(found) = to_change(engine, key, Kind::Set, moment) else { return };
-            let edits = match sample.and_then(|sample| sample.rows(found.view(), false, moment)) {
-                Ok(rows) => show_drawn(rows, count, pops, out),
+            let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx);
+            let Ok(found) = look_up_for_write(engine, key, Kind::Set, ctx) else { return };
+            let edits = match sample.and_then(|sample| sample.rows(found.view(), false, ctx)) {
+                Ok(rows) => write_sample(rows, count, pops, out),
                 Err(over) => return over.write(out),
             };
             if !pops {
@@ -57,17 +60,17 @@ pub(crate) fn run(
             edits
         }
         _ => {
-            return match look_up(engine, key, Kind::Set, moment) {
-                Ok(found) => answer(&found.view(), command, out),
+            return match look_up_for_read(engine, key, Kind::Set, ctx) {
+                Ok(found) => write_reply(&found.view(), command, out),
                 Err(_) => wrong_type(out),
             };
         }
     };
-    settle(engine, key, &edits, moment, start, out);
+    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
 /// Writes random members. Returns the edits that remove them if `pops`.
-fn show_drawn<'a>(
+fn write_sample<'a>(
     rows: impl ExactSizeIterator<Item = Row<'a>>,
     count: Option<i64>,
     pops: bool,
@@ -89,12 +92,12 @@ fn show_drawn<'a>(
     edits
 }
 
-fn answer(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
+fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
     let has = |member: &[u8]| i64::from(set.get(member).is_some());
     match command {
         SetCommand::Len => out.integer(set.len() as i64),
-        SetCommand::Has { member } => out.integer(has(member)),
-        SetCommand::HasMany { members } => {
+        SetCommand::IsMember { member } => out.integer(has(member)),
+        SetCommand::AreMembers { members } => {
             out.array(members.len());
             members.iter().for_each(|member| out.integer(has(member)));
         }
@@ -102,13 +105,13 @@ fn answer(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
             out.bulk(row.name);
             1
         }),
-        _ => all(set, out),
+        _ => write_all_rows(set, out),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn members_are_unique() {
@@ -136,13 +139,13 @@ mod tests {
 
     #[test]
     fn a_short_set_is_scanned_at_once() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let members: String = (0..128).map(|n| format!(" {n:050}")).collect();
-        conversation.check(&[(&format!("SADD s{members}"), ":128")]);
-        let reply = conversation.say("SSCAN s 0 COUNT 5");
+        client.check(&[(&format!("SADD s{members}"), ":128")]);
+        let reply = client.send("SSCAN s 0 COUNT 5");
         assert!(reply.starts_with("*2 $1 0 *128 "), "{reply}");
-        conversation.check(&[(&format!("SADD s {}", "x".repeat(65)), ":1")]);
-        let reply = conversation.say("SSCAN s 0 COUNT 5");
+        client.check(&[(&format!("SADD s {}", "x".repeat(65)), ":1")]);
+        let reply = client.send("SSCAN s 0 COUNT 5");
         assert!(!reply.starts_with("*2 $1 0 "), "{reply}");
     }
 
@@ -217,12 +220,12 @@ mod tests {
     /// Every member must be drawn about as often as a uniform distribution predicts.
     #[test]
     fn random_members_are_uniform_and_distinct() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let members: String = (0..2_000).map(|n| format!(" {n}")).collect();
-        conversation.check(&[(&format!("SADD s{members}"), ":2000")]);
+        client.check(&[(&format!("SADD s{members}"), ":2000")]);
         let mut times = vec![0; 2_000];
         for _ in 0..200 {
-            let reply = conversation.say("SRANDMEMBER s 100");
+            let reply = client.send("SRANDMEMBER s 100");
             let drawn: std::collections::BTreeSet<usize> = reply
                 .split(' ')
                 .skip(2)
@@ -235,9 +238,9 @@ mod tests {
         assert!(times.iter().all(|times| (1..30).contains(times)), "{times:?}");
         let mut left = 2_000;
         while left > 0 {
-            let popped = conversation.say("SPOP s 300").split(' ').count() / 2;
+            let popped = client.send("SPOP s 300").split(' ').count() / 2;
             left -= popped;
-            conversation.check(&[("SCARD s", &format!(":{left}"))]);
+            client.check(&[("SCARD s", &format!(":{left}"))]);
         }
     }
 }

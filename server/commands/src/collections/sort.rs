@@ -1,7 +1,7 @@
 //! SORT.
 //!
 //! BY and GET patterns derive keys from the elements, and these keys may be on any shard. So it
-//! runs in steps: [`Sorting::advance`] returns the next keys to look up, and [`Sorting::receive`]
+//! runs in steps: [`SortState::advance`] returns the next keys to look up, and [`SortState::receive`]
 //! takes their values. The index of the elements, the values of BY and the values of GET each have
 //! a [`Budget`].
 
@@ -12,19 +12,19 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{Keys, Sort};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::{Found, WRONG_TYPE, bulk_or_null, replace, to_change};
+use super::{CollectionRef, WRONG_TYPE, bulk_or_null, look_up_for_write, store_result};
 use crate::get::read;
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, SORT_LOOKUPS_PER_STEP_MAX};
-use crate::transfer::{Carried, hashed};
-use crate::{Budget, Listener, Moment, OverBudget, ResultLimit};
+use crate::transfer::{ItemTransfer, hash_key};
+use crate::{Budget, CommandEffects, ExecContext, OverBudget, ResultLimit};
 
-const NO_NUMBER: &str = "ERR One or more scores can't be converted into double";
+const NOT_A_NUMBER: &str = "ERR One or more scores can't be converted into double";
 /// Memory per element during the sort: its span, its sort key, and the merge sort's scratch space.
 const INDEX_BYTES_PER_ELEMENT: usize = 32;
 
 /// A SORT in progress. Its errors are error replies.
 #[derive(Debug)]
-pub struct Sorting {
+pub struct SortState {
     elements: Strings,
     stage: Stage,
     gets: Vec<Get>,
@@ -38,15 +38,15 @@ pub struct Sorting {
 #[derive(Debug)]
 enum Stage {
     /// Looking up the elements' weights, if BY names keys.
-    Weighing(Order),
+    LookingUpWeights(Order),
     /// The elements are sorted; looking up the values of GET.
-    Getting,
+    LookingUpGets,
 }
 
 #[derive(Debug)]
 struct Order {
     by: Option<Pattern>,
-    is_kept: bool,
+    skips_sort: bool,
     alpha: bool,
     descending: bool,
     offset: usize,
@@ -88,7 +88,7 @@ struct Strings {
 
 /// Whether SORT may read keys outside `slot`.
 #[must_use]
-pub fn sorts_by_others(sort: &Sort<'_>, slot: u16) -> bool {
+pub fn sort_reads_other_slots(sort: &Sort<'_>, slot: u16) -> bool {
     // All keys of a pattern have one slot only if its hash tag is the same for all elements.
     let has_slot = |pattern: &[u8]| {
         let end = pattern.iter().position(|byte| *byte == b'}')?;
@@ -99,12 +99,12 @@ pub fn sorts_by_others(sort: &Sort<'_>, slot: u16) -> bool {
     sort.patterns().any(|pattern| has_slot(pattern) != Some(true))
 }
 
-impl Sorting {
+impl SortState {
     fn begin(sort: &Sort<'_>, source: &View<'_>, limit: ResultLimit) -> Result<Self, String> {
         if !source.is_empty() && !matches!(source.kind(), Kind::List | Kind::Set | Kind::Sorted) {
             return Err(WRONG_TYPE.into());
         }
-        limit.budget().charge_each(source.len(), INDEX_BYTES_PER_ELEMENT).map_err(text_of)?;
+        limit.budget().charge_each(source.len(), INDEX_BYTES_PER_ELEMENT).map_err(error_text)?;
         let mut elements = Strings::default();
         source.rows().for_each(|row| elements.push(Some(row.name)));
         if sort.keeps_order() && sort.descending && source.kind() == Kind::Sorted {
@@ -123,9 +123,9 @@ impl Sorting {
         if gets.is_empty() {
             gets.push(Get::Element);
         }
-        let stage = Stage::Weighing(Order {
+        let stage = Stage::LookingUpWeights(Order {
             by: sort.by.and_then(Pattern::parse),
-            is_kept: sort.keeps_order(),
+            skips_sort: sort.keeps_order(),
             alpha: sort.alpha,
             descending: sort.descending,
             offset: sort.offset.max(0) as usize,
@@ -145,17 +145,17 @@ impl Sorting {
     ///
     /// # Errors
     /// If it has the wrong type or too many elements.
-    pub fn of_fetched(
+    pub fn from_fetched(
         sort: &Sort<'_>,
-        fetched: Option<&Carried>,
+        fetched: Option<&ItemTransfer>,
         seed: u64,
-        moment: &Moment,
+        ctx: &ExecContext,
     ) -> Result<Self, String> {
         let source = match fetched {
             Some(item) => item.to_collection(seed).ok_or(WRONG_TYPE)?,
             None => Collection::read(Kind::List, seed, b""),
         };
-        Self::begin(sort, &source.view(), moment.result_limit)
+        Self::begin(sort, &source.view(), ctx.result_limit)
     }
 
     /// Runs until it needs values, and returns the lookups. If there are none, the result is
@@ -164,14 +164,14 @@ impl Sorting {
     /// # Errors
     /// If a weight is not a number, or the budget is exceeded.
     pub fn advance(&mut self) -> Result<Vec<Lookup>, String> {
-        let lookups = self.next_lookups().map_err(text_of)?;
-        let Stage::Weighing(order) = &self.stage else { return Ok(lookups) };
+        let lookups = self.next_lookups().map_err(error_text)?;
+        let Stage::LookingUpWeights(order) = &self.stage else { return Ok(lookups) };
         if !lookups.is_empty() {
             return Ok(lookups);
         }
-        order.arrange(&mut self.elements, &std::mem::take(&mut self.values))?;
-        (self.stage, self.budget) = (Stage::Getting, self.limit.budget());
-        self.charge_gets().map_err(text_of)?;
+        order.sort_and_limit(&mut self.elements, &std::mem::take(&mut self.values))?;
+        (self.stage, self.budget) = (Stage::LookingUpGets, self.limit.budget());
+        self.charge_gets().map_err(error_text)?;
         self.advance()
     }
 
@@ -180,7 +180,7 @@ impl Sorting {
     /// # Errors
     /// If the budget is exceeded.
     pub fn receive(&mut self, value: Option<&[u8]>) -> Result<(), String> {
-        self.budget.charge(value.map_or(0, <[u8]>::len)).map_err(text_of)?;
+        self.budget.charge(value.map_or(0, <[u8]>::len)).map_err(error_text)?;
         self.values.push(value);
         Ok(())
     }
@@ -193,14 +193,14 @@ impl Sorting {
 
     /// The complete result as a list to store, and its length.
     #[must_use]
-    pub fn to_list(&self, moment: &Moment) -> (Carried, i64) {
-        (Carried::collection(Kind::List, self.rows(), moment), self.result_len() as i64)
+    pub fn to_list(&self, ctx: &ExecContext) -> (ItemTransfer, i64) {
+        (ItemTransfer::collection(Kind::List, self.rows(), ctx), self.result_len() as i64)
     }
 
     fn next_lookups(&mut self) -> Result<Vec<Lookup>, OverBudget> {
         let patterns: Vec<&Pattern> = match &self.stage {
-            Stage::Weighing(order) => order.by.iter().collect(),
-            Stage::Getting => self.gets.iter().filter_map(Get::pattern).collect(),
+            Stage::LookingUpWeights(order) => order.by.iter().collect(),
+            Stage::LookingUpGets => self.gets.iter().filter_map(Get::pattern).collect(),
         };
         let left = self.values.len()..self.elements.len() * patterns.len();
         // A step takes at least all patterns of one element, so that listing them costs no more than the step.
@@ -245,20 +245,24 @@ impl Sorting {
     }
 }
 
-fn text_of(over: OverBudget) -> String {
+fn error_text(over: OverBudget) -> String {
     over.to_string()
 }
 
 impl Order {
     /// Sorts the elements, and keeps those within LIMIT.
-    fn arrange(&self, elements: &mut Strings, weights: &Strings) -> Result<(), &'static str> {
-        if !self.is_kept {
+    fn sort_and_limit(
+        &self,
+        elements: &mut Strings,
+        weights: &Strings,
+    ) -> Result<(), &'static str> {
+        if !self.skips_sort {
             let weights = if self.by.is_some() { weights } else { &*elements };
             let mut order: Vec<(f64, usize)> = (0..elements.len()).map(|at| (0.0, at)).collect();
             for (number, at) in order.iter_mut().filter(|_| !self.alpha) {
                 // An empty string counts as 0, as with `strtod`.
                 let text = weights.get(*at).filter(|text| !text.is_empty()).unwrap_or(b"0");
-                *number = parse_f64(text).ok_or(NO_NUMBER)?;
+                *number = parse_f64(text).ok_or(NOT_A_NUMBER)?;
             }
             order.sort_by(|(one, at), (other, other_at)| {
                 let order = match one.partial_cmp(other).unwrap_or(Ordering::Equal) {
@@ -286,11 +290,11 @@ impl Pattern {
     /// `None` if it names no key.
     fn parse(pattern: &[u8]) -> Option<Self> {
         let star = pattern.iter().position(|byte| *byte == b'*')?;
-        let behind = &pattern[star + 1..];
-        let arrow = behind.windows(2).position(|two| two == b"->");
-        let (suffix, field) = match arrow.filter(|at| at + 2 < behind.len()) {
-            Some(at) => (&behind[..at], Some(behind[at + 2..].to_vec())),
-            None => (behind, None),
+        let after_star = &pattern[star + 1..];
+        let arrow = after_star.windows(2).position(|two| two == b"->");
+        let (suffix, field) = match arrow.filter(|at| at + 2 < after_star.len()) {
+            Some(at) => (&after_star[..at], Some(after_star[at + 2..].to_vec())),
+            None => (after_star, None),
         };
         Some(Self { prefix: pattern[..star].to_vec(), suffix: suffix.to_vec(), field })
     }
@@ -319,51 +323,51 @@ impl Strings {
 
 /// SORT when all keys that it reads are on this shard.
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
     sort: &Sort<'_>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let key = hashed(engine, db, keys.key(keys.len() - 1));
-    match sorted(engine, &key, sort, moment) {
-        Ok(sorting) if sort.stores => {
-            let to = hashed(engine, db, keys.key(0));
-            let (rows, len) = (sorting.rows(), sorting.result_len() as i64);
-            drop(sorting);
-            replace(engine, &to, (Kind::List, &rows, len), moment, out);
+    let key = hash_key(engine, db, keys.key(keys.len() - 1));
+    match run_to_completion(engine, &key, sort, ctx) {
+        Ok(state) if sort.stores => {
+            let to = hash_key(engine, db, keys.key(0));
+            let (rows, len) = (state.rows(), state.result_len() as i64);
+            drop(state);
+            store_result(engine, &to, (Kind::List, &rows, len), ctx, out);
         }
-        Ok(sorting) => sorting.write(out),
+        Ok(state) => state.write(out),
         Err(text) => out.error(&text),
     }
 }
 
-fn sorted(
-    engine: &mut Engine<impl Listener>,
+fn run_to_completion(
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     sort: &Sort<'_>,
-    moment: &Moment,
-) -> Result<Sorting, String> {
+    ctx: &ExecContext,
+) -> Result<SortState, String> {
     let seed = engine.collection_seed();
-    let item = read(engine, key, moment);
+    let item = read(engine, key, ctx);
     let kind = item.map_or(Some(Kind::List), |item| Kind::of(item.tag));
-    let found = kind.and_then(|kind| Found::of(item, kind, seed).ok()).ok_or(WRONG_TYPE)?;
-    let mut sorting = Sorting::begin(sort, &found.view(), moment.result_limit)?;
+    let found = kind.and_then(|kind| CollectionRef::of(item, kind, seed).ok()).ok_or(WRONG_TYPE)?;
+    let mut state = SortState::begin(sort, &found.view(), ctx.result_limit)?;
     loop {
-        let lookups = sorting.advance()?;
+        let lookups = state.advance()?;
         if lookups.is_empty() {
-            return Ok(sorting);
+            return Ok(state);
         }
         for Lookup { key: name, field } in lookups {
-            let key = hashed(engine, key.db, &name);
+            let key = hash_key(engine, key.db, &name);
             if let Some(field) = field {
-                let hash = to_change(engine, &key, Kind::Hash, moment).ok();
+                let hash = look_up_for_write(engine, &key, Kind::Hash, ctx).ok();
                 let row = hash.as_ref().and_then(|hash| hash.view().get(&field));
-                sorting.receive(row.map(|row| row.value))?;
+                state.receive(row.map(|row| row.value))?;
             } else {
-                let item = read(engine, &key, moment).filter(|item| !Kind::is_any(item.tag));
-                sorting.receive(item.map(|item| item.value.as_bytes()).as_deref())?;
+                let item = read(engine, &key, ctx).filter(|item| !Kind::is_any(item.tag));
+                state.receive(item.map(|item| item.value.as_bytes()).as_deref())?;
             }
         }
     }
@@ -371,7 +375,7 @@ fn sorted(
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::check;
+    use crate::test_client::check;
 
     #[test]
     fn sort_order_matches_redis() {
@@ -425,7 +429,7 @@ mod tests {
         use velodrome_protocol::command::Command;
         use velodrome_protocol::resp::{ArgBuf, RequestLimits, RequestParser};
 
-        for (by, others) in [
+        for (by, reads_other_slots) in [
             ("{k}*", false),
             ("a{k}*->f", false),
             ("nosort", false),
@@ -439,7 +443,11 @@ mod tests {
             RequestParser::new().next(line.as_bytes(), &mut words, &RequestLimits::default());
             let command = Command::decode(words.args(line.as_bytes()));
             let Ok(Command::Sort { sort, .. }) = command else { panic!("{command:?}") };
-            assert_eq!(super::sorts_by_others(&sort, velodrome_ring::slot(b"k")), others, "{by}");
+            assert_eq!(
+                super::sort_reads_other_slots(&sort, velodrome_ring::slot(b"k")),
+                reads_other_slots,
+                "{by}"
+            );
         }
     }
 }

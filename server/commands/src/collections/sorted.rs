@@ -6,70 +6,75 @@ use std::ops::Range;
 use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
-    AddRules, End, LexLimit, RangeBy, Refused, ScoreLimit, SortedCommand, SortedRange,
+    AddOptions, CommandError, End, LexBound, RangeBy, ScoreBound, SortedRange, SortedSetCommand,
 };
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
 use super::random::Sample;
-use super::{bulk_or_null, look_up, places, row_at, scan, settle, to_change, wrong_type};
-use crate::{Listener, Moment};
+use super::{
+    apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write, resolve_range,
+    row_at, scan, wrong_type,
+};
+use crate::{CommandEffects, ExecContext};
 
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
-const NO_SCORE: &str = "ERR resulting score is not a number (NaN)";
+const NAN_SCORE: &str = "ERR resulting score is not a number (NaN)";
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
-    command: &SortedCommand<'_>,
+    engine: &mut Engine<impl CommandEffects>,
+    command: &SortedSetCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let start = out.written_len();
-    if let SortedCommand::Count(range)
-    | SortedCommand::Range(range)
-    | SortedCommand::RemoveRange(range) = command
-        && let Err(refused) = range.check()
+    if let SortedSetCommand::Count(range)
+    | SortedSetCommand::Range(range)
+    | SortedSetCommand::RemoveRange(range) = command
+        && let Err(error) = range.check()
     {
-        return out.error(&refused.to_string());
+        return out.error(&error.to_string());
     }
     let changes = matches!(
         command,
-        SortedCommand::Add { .. }
-            | SortedCommand::Remove { .. }
-            | SortedCommand::RemoveRange(_)
-            | SortedCommand::Pop { .. }
+        SortedSetCommand::Add { .. }
+            | SortedSetCommand::Remove { .. }
+            | SortedSetCommand::RemoveRange(_)
+            | SortedSetCommand::Pop { .. }
     );
-    if let SortedCommand::Random { count, with_scores } = command {
-        return random(engine, *count, *with_scores, key, moment, out);
+    if let SortedSetCommand::Random { count, with_scores } = command {
+        return random(engine, *count, *with_scores, key, ctx, out);
     }
     if !changes {
-        return match look_up(engine, key, Kind::Sorted, moment) {
-            Ok(found) => answer(&found.view(), command, out),
+        return match look_up_for_read(engine, key, Kind::Sorted, ctx) {
+            Ok(found) => write_reply(&found.view(), command, out),
             Err(_) => wrong_type(out),
         };
     }
     // Scores are checked before the key.
-    if let SortedCommand::Add { pairs, .. } = command
+    if let SortedSetCommand::Add { pairs, .. } = command
         && (0..pairs.len()).step_by(2).any(|at| parse_f64(pairs.get(at)).is_none())
     {
         return out.error(NOT_A_FLOAT);
     }
-    let Ok(found) = to_change(engine, key, Kind::Sorted, moment) else { return wrong_type(out) };
+    let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else {
+        return wrong_type(out);
+    };
     let view = found.view();
     let edits = match command {
-        SortedCommand::Add { rules, pairs } => {
+        SortedSetCommand::Add { rules, pairs } => {
             let score = |at| parse_f64(pairs.get(at)).unwrap_or(0.0);
             let pairs = (0..pairs.len() / 2).map(|at| (score(2 * at), pairs.get(2 * at + 1)));
             add(&view, *rules, pairs, out)
         }
-        SortedCommand::Remove { members } => {
+        SortedSetCommand::Remove { members } => {
             let mut edits = Edits::new(Kind::Sorted);
             let known: Vec<_> = members.iter().filter(|it| view.get(it).is_some()).collect();
             known.iter().for_each(|member| edits.remove(member));
-            out.integer(super::distinct(known));
+            out.integer(super::count_distinct(known));
             edits
         }
-        SortedCommand::RemoveRange(range) => match ranks(&view, range) {
+        SortedSetCommand::RemoveRange(range) => match ranks(&view, range) {
             Ok(ranks) => {
                 let mut edits = Edits::new(Kind::Sorted);
                 if !ranks.is_empty() {
@@ -78,9 +83,9 @@ pub(crate) fn run(
                 out.integer((ranks.end - ranks.start) as i64);
                 edits
             }
-            Err(refused) => return out.error(&refused.to_string()),
+            Err(error) => return out.error(&error.to_string()),
         },
-        SortedCommand::Pop { end, count } => {
+        SortedSetCommand::Pop { end, count } => {
             let taken = count.unwrap_or(1).min(view.len());
             let nested = count.is_some() && out.is_resp3();
             match nested {
@@ -92,7 +97,7 @@ pub(crate) fn run(
         _ => return,
     };
     drop(found);
-    settle(engine, key, &edits, moment, start, out);
+    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
 /// Writes the members at one end with their scores, each pair as an array if they are `nested`.
@@ -105,7 +110,7 @@ pub(crate) fn pop(
     out: &mut Encoder<'_>,
 ) -> Edits {
     let (len, mut edits) = (sorted.len(), Edits::new(Kind::Sorted));
-    let mut show = |row: Row<'_>| {
+    let mut write_members = |row: Row<'_>| {
         if nested {
             out.array(2);
         }
@@ -113,8 +118,8 @@ pub(crate) fn pop(
         out.double(row.score);
     };
     match end {
-        End::First => sorted.rows().take(count as usize).for_each(&mut show),
-        End::Last => sorted.rows_before(len).take(count as usize).for_each(&mut show),
+        End::First => sorted.rows().take(count as usize).for_each(&mut write_members),
+        End::Last => sorted.rows_before(len).take(count as usize).for_each(&mut write_members),
     }
     if count > 0 {
         edits.cut(if end == End::First { 0 } else { len - count }, count);
@@ -125,11 +130,11 @@ pub(crate) fn pop(
 /// Adds members with these scores. Writes the reply.
 pub(super) fn add<'a>(
     sorted: &View<'_>,
-    rules: AddRules,
+    rules: AddOptions,
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     out: &mut Encoder<'_>,
 ) -> Edits {
-    let is_one = pairs.len() == 1;
+    let is_single = pairs.len() == 1;
     let (mut edits, mut added, mut changed) = (Edits::new(Kind::Sorted), 0, 0);
     // A member may be repeated.
     let mut written: HashMap<&[u8], f64> = HashMap::new();
@@ -137,21 +142,21 @@ pub(super) fn add<'a>(
     for (given, member) in pairs {
         let known = written.get(member).copied();
         let old = known.or_else(|| sorted.get(member).map(|row| row.score));
-        let score = old.filter(|_| rules.adds).map_or(given, |old| old + given);
+        let score = old.filter(|_| rules.increments).map_or(given, |old| old + given);
         if score.is_nan() {
-            out.error(NO_SCORE);
+            out.error(NAN_SCORE);
             return Edits::new(Kind::Sorted);
         }
-        let may = match old {
-            None => !rules.only_known,
+        let is_allowed = match old {
+            None => !rules.only_existing,
             Some(old) => {
-                let is_spared = rules.only_new
+                let is_skipped = rules.only_new
                     || rules.only_higher && score <= old
                     || rules.only_lower && score >= old;
-                !is_spared
+                !is_skipped
             }
         };
-        if !may {
+        if !is_allowed {
             continue;
         }
         result = Some(score);
@@ -160,27 +165,27 @@ pub(super) fn add<'a>(
             changed += 1;
             // Adding 0.0 turns -0 into 0.
             edits.put(&Row::scored(member, score + 0.0));
-            if !is_one {
+            if !is_single {
                 written.insert(member, score);
             }
         }
     }
     match result {
-        Some(score) if rules.adds => out.double(score),
-        None if rules.adds => out.null(),
+        Some(score) if rules.increments => out.double(score),
+        None if rules.increments => out.null(),
         _ => out.integer(if rules.counts_changed { changed } else { added }),
     }
     edits
 }
 
-fn answer(sorted: &View<'_>, command: &SortedCommand<'_>, out: &mut Encoder<'_>) {
+fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Encoder<'_>) {
     let mut score = |member: &[u8]| match sorted.get(member) {
         Some(row) => out.double(row.score),
         None => out.null(),
     };
     match command {
-        SortedCommand::Score { member } => score(member),
-        SortedCommand::Scores { members } => {
+        SortedSetCommand::Score { member } => score(member),
+        SortedSetCommand::Scores { members } => {
             out.array(members.len());
             for member in members.iter() {
                 match sorted.get(member) {
@@ -189,7 +194,7 @@ fn answer(sorted: &View<'_>, command: &SortedCommand<'_>, out: &mut Encoder<'_>)
                 }
             }
         }
-        SortedCommand::Rank { member, reversed, with_score } => {
+        SortedSetCommand::Rank { member, reversed, with_score } => {
             let Some(row) = sorted.get(member) else {
                 return if *with_score { out.null_array() } else { out.null() };
             };
@@ -203,24 +208,24 @@ fn answer(sorted: &View<'_>, command: &SortedCommand<'_>, out: &mut Encoder<'_>)
                 out.double(row.score);
             }
         }
-        SortedCommand::Count(range) => match ranks(sorted, range) {
+        SortedSetCommand::Count(range) => match ranks(sorted, range) {
             Ok(ranks) => out.integer((ranks.end - ranks.start) as i64),
-            Err(refused) => out.error(&refused.to_string()),
+            Err(error) => out.error(&error.to_string()),
         },
-        SortedCommand::Range(range) => match ranks(sorted, range) {
+        SortedSetCommand::Range(range) => match ranks(sorted, range) {
             Ok(ranks) => {
                 let len = (ranks.end - ranks.start) as usize;
                 if range.reversed {
                     let rows = sorted.rows_before(ranks.end).take(len);
-                    show(rows, len, range.with_scores, out);
+                    write_members(rows, len, range.with_scores, out);
                 } else {
                     let rows = sorted.rows_from(ranks.start).take(len);
-                    show(rows, len, range.with_scores, out);
+                    write_members(rows, len, range.with_scores, out);
                 }
             }
-            Err(refused) => out.error(&refused.to_string()),
+            Err(error) => out.error(&error.to_string()),
         },
-        SortedCommand::Scan(options) => scan(sorted, options, out, |row, out| {
+        SortedSetCommand::Scan(options) => scan(sorted, options, out, |row, out| {
             out.bulk(row.name);
             out.double_text(row.score);
             2
@@ -230,7 +235,7 @@ fn answer(sorted: &View<'_>, command: &SortedCommand<'_>, out: &mut Encoder<'_>)
 }
 
 /// Writes members, optionally with their scores.
-pub(crate) fn show<'a>(
+pub(crate) fn write_members<'a>(
     rows: impl Iterator<Item = Row<'a>>,
     len: usize,
     with_scores: bool,
@@ -247,27 +252,30 @@ pub(crate) fn show<'a>(
 }
 
 /// The ranks of the members in a range.
-pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<u64>, Refused> {
+pub(crate) fn ranks(
+    sorted: &View<'_>,
+    range: &SortedRange<'_>,
+) -> Result<Range<u64>, CommandError> {
     let len = sorted.len();
     let (start, end) = match range.by {
         RangeBy::Rank => {
             let (start, stop) = range.ranks()?;
-            let places = places(start, stop, len);
+            let positions = resolve_range(start, stop, len);
             return Ok(match range.reversed {
-                true => len - places.end..len - places.start,
-                false => places,
+                true => len - positions.end..len - positions.start,
+                false => positions,
             });
         }
         RangeBy::Score => {
             let (min, max) = range.scores()?;
-            let behind = |limit: ScoreLimit| match limit.score.next_up() {
+            let after = |limit: ScoreBound| match limit.score.next_up() {
                 above if above > limit.score => sorted.rank(above, b""),
                 _ => len,
             };
-            let before = |limit: ScoreLimit| sorted.rank(limit.score, b"");
+            let before = |limit: ScoreBound| sorted.rank(limit.score, b"");
             (
-                if min.excluded { behind(min) } else { before(min) },
-                if max.excluded { before(max) } else { behind(max) },
+                if min.excluded { after(min) } else { before(min) },
+                if max.excluded { before(max) } else { after(max) },
             )
         }
         RangeBy::Lex => {
@@ -277,18 +285,18 @@ pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<
                 true => sorted.rank(score, member),
                 // With differing scores this is meaningful only if the members happen to be in
                 // lexicographic order.
-                false => place_of(sorted, member),
+                false => lex_lower_bound(sorted, member),
             };
-            let behind = |member: &[u8]| before(&[member, b"\0"].concat());
-            let place = |limit: LexLimit<'_>, is_min: bool| match limit {
-                LexLimit::Lowest => 0,
-                LexLimit::Highest => len,
-                LexLimit::Included(member) if is_min => before(member),
-                LexLimit::Excluded(member) if is_min => behind(member),
-                LexLimit::Included(member) => behind(member),
-                LexLimit::Excluded(member) => before(member),
+            let after = |member: &[u8]| before(&[member, b"\0"].concat());
+            let rank_of_limit = |limit: LexBound<'_>, is_min: bool| match limit {
+                LexBound::Lowest => 0,
+                LexBound::Highest => len,
+                LexBound::Included(member) if is_min => before(member),
+                LexBound::Excluded(member) if is_min => after(member),
+                LexBound::Included(member) => after(member),
+                LexBound::Excluded(member) => before(member),
             };
-            (place(min, true), place(max, false))
+            (rank_of_limit(min, true), rank_of_limit(max, false))
         }
     };
     if start >= end || range.offset < 0 {
@@ -304,7 +312,7 @@ pub(crate) fn ranks(sorted: &View<'_>, range: &SortedRange<'_>) -> Result<Range<
 }
 
 /// The rank of the first member not less than this one, assuming lexicographic order.
-fn place_of(sorted: &View<'_>, member: &[u8]) -> u64 {
+fn lex_lower_bound(sorted: &View<'_>, member: &[u8]) -> u64 {
     let (mut start, mut end) = (0, sorted.len());
     while start < end {
         let middle = start.midpoint(end);
@@ -317,24 +325,24 @@ fn place_of(sorted: &View<'_>, member: &[u8]) -> u64 {
 }
 
 fn random(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     count: Option<i64>,
     with_scores: bool,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let len = match look_up(engine, key, Kind::Sorted, moment) {
+    let len = match look_up_for_read(engine, key, Kind::Sorted, ctx) {
         Ok(found) => found.view().len(),
         Err(_) => return wrong_type(out),
     };
-    let sample = Sample::draw(engine, len, count.unwrap_or(1), moment);
-    let Ok(found) = to_change(engine, key, Kind::Sorted, moment) else { return };
-    match sample.and_then(|sample| sample.rows(found.view(), with_scores, moment)) {
+    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx);
+    let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else { return };
+    match sample.and_then(|sample| sample.rows(found.view(), with_scores, ctx)) {
         Ok(mut rows) if count.is_none() => bulk_or_null(rows.next().map(|row| row.name), out),
         Ok(rows) => {
             let len = rows.len();
-            show(rows, len, with_scores, out);
+            write_members(rows, len, with_scores, out);
         }
         Err(over) => over.write(out),
     }
@@ -342,7 +350,7 @@ fn random(
 
 #[cfg(test)]
 mod tests {
-    use crate::conversation::{Conversation, check};
+    use crate::test_client::{TestClient, check};
 
     #[test]
     fn members_are_ordered_by_score() {
@@ -458,9 +466,9 @@ mod tests {
 
     #[test]
     fn pairs_are_nested_in_resp3() {
-        let mut conversation = Conversation::new();
-        conversation.proto = velodrome_protocol::resp::Proto::Resp3;
-        conversation.check(&[
+        let mut client = TestClient::new();
+        client.proto = velodrome_protocol::resp::Proto::Resp3;
+        client.check(&[
             ("ZADD z 1 a 2.5 b", ":2"),
             ("ZRANGE z 0 -1 WITHSCORES", "*2 *2 $1 a ,1 *2 $1 b ,2.5"),
             ("ZPOPMIN z", "*2 $1 a ,1"),
@@ -470,16 +478,16 @@ mod tests {
 
     #[test]
     fn ranks_are_correct_in_a_long_sorted_set() {
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         for number in 0..3_000 {
             let score = number * 7 % 3_000;
-            conversation.check(&[(&format!("ZADD z {score} m{number}"), ":1")]);
+            client.check(&[(&format!("ZADD z {score} m{number}"), ":1")]);
         }
         for number in (0..3_000).step_by(17) {
             let rank = number * 7 % 3_000;
-            conversation.check(&[(&format!("ZRANK z m{number}"), &format!(":{rank}"))]);
+            client.check(&[(&format!("ZRANK z m{number}"), &format!(":{rank}"))]);
         }
-        conversation.check(&[
+        client.check(&[
             ("ZCOUNT z 1000 (2000", ":1000"),
             ("ZREMRANGEBYRANK z 0 2989", ":2990"),
             ("ZSCORE z m0", "$-1"),

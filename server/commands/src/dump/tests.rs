@@ -3,7 +3,7 @@ use rand::{Rng, SeedableRng};
 use velodrome_protocol::resp::Args;
 
 use super::*;
-use crate::conversation::Conversation;
+use crate::test_client::TestClient;
 
 /// Commands that create `k`, one for each type.
 const FILLS: [&str; 7] = [
@@ -16,41 +16,41 @@ const FILLS: [&str; 7] = [
     "XADD k 1-1 field value",
 ];
 
-fn restore(conversation: &mut Conversation, payload: &[u8]) -> String {
-    restore_as(conversation, payload, b"REPLACE")
+fn restore(client: &mut TestClient, payload: &[u8]) -> String {
+    restore_as(client, payload, b"REPLACE")
 }
 
-fn restore_as(conversation: &mut Conversation, payload: &[u8], how: &[u8]) -> String {
-    let words = [&b"RESTORE"[..], b"k", b"0", payload, how];
+fn restore_as(client: &mut TestClient, payload: &[u8], option: &[u8]) -> String {
+    let args = [&b"RESTORE"[..], b"k", b"0", payload, option];
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-    for word in words {
+    for word in args {
         spans.push(velodrome_protocol::resp::Span::of_request(bytes.len(), word.len()));
         bytes.extend_from_slice(word);
     }
     let mut reply = Vec::new();
-    conversation.answer(Args::new(&bytes, &spans), &mut reply);
+    client.execute(Args::new(&bytes, &spans), &mut reply);
     String::from_utf8(reply).expect("text")
 }
 
-fn payload_of_key(conversation: &mut Conversation) -> Vec<u8> {
-    let key = crate::transfer::hashed(&conversation.engine, 0, b"k");
+fn payload_of_key(client: &mut TestClient) -> Vec<u8> {
+    let key = crate::transfer::hash_key(&client.engine, 0, b"k");
     let mut reply = Vec::new();
-    let mut out = Encoder::new(&mut reply, conversation.proto);
-    dump(&mut conversation.engine, &key, &conversation.moment, &mut out);
+    let mut out = Encoder::new(&mut reply, client.proto);
+    dump(&mut client.engine, &key, &client.ctx, &mut out);
     velodrome_protocol::resp::Encoded(&reply).bulk().to_vec()
 }
 
 #[test]
 fn dump_and_restore_round_trip() {
     for fill in FILLS {
-        let mut conversation = Conversation::new();
-        conversation.say(fill);
-        let payload = payload_of_key(&mut conversation);
-        let before = conversation.say("GETITEM k");
-        assert_eq!(restore(&mut conversation, &payload), "+OK\r\n", "{fill}");
+        let mut client = TestClient::new();
+        client.send(fill);
+        let payload = payload_of_key(&mut client);
+        let before = client.send("GETITEM k");
+        assert_eq!(restore(&mut client, &payload), "+OK\r\n", "{fill}");
         // Skip the version, which changes with every write.
         let value = |item: &str| item.split_once(":-1").expect("an item").1.to_owned();
-        assert_eq!(value(&conversation.say("GETITEM k")), value(&before), "{fill}");
+        assert_eq!(value(&client.send("GETITEM k")), value(&before), "{fill}");
     }
 }
 
@@ -69,16 +69,16 @@ fn compact_encodings_of_redis_are_restored() {
     let sorted = [&[17], &text(listpack(&[0x81, b'a', 2, 1, 1], 2))[..]].concat();
     // The same letter twelve times, compressed with LZF.
     let text = vec![0, 0xc3, 5, 12, 0, b'a', 0xe0, 2, 0];
-    let mut conversation = Conversation::new();
-    for (object, look, expected) in [
+    let mut client = TestClient::new();
+    for (object, query, expected) in [
         (list, "LRANGE k 0 -1", "*3 $1 1 $3 two $3 300"),
         (set, "SMEMBERS k", "*2 $1 1 $1 2"),
         (hash, "HGETALL k", "*2 $1 f $1 v"),
         (sorted, "ZRANGE k 0 -1 WITHSCORES", "*2 $1 a $1 1"),
         (text, "GET k", "$12 aaaaaaaaaaaa"),
     ] {
-        assert_eq!(restore(&mut conversation, &sealed(object)), "+OK\r\n", "{look}");
-        assert_eq!(conversation.say(look), expected);
+        assert_eq!(restore(&mut client, &add_footer(object)), "+OK\r\n", "{query}");
+        assert_eq!(client.send(query), expected);
     }
 }
 
@@ -90,28 +90,28 @@ fn bytes_of(digits: &str) -> Vec<u8> {
 /// A small and a large hash dumped by Redis 8.6, and one in the format of Valkey 9.
 #[test]
 fn fields_keep_their_ttls() {
-    let packed = "197b38d360ba010000c32c31113100000009008161020101f47b38d360ba01200f078163020301f450fbc0\
+    let listpack_hash = "197b38d360ba010000c32c31113100000009008161020101f47b38d360ba01200f078163020301f450fbc0\
                   0e0362028578400003060001ff";
     let redis = "187b38d360ba01000003000162057878787878010161c001800000c2d60163c003";
     let valkey =
         "16030161c0017b38d360ba01000001620578787878 78ffffffffffffffff0163c00350fbd360ba010000";
-    for object in [packed, redis, &valkey.replace(' ', "")].map(bytes_of) {
-        let mut conversation = Conversation::new();
-        assert_eq!(restore(&mut conversation, &sealed(object)), "+OK\r\n");
+    for object in [listpack_hash, redis, &valkey.replace(' ', "")].map(bytes_of) {
+        let mut client = TestClient::new();
+        assert_eq!(restore(&mut client, &add_footer(object)), "+OK\r\n");
         let fields = [
             ("HMGET k a b c", "*3 $1 1 $5 xxxxx $1 3"),
             ("HPEXPIRETIME k FIELDS 3 a b c", "*3 :1900000000123 :-1 :1900000050000"),
         ];
-        conversation.check(&fields);
-        let payload = payload_of_key(&mut conversation);
+        client.check(&fields);
+        let payload = payload_of_key(&mut client);
         assert_eq!(payload[0], 24);
-        assert_eq!(restore(&mut conversation, &payload), "+OK\r\n");
-        conversation.check(&fields);
+        assert_eq!(restore(&mut client, &payload), "+OK\r\n");
+        client.check(&fields);
         // Expired fields are not dumped.
-        conversation.moment.now_ms = 1_900_000_000_123;
-        let payload = payload_of_key(&mut conversation);
-        assert_eq!(restore(&mut conversation, &payload), "+OK\r\n");
-        conversation.check(&[("HLEN k", ":2"), ("HTTL k FIELDS 1 c", "*1 :50")]);
+        client.ctx.now_ms = 1_900_000_000_123;
+        let payload = payload_of_key(&mut client);
+        assert_eq!(restore(&mut client, &payload), "+OK\r\n");
+        client.check(&[("HLEN k", ":2"), ("HTTL k FIELDS 1 c", "*1 :50")]);
     }
 }
 
@@ -124,9 +124,9 @@ fn a_stream_of_redis_8_6_is_restored() {
          52000101000001a2a6fb4b5200000000000000005b4bfba6a2010000010101635b4bfba6a20100005b4b\
          fba6a201000001000001a2a6fb4b52000000000000000040644064000000",
     );
-    let mut conversation = Conversation::new();
-    assert_eq!(restore(&mut conversation, &sealed(object)), "+OK\r\n");
-    conversation.check(&[
+    let mut client = TestClient::new();
+    assert_eq!(restore(&mut client, &add_footer(object)), "+OK\r\n");
+    client.check(&[
         ("XRANGE k - +", "*1 *2 $15 1798097816402-0 *2 $1 f $1 v"),
         ("XPENDING k g", "*4 :1 $15 1798097816402-0 $15 1798097816402-0 *1 *2 $1 c $1 1"),
     ]);
@@ -135,33 +135,33 @@ fn a_stream_of_redis_8_6_is_restored() {
 #[test]
 fn corrupt_payloads_never_panic() {
     let mut rng = SmallRng::seed_from_u64(7);
-    let mut conversation = Conversation::new();
+    let mut client = TestClient::new();
     for fill in FILLS {
-        conversation.say("DEL k");
-        conversation.say(fill);
+        client.send("DEL k");
+        client.send(fill);
         if fill.starts_with("XADD") {
-            conversation.say("XGROUP CREATE k g 0");
-            conversation.say("XREADGROUP GROUP g c STREAMS k >");
+            client.send("XGROUP CREATE k g 0");
+            client.send("XREADGROUP GROUP g c STREAMS k >");
         }
-        let payload = payload_of_key(&mut conversation);
+        let payload = payload_of_key(&mut client);
         let object = &payload[..payload.len() - 10];
         for _ in 0..3_000 {
-            let mut damaged = object.to_vec();
+            let mut corrupt = object.to_vec();
             for _ in 0..rng.random_range(1..4) {
-                let at = rng.random_range(0..damaged.len());
-                damaged[at] = rng.random();
+                let at = rng.random_range(0..corrupt.len());
+                corrupt[at] = rng.random();
             }
-            damaged.truncate(rng.random_range(1..=damaged.len() * 2));
-            let reply = restore(&mut conversation, &sealed(damaged));
+            corrupt.truncate(rng.random_range(1..=corrupt.len() * 2));
+            let reply = restore(&mut client, &add_footer(corrupt));
             if reply == "+OK\r\n" {
-                let _ = ["GETITEM k", "XINFO STREAM k FULL", "XPENDING k g"].map(|look| {
+                let _ = ["GETITEM k", "XINFO STREAM k FULL", "XPENDING k g"].map(|query| {
                     let mut out = Vec::new();
-                    let mut words = velodrome_protocol::resp::ArgBuf::new();
-                    let line = format!("{look}\n");
+                    let mut args = velodrome_protocol::resp::ArgBuf::new();
+                    let line = format!("{query}\n");
                     let limits = velodrome_protocol::resp::RequestLimits::default();
                     let mut parser = velodrome_protocol::resp::RequestParser::new();
-                    parser.next(line.as_bytes(), &mut words, &limits);
-                    conversation.answer(words.args(line.as_bytes()), &mut out);
+                    parser.next(line.as_bytes(), &mut args, &limits);
+                    client.execute(args.args(line.as_bytes()), &mut out);
                 });
             }
         }
@@ -179,32 +179,32 @@ fn long_collections_are_restored_in_chunks() {
             match kind {
                 Kind::List => edits.insert(at, &long),
                 Kind::Hash => {
-                    edits.put(&Row::dated(name.as_bytes(), &text, at * 1_900_000_000_000))
+                    edits.put(&Row::with_expiry(name.as_bytes(), &text, at * 1_900_000_000_000))
                 }
                 Kind::Set | Kind::Sorted => edits.put(&Row::scored(&long, at as f64)),
                 Kind::Stream => {}
             }
         }
-        let mut conversation = Conversation::new();
+        let mut client = TestClient::new();
         let flat_form = if kind == Kind::Stream {
-            conversation.say("XGROUP CREATE k g 0 MKSTREAM");
+            client.send("XGROUP CREATE k g 0 MKSTREAM");
             for name in &names {
-                conversation.say(&format!("XADD k {name}-1 f {}", "x".repeat(1 << 20)));
+                client.send(&format!("XADD k {name}-1 f {}", "x".repeat(1 << 20)));
             }
-            conversation.say("XREADGROUP GROUP g c COUNT 3 STREAMS k >");
-            let key = crate::transfer::hashed(&conversation.engine, 0, b"k");
-            let found = to_change(&conversation.engine, &key, kind, &conversation.moment);
+            client.send("XREADGROUP GROUP g c COUNT 3 STREAMS k >");
+            let key = crate::transfer::hash_key(&client.engine, 0, b"k");
+            let found = look_up_for_write(&client.engine, &key, kind, &client.ctx);
             flat(kind, found.unwrap_or_else(|_| panic!("a stream")).view().rows())
         } else {
-            made_by(&edits, conversation.engine.collection_seed())
+            flat_from_edits(&edits, client.engine.collection_seed())
         };
-        let parts: Vec<_> = dumps_of(kind, &flat_form).collect();
-        assert_eq!(parts.len(), 3, "{kind:?}");
-        for (part, how) in parts.iter().zip([&b"REPLACE"[..], b"APPEND", b"APPEND"]) {
-            assert_eq!(restore_as(&mut conversation, part, how), "+OK\r\n", "{kind:?}");
+        let chunks: Vec<_> = restore_payloads(kind, &flat_form).collect();
+        assert_eq!(chunks.len(), 3, "{kind:?}");
+        for (chunk, option) in chunks.iter().zip([&b"REPLACE"[..], b"APPEND", b"APPEND"]) {
+            assert_eq!(restore_as(&mut client, chunk, option), "+OK\r\n", "{kind:?}");
         }
-        let key = crate::transfer::hashed(&conversation.engine, 0, b"k");
-        let found = to_change(&conversation.engine, &key, kind, &conversation.moment);
+        let key = crate::transfer::hash_key(&client.engine, 0, b"k");
+        let found = look_up_for_write(&client.engine, &key, kind, &client.ctx);
         let found = found.unwrap_or_else(|_| panic!("{kind:?}"));
         // The first byte is the Redis encoding, which also depends on the collection's history.
         assert!(flat(kind, found.view().rows())[1..] == flat_form[1..], "{kind:?}");
@@ -213,8 +213,8 @@ fn long_collections_are_restored_in_chunks() {
 
 #[test]
 fn a_short_payload_cannot_become_a_huge_value() {
-    let mut conversation = Conversation::new();
-    conversation.moment.result_limit = crate::ResultLimit::of_node(0, 0);
+    let mut client = TestClient::new();
+    client.ctx.result_limit = crate::ResultLimit::for_node(0, 0);
     // One letter, and 100,000 times 264 more.
     let lzf = [&[0, b'a'][..], &[0xe0, 0xff, 0].repeat(100_000)].concat();
     let mut text = vec![0, 0xc3];
@@ -223,16 +223,16 @@ fn a_short_payload_cannot_become_a_huge_value() {
     // A thousand entries that share one long field.
     let mut node = write::Listpack::default();
     [1000, 0, 1].into_iter().for_each(|number| node.number(number));
-    node.text(&[b'f'; 100_000]);
+    node.string(&[b'f'; 100_000]);
     node.number(0);
     (0..1000).flat_map(|seq| [2, 0, seq, 7, 4]).for_each(|number| node.number(number));
     let mut stream = vec![15, 1];
-    write::push_text(&[1; 16], &mut stream);
-    write::push_text(&node.finish(), &mut stream);
+    write::push_string(&[1; 16], &mut stream);
+    write::push_string(&node.finish(), &mut stream);
     stream.extend([0; 4]);
     for object in [text, stream] {
-        let reply = restore(&mut conversation, &sealed(object));
+        let reply = restore(&mut client, &add_footer(object));
         assert!(reply.contains("would exceed 16777216 bytes"), "{reply}");
     }
-    conversation.check(&[("EXISTS k", ":0")]);
+    client.check(&[("EXISTS k", ":0")]);
 }

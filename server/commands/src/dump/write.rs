@@ -3,11 +3,11 @@
 
 use velodrome_collections::{Kind, View};
 
-use super::packed::back_len;
+use super::compact::back_len;
 use crate::collections::streams::stored;
 
 /// The RDB type of a hash with expiring fields.
-pub(super) const DATED_HASH: u8 = 24;
+pub(super) const EXPIRING_HASH: u8 = 24;
 
 pub(crate) fn push_number(number: u64, out: &mut Vec<u8>) {
     match number {
@@ -20,23 +20,23 @@ pub(crate) fn push_number(number: u64, out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn push_text(text: &[u8], out: &mut Vec<u8>) {
-    push_number(text.len() as u64, out);
-    out.extend_from_slice(text);
+pub(crate) fn push_string(string: &[u8], out: &mut Vec<u8>) {
+    push_number(string.len() as u64, out);
+    out.extend_from_slice(string);
 }
 
 /// Appends a collection. Returns its type.
 pub(super) fn push_collection(view: &View<'_>, out: &mut Vec<u8>) -> u8 {
-    if let Some(first_ms) = view.next_deadline_ms() {
+    if let Some(first_ms) = view.next_expiry_ms() {
         out.extend(first_ms.to_le_bytes());
         push_number(view.len(), out);
         for row in view.rows() {
             // 0 stands for a field that does not expire.
-            push_number((row.deadline_ms() + 1).saturating_sub(first_ms), out);
-            push_text(row.name, out);
-            push_text(row.value, out);
+            push_number((row.expires_at_ms() + 1).saturating_sub(first_ms), out);
+            push_string(row.name, out);
+            push_string(row.value, out);
         }
-        return DATED_HASH;
+        return EXPIRING_HASH;
     }
     let kind = match view.kind() {
         Kind::Stream => {
@@ -50,9 +50,9 @@ pub(super) fn push_collection(view: &View<'_>, out: &mut Vec<u8>) -> u8 {
     };
     push_number(view.len(), out);
     for row in view.rows() {
-        push_text(row.name, out);
+        push_string(row.name, out);
         match view.kind() {
-            Kind::Hash => push_text(row.value, out),
+            Kind::Hash => push_string(row.value, out),
             Kind::Sorted => out.extend(row.score.to_bits().to_le_bytes()),
             _ => {}
         }
@@ -77,24 +77,24 @@ impl Listpack {
                 self.elements.extend(number.to_le_bytes());
             }
         }
-        self.end(start);
+        self.end_entry(start);
     }
 
-    pub(crate) fn text(&mut self, text: &[u8]) {
+    pub(crate) fn string(&mut self, string: &[u8]) {
         let start = self.elements.len();
-        match text.len() {
+        match string.len() {
             len @ 0..64 => self.elements.push(0x80 | len as u8),
             len => {
                 self.elements.push(0xf0);
                 self.elements.extend((len as u32).to_le_bytes());
             }
         }
-        self.elements.extend_from_slice(text);
-        self.end(start);
+        self.elements.extend_from_slice(string);
+        self.end_entry(start);
     }
 
     /// Appends the last element's length, for backward traversal.
-    fn end(&mut self, start: usize) {
+    fn end_entry(&mut self, start: usize) {
         let len = self.elements.len() - start;
         let bytes = back_len(len);
         for at in (0..bytes).rev() {

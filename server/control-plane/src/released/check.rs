@@ -58,17 +58,17 @@ const RENAMED: &[(&str, &str)] = &[
 pub(crate) fn check<T: Serialize + for<'a> Deserialize<'a>>(
     released: &str,
     name: &str,
-    means: impl Fn(&T) -> String,
+    describe: impl Fn(&T) -> String,
 ) -> usize {
     let lines = released.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let check = |line: &str| {
-        let (digits, meaning) = line.split_once(' ').expect("hex bytes and a description");
+        let (digits, expected) = line.split_once(' ').expect("hex bytes and a description");
         let digit = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).expect("a byte");
         let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(digit).collect();
         let (value, rest) = postcard::take_from_bytes::<T>(&bytes)
             .unwrap_or_else(|error| panic!("{} cannot read {line}: {error}", type_name::<T>()));
-        let found = with_released_names(&means(&value));
-        assert!(found.starts_with(meaning), "{digits} was {meaning} and is {found}");
+        let found = with_released_names(&describe(&value));
+        assert!(found.starts_with(expected), "{digits} was {expected} and is {found}");
         assert_eq!((postcard::to_stdvec(&value), rest), (Ok(bytes.clone()), &[][..]), "{line}");
     };
     lines.map(check).count()

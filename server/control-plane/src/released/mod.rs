@@ -12,9 +12,9 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster};
 use velodrome_ring::programs::Programs;
 
-use super::gossip::Known;
-use super::log::Record;
+use super::gossip::GossipId;
 use super::message::{Request, Response};
+use super::raft_log::Record;
 
 const RELEASED: &str = include_str!("released.txt");
 
@@ -30,7 +30,7 @@ fn formats_of_the_previous_release_are_unchanged() {
         check::<Record>("record"),
         check::<Change>("change"),
         check::<(Cluster, BTreeMap<NodeId, u64>)>("snapshot"),
-        check::<Known>("gossip"),
+        check::<GossipId>("gossip"),
         check::<Programs>("programs"),
     ];
     assert_eq!(checked.iter().sum::<usize>(), RELEASED.lines().count());

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::docs::route::Route;
 use crate::docs::schema::Field;
 use crate::guard::header_text;
-use crate::port::Peer;
+use crate::listener::Peer;
 
 /// The maximum length of a DNS name plus a port.
 const HOST_LEN_MAX: usize = 259;
@@ -35,21 +35,21 @@ impl Curl {
     pub(super) fn line(&self, route: &Route<'_>) -> String {
         let url = self.url(route);
         let body = route.body().map(|body| body.example("value").to_string());
-        let mut words = vec!["curl"];
+        let mut args = vec!["curl"];
         if route.is_stream() {
-            words.push("--no-buffer");
+            args.push("--no-buffer");
         }
         if route.method != "GET" {
-            words.extend(["-X", route.method]);
+            args.extend(["-X", route.method]);
         }
-        words.push(&url);
+        args.push(&url);
         if self.needs_password {
-            words.extend(["-H", "Authorization: Bearer PASSWORD"]);
+            args.extend(["-H", "Authorization: Bearer PASSWORD"]);
         }
         if let Some(body) = &body {
-            words.extend(["-d", body]);
+            args.extend(["-d", body]);
         }
-        words.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
+        args.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
     }
 
     fn url(&self, route: &Route<'_>) -> String {
@@ -74,7 +74,7 @@ fn encoded(value: &Value) -> String {
 }
 
 fn quoted(word: &str) -> String {
-    match word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.:/".contains(letter)) {
+    match word.chars().all(|ch| ch.is_ascii_alphanumeric() || "-_.:/".contains(ch)) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }

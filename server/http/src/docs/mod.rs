@@ -20,16 +20,16 @@ use axum::response::Html;
 use axum::routing::get;
 use utoipa::openapi::OpenApi;
 
-use crate::Web;
+use crate::AppState;
 use crate::docs::curl::Curl;
 
-pub(super) fn routes(mut description: OpenApi) -> Router<Web> {
+pub(super) fn routes(mut description: OpenApi) -> Router<AppState> {
     openapi::complete(&mut description);
     let json = description.to_json().unwrap_or_default();
     let describe = move || ready(([(header::CONTENT_TYPE, "application/json")], json));
     let description = Arc::new(serde_json::to_value(description).unwrap_or_default());
-    let document = move |State(web): State<Web>, request: Request| {
-        let needs_password = web.backend.users().get().anybody().is_none();
+    let document = move |State(web): State<AppState>, request: Request| {
+        let needs_password = web.backend.users().get().anonymous_user().is_none();
         let page = page::html(&description, &Curl::new(&request, needs_password));
         ready(([(header::CONTENT_SECURITY_POLICY, page::policy())], Html(page)))
     };

@@ -38,9 +38,9 @@ fn complete_operations(description: &mut OpenApi) {
     for (path, item) in &mut description.paths.paths {
         for (method, operation) in operations(item) {
             // Handler names are not unique, so derive the ID from the method and path.
-            let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
-            let words = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_");
-            operation.operation_id = Some(format!("{}_{words}", method.to_ascii_lowercase()));
+            let args = path.split(|ch: char| !ch.is_ascii_alphanumeric());
+            let args = args.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_");
+            operation.operation_id = Some(format!("{}_{args}", method.to_ascii_lowercase()));
             for (status, response) in &mut operation.responses.responses {
                 let RefOr::T(response) = response else { continue };
                 if response.content.values().any(|content| *content == problem) {

@@ -30,11 +30,11 @@ pub(super) fn html(api: &Value, curl: &Curl) -> String {
         sections += &format!("<h2 id={id}>{name}</h2>");
         sections.extend(group.iter().map(|route| section(route, curl)));
     }
-    let about = prose(text(&api["info"]["description"]));
+    let description_html = prose(text(&api["info"]["description"]));
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8>\
          <meta name=viewport content=\"width=device-width\"><title>Velodrome: HTTP API</title>\
-         <style>{STYLE}</style><main><h1>HTTP API</h1><p>{about}</p>\
+         <style>{STYLE}</style><main><h1>HTTP API</h1><p>{description_html}</p>\
          <p>Click a curl line to select it. Replace placeholders such as NAME and ID with your own values. \
          <a href=/openapi.json>openapi.json</a> also describes the responses, and the \
          <a href=/ui/>dashboard</a> shows live metrics.</p>\
@@ -48,7 +48,7 @@ fn section(route: &Route<'_>, curl: &Curl) -> String {
     let [summary, details] = ["summary", "description"].map(|part| prose(text(&operation[part])));
     let line = escaped(&curl.line(route));
     let [in_path, in_query, in_header] =
-        ["path", "query", "header"].map(|place| list(place, &route.parameters(place)));
+        ["path", "query", "header"].map(|location| list(location, &route.parameters(location)));
     let in_body = body(route);
     format!(
         "<section id={id}><div><h3><a href=#{id}><b>{method}</b> {path}</a></h3>\
@@ -65,20 +65,20 @@ fn body(route: &Route<'_>) -> String {
     if !fields.is_empty() {
         return list("body", &fields);
     }
-    let about = prose(text(&route.operation["requestBody"]["description"]));
-    format!("<h4>body</h4><p><i>{}</i> {about}</p>", escaped(&body.in_words()))
+    let description_html = prose(text(&route.operation["requestBody"]["description"]));
+    format!("<h4>body</h4><p><i>{}</i> {description_html}</p>", escaped(&body.type_name()))
 }
 
-fn list(place: &str, fields: &[Field<'_>]) -> String {
+fn list(location: &str, fields: &[Field<'_>]) -> String {
     if fields.is_empty() {
         return String::new();
     }
     let row = |Field { name, is_required, schema }: &Field<'_>| {
         let required = if *is_required { ", required" } else { "" };
-        let (kind, about) = (escaped(&schema.in_words()), prose(schema.description()));
-        format!("<dt>{name}</dt><dd><i>{kind}{required}</i> {about}</dd>")
+        let (kind, description_html) = (escaped(&schema.type_name()), prose(schema.description()));
+        format!("<dt>{name}</dt><dd><i>{kind}{required}</i> {description_html}</dd>")
     };
-    format!("<h4>{place}</h4><dl>{}</dl>", fields.iter().map(row).collect::<String>())
+    format!("<h4>{location}</h4><dl>{}</dl>", fields.iter().map(row).collect::<String>())
 }
 
 fn text(json: &Value) -> &str {

@@ -28,13 +28,16 @@ impl<'a> Route<'a> {
     }
 
     /// `location` is `path`, `query` or `header`.
-    pub(super) fn parameters(&self, place: &str) -> Vec<Field<'a>> {
+    pub(super) fn parameters(&self, location: &str) -> Vec<Field<'a>> {
         let field = |parameter: &'a Value| Field {
             name: parameter["name"].as_str().unwrap_or_default(),
             is_required: parameter["required"] == true,
             schema: Schema::new(self.api, parameter),
         };
-        elements(&self.operation["parameters"]).filter(|it| it["in"] == place).map(field).collect()
+        elements(&self.operation["parameters"])
+            .filter(|it| it["in"] == location)
+            .map(field)
+            .collect()
     }
 
     pub(super) fn body(&self) -> Option<Schema<'a>> {

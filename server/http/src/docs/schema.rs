@@ -33,14 +33,14 @@ impl<'a> Schema<'a> {
     }
 
     /// The type: `string`, `array of integer`, `number or string`.
-    pub(super) fn in_words(self) -> String {
+    pub(super) fn type_name(self) -> String {
         let values = elements(self.get("enum")).map(Value::to_string);
-        let choices: Vec<_> = values.chain(self.choices().map(Self::in_words)).collect();
+        let choices: Vec<_> = values.chain(self.choices().map(Self::type_name)).collect();
         match (self.kind(), self.get("minimum"), self.get("maximum")) {
             _ if !choices.is_empty() => choices.join(" or "),
-            ("array", ..) => format!("array of {}", self.inner(self.get("items")).in_words()),
-            (kind, Value::Number(least), Value::Number(most)) => {
-                format!("{kind}, {least} to {most}")
+            ("array", ..) => format!("array of {}", self.inner(self.get("items")).type_name()),
+            (kind, Value::Number(min), Value::Number(max)) => {
+                format!("{kind}, {min} to {max}")
             }
             (kind, ..) => kind.to_owned(),
         }
@@ -143,7 +143,7 @@ mod tests {
         }});
         let body = Schema::new(&api, &body);
         assert_eq!(body.example(""), json!({ "keys": [KEY], "mode": "a", "size": 2, "ttl": 60 }));
-        let types: Vec<_> = body.fields().iter().map(|field| field.schema.in_words()).collect();
+        let types: Vec<_> = body.fields().iter().map(|field| field.schema.type_name()).collect();
         assert_eq!(
             types,
             ["string", "array of string", r#""a" or "b""#, "integer, 2 to 9", "number or string"]
@@ -154,6 +154,6 @@ mod tests {
     fn recursive_schemas_terminate() {
         let api = json!({ "Tree": { "type": "array", "items": { "$ref": "#/Tree" } } });
         let tree = Schema::new(&api, &api["Tree"]);
-        assert!(tree.example("").is_array() && tree.in_words().ends_with("any JSON"));
+        assert!(tree.example("").is_array() && tree.type_name().ends_with("any JSON"));
     }
 }

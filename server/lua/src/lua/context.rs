@@ -29,14 +29,14 @@ const STEP_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// It called the command in [`crate::ScriptRun::args`]. Resume it with the reply.
-    Calls,
+    Call,
     /// It called `redis.acl_check_cmd` on [`crate::ScriptRun::args`]. Resume it with a boolean or
     /// an error.
-    Asks,
+    AclCheck,
     /// It exhausted its time slice. Resume it without a reply.
-    Rests,
+    Yield,
     /// It has finished, and its reply has been written.
-    Ends,
+    Finished,
 }
 
 /// The per-run state available to native functions.
@@ -61,7 +61,7 @@ pub(crate) struct Context {
     steps: Cell<usize>,
     next_check: Cell<usize>,
     clock: Option<fn() -> Duration>,
-    slice_began: Cell<Option<Duration>>,
+    slice_start: Cell<Option<Duration>>,
 }
 
 impl Context {
@@ -82,7 +82,7 @@ impl Context {
             steps: Cell::new(0),
             next_check: Cell::new(CHECK_STEPS),
             clock: None,
-            slice_began: Cell::new(None),
+            slice_start: Cell::new(None),
         }
     }
 
@@ -112,15 +112,15 @@ impl Context {
         self.steps.set(self.steps.get() + steps);
         let is_overdue = self.clock.is_some_and(|clock| {
             let now = clock();
-            let began = self.slice_began.get().unwrap_or(now);
-            self.slice_began.set(Some(began));
+            let began = self.slice_start.get().unwrap_or(now);
+            self.slice_start.set(Some(began));
             now.saturating_sub(began) >= SLICE_TIME
         });
         if is_overdue || self.steps.get() >= SLICE_STEPS {
             self.has_expensive_steps.set(is_overdue);
             self.steps.set(0);
-            self.slice_began.set(None);
-            self.suspend(Event::Rests)?;
+            self.slice_start.set(None);
+            self.suspend(Event::Yield)?;
         }
         self.next_check.set(self.steps.get() + CHECK_STEPS);
         Ok(())

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult};
 
-use super::runtime::Worker;
+use super::runtime::FiberResources;
 use super::{Context, Event, Result, Runtime, Stack, native};
 
 /// A task with its own Lua thread and native stack. Dropping it cancels the task.
@@ -40,7 +40,7 @@ impl Fiber {
         runtime: &Rc<Runtime>,
         body: impl FnOnce(&mut Stack<'_>) -> Result<()> + 'static,
     ) -> Result<Self> {
-        let Worker { native_stack, context } = runtime.acquire()?;
+        let FiberResources { native_stack, context } = runtime.acquire()?;
         let borrowed = (Rc::as_ptr(runtime), Rc::as_ptr(&context));
         let coroutine = Coroutine::with_stack(native_stack, move |yielder, ()| {
             // SAFETY: the fiber keeps both alive until this coroutine has ended.
@@ -84,7 +84,7 @@ impl Fiber {
     pub(crate) fn finish_within(&mut self, slices: usize) -> Progress {
         let mut progress = self.resume();
         for _ in 1..slices {
-            if progress != Progress::Suspended(Event::Rests) {
+            if progress != Progress::Suspended(Event::Yield) {
                 break;
             }
             progress = self.resume();
@@ -119,6 +119,6 @@ impl Drop for Fiber {
         // Drops the body if it has never started.
         coroutine.force_unwind();
         let native_stack = coroutine.into_stack();
-        self.runtime.release(Worker { native_stack, context: self.context.clone() });
+        self.runtime.release(FiberResources { native_stack, context: self.context.clone() });
     }
 }

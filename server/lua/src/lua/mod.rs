@@ -27,7 +27,7 @@ pub use context::Event;
 pub(crate) use fiber::{Fiber, Progress};
 pub(crate) use heap::{MEMORY_BYTES_MAX, NO_MEMORY};
 pub(crate) use native::{Guard, Native, upvalue};
-pub(crate) use runtime::{Runtime, Slot};
+pub(crate) use runtime::{RegistryKey, Runtime};
 pub(crate) use stack::{GLOBALS, SOURCE_LEN_MAX, Stack, Value};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;

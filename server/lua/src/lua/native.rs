@@ -9,7 +9,7 @@ use std::mem;
 use mlua_sys as ffi;
 
 use super::context::CHECK_STEPS;
-use super::{Error, Result, Runtime, Slot, Stack};
+use super::{Error, RegistryKey, Result, Runtime, Stack};
 
 /// A native function. It takes its arguments from the stack and returns the number of results that
 /// it pushed.
@@ -60,15 +60,17 @@ pub(super) fn set_hook(lua: &Stack<'_>) {
 /// Stores the operations that [`Stack`] must call in protected mode.
 pub(super) fn store_primitives(lua: &mut Stack<'_>) {
     lua.push_function(locate_error);
-    lua.store(Slot::ErrorHandler);
-    for (slot, name) in [(Slot::RawSet, "rawset"), (Slot::Next, "next")] {
+    lua.store(RegistryKey::ErrorHandler);
+    for (registry_key, name) in [(RegistryKey::RawSet, "rawset"), (RegistryKey::Next, "next")] {
         lua.push_field(ffi::LUA_GLOBALSINDEX, name);
-        lua.store(slot);
+        lua.store(registry_key);
     }
-    for (slot, function) in [(Slot::Index, index as ffi::lua_CFunction), (Slot::LessThan, less)] {
+    for (registry_key, function) in
+        [(RegistryKey::Index, index as ffi::lua_CFunction), (RegistryKey::LessThan, less)]
+    {
         // SAFETY: the stack is empty.
         unsafe { ffi::lua_pushcfunction(lua.state, function) };
-        lua.store(slot);
+        lua.store(registry_key);
     }
 }
 

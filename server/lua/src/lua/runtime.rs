@@ -27,7 +27,7 @@ const PINNED_MESSAGES: [&str; 3] =
 
 /// Values that Rust keeps in Lua's registry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Slot {
+pub(crate) enum RegistryKey {
     ErrorHandler = 1,
     RawSet,
     Next,
@@ -54,14 +54,14 @@ pub(crate) struct Runtime {
     pub(super) heap: Heap,
     /// The context of the running fiber, or of the one whose stack was last used.
     pub(super) current: Cell<*const Context>,
-    idle: RefCell<Vec<Worker>>,
+    idle: RefCell<Vec<FiberResources>>,
     /// The minimum heap size since the last full collection.
     live_bytes: Cell<usize>,
     clock: Cell<Option<fn() -> Duration>>,
 }
 
 /// The resources of a fiber, which are pooled for reuse.
-pub(super) struct Worker {
+pub(super) struct FiberResources {
     pub(super) native_stack: DefaultStack,
     pub(super) context: Rc<Context>,
 }
@@ -108,7 +108,7 @@ impl Runtime {
     }
 
     /// Removes an item from a table of the registry.
-    pub(crate) fn remove_item(&self, table: Slot, key: i32) {
+    pub(crate) fn remove_item(&self, table: RegistryKey, key: i32) {
         let main = self.main.get();
         // SAFETY: the main thread's stack is empty, and no allocation fails.
         unsafe {
@@ -133,7 +133,7 @@ impl Runtime {
         }
     }
 
-    pub(super) fn acquire(&self) -> Result<Worker> {
+    pub(super) fn acquire(&self) -> Result<FiberResources> {
         let idle = self.idle.borrow_mut().pop();
         let mut worker = idle.map_or_else(|| self.new_worker(), Ok)?;
         let context =
@@ -142,7 +142,7 @@ impl Runtime {
         Ok(worker)
     }
 
-    pub(super) fn release(&self, worker: Worker) {
+    pub(super) fn release(&self, worker: FiberResources) {
         let (main, thread) = (self.main.get(), worker.context.thread);
         // SAFETY: the registry keeps the thread alive, and no call is in progress on it.
         unsafe { ffi::lua_settop(thread, 0) };
@@ -171,7 +171,7 @@ impl Runtime {
         unsafe { ffi::lua_gc(self.main.get(), ffi::LUA_GCCOLLECT, 0) };
     }
 
-    fn new_worker(&self) -> Result<Worker> {
+    fn new_worker(&self) -> Result<FiberResources> {
         let native_stack = DefaultStack::new(NATIVE_STACK_BYTES).map_err(|_| Error::Memory)?;
         let main = self.main.get();
         // SAFETY: the main thread's stack is empty, and no allocation fails.
@@ -182,7 +182,7 @@ impl Runtime {
             ffi::lua_rawset(main, ffi::LUA_REGISTRYINDEX);
             thread
         };
-        Ok(Worker { native_stack, context: Rc::new(Context::new(thread)) })
+        Ok(FiberResources { native_stack, context: Rc::new(Context::new(thread)) })
     }
 }
 

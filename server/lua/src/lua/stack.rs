@@ -6,7 +6,8 @@ use std::{ptr, slice};
 use mlua_sys as ffi;
 
 use super::{
-    Context, Error, Guard, MEMORY_BYTES_MAX, NO_MEMORY, Native, Result, Runtime, Slot, native,
+    Context, Error, Guard, MEMORY_BYTES_MAX, NO_MEMORY, Native, RegistryKey, Result, Runtime,
+    native,
 };
 
 /// The pseudo-index of the real globals table, which contains the standard libraries.
@@ -16,7 +17,7 @@ pub(crate) const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;
 pub(crate) const SOURCE_LEN_MAX: usize = 32 << 20;
 /// The parser reads the source in chunks and can be suspended between them, because some constructs
 /// take quadratic time.
-const SOURCE_PIECE_LEN: usize = 512;
+const SOURCE_CHUNK_LEN: usize = 512;
 /// One instruction on a string of this length can take a large part of a time slice.
 const EXPENSIVE_STRING_LEN: usize = 1 << 20;
 /// Below this heap size, growing a single table cannot exceed the memory limit.
@@ -294,13 +295,13 @@ impl<'a> Stack<'a> {
         }
     }
 
-    pub(crate) fn push_stored(&mut self, slot: Slot) {
-        self.push_item(ffi::LUA_REGISTRYINDEX, slot as i32);
+    pub(crate) fn push_stored(&mut self, registry_key: RegistryKey) {
+        self.push_item(ffi::LUA_REGISTRYINDEX, registry_key as i32);
     }
 
     /// Pops a value into the registry.
-    pub(crate) fn store(&mut self, slot: Slot) {
-        unsafe { ffi::lua_rawseti_(self.state, ffi::LUA_REGISTRYINDEX, slot as i32) }
+    pub(crate) fn store(&mut self, registry_key: RegistryKey) {
+        unsafe { ffi::lua_rawseti_(self.state, ffi::LUA_REGISTRYINDEX, registry_key as i32) }
     }
 
     // Tables. Their indices must be absolute. Only `index` invokes metamethods.
@@ -336,7 +337,7 @@ impl<'a> Stack<'a> {
             return Ok(());
         }
         self.context.check(1)?;
-        self.call_primitive(Slot::Index, table, 1, 1)
+        self.call_primitive(RegistryKey::Index, table, 1, 1)
     }
 
     /// Pops a value and stores it at the integer `key`.
@@ -375,7 +376,7 @@ impl<'a> Stack<'a> {
                 unsafe { ffi::lua_rawset(self.state, table) };
                 Ok(())
             }
-            _ => self.call_primitive(Slot::RawSet, table, 2, 0),
+            _ => self.call_primitive(RegistryKey::RawSet, table, 2, 0),
         }
     }
 
@@ -394,7 +395,7 @@ impl<'a> Stack<'a> {
         // While this script was suspended, another call into the same library may have changed the
         // table. Lua raises an error if the key is gone, so use a protected call.
         cursor.suspensions = self.context.suspensions.get();
-        self.call_primitive(Slot::Next, cursor.table, 1, 2)?;
+        self.call_primitive(RegistryKey::Next, cursor.table, 1, 2)?;
         let has_ended = self.value(-2) == Value::Nil;
         if has_ended {
             self.pop(2);
@@ -408,7 +409,7 @@ impl<'a> Stack<'a> {
     /// values.
     pub(crate) fn call(&mut self, arguments: i32, results: i32) -> Result<()> {
         let handler = self.top() - arguments;
-        self.push_stored(Slot::ErrorHandler);
+        self.push_stored(RegistryKey::ErrorHandler);
         self.insert(handler);
         let status =
             self.protect(|state| unsafe { ffi::lua_pcall(state, arguments, results, handler) });
@@ -428,7 +429,12 @@ impl<'a> Stack<'a> {
     }
 
     /// Compiles source text, never bytecode, and pushes it as a function with these globals.
-    pub(crate) fn compile(&mut self, source: &[u8], name: &[u8], globals: Slot) -> Result<()> {
+    pub(crate) fn compile(
+        &mut self,
+        source: &[u8],
+        name: &[u8],
+        globals: RegistryKey,
+    ) -> Result<()> {
         if source.len() > SOURCE_LEN_MAX {
             return Err(Error::message("the source is longer than 32 MiB: pass data as arguments"));
         }
@@ -453,7 +459,7 @@ impl<'a> Stack<'a> {
     /// Calls a function from the registry with a table and the top `arguments` values.
     fn call_primitive(
         &mut self,
-        function: Slot,
+        function: RegistryKey,
         table: i32,
         arguments: i32,
         results: i32,
@@ -491,7 +497,7 @@ unsafe extern "C-unwind" fn read(
     if reader.context.check(0).is_err() {
         reader.rest = &[];
     }
-    let (piece, rest) = reader.rest.split_at(reader.rest.len().min(SOURCE_PIECE_LEN));
-    (reader.rest, *len) = (rest, piece.len());
-    piece.as_ptr().cast()
+    let (chunk, rest) = reader.rest.split_at(reader.rest.len().min(SOURCE_CHUNK_LEN));
+    (reader.rest, *len) = (rest, chunk.len());
+    chunk.as_ptr().cast()
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use velodrome_collections::{Row, Rows};
 use velodrome_protocol::command::{StreamCommand, StreamId, StreamRead};
 
-use super::groups::Group;
-use super::{OWNED, PENDING, Stream, entry, name};
+use super::groups::ConsumerGroup;
+use super::{CONSUMER_PENDING, PENDING, Stream, entry, name};
 use crate::{Budget, OverBudget};
 
 /// Longest ID in a reply.
@@ -29,8 +29,8 @@ pub(super) fn charge(
             budget.charge_each(ids.len() as u64, 2 * (group.len() + consumer.len()))?;
             let mut seen = BTreeSet::new();
             let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
-            let again = ids.filter(|id| !claim.just_id && !seen.insert(*id));
-            charge_entries(again.filter_map(|id| stream.view.get(&entry(id))), budget)
+            let repeated = ids.filter(|id| !claim.just_id && !seen.insert(*id));
+            charge_entries(repeated.filter_map(|id| stream.view.get(&entry(id))), budget)
         }
         _ => Ok(()),
     }
@@ -43,26 +43,26 @@ pub(super) fn charge_read(
     (id, is_repeated): (&[u8], bool),
     budget: &mut Budget,
 ) -> Result<(), OverBudget> {
-    let most = if read.count == 0 { u64::MAX } else { read.count };
+    let count_max = if read.count == 0 { u64::MAX } else { read.count };
     let Some((group, consumer)) = read.group else {
         if !is_repeated || id == b"$" {
             return Ok(());
         }
         let entries = stream.after(StreamId::parse(id, 0).unwrap_or_default());
-        return charge_entries(entries.take(most as usize), budget);
+        return charge_entries(entries.take(count_max as usize), budget);
     };
     let names_len = 2 * (group.len() + consumer.len());
     budget.charge(names_len)?;
     if id == b">" {
-        let new = Group::of(stream, group).map_or(0, |group| stream.len_after(group.last));
-        return budget.charge_each(if read.no_ack { 0 } else { new.min(most) }, names_len);
+        let new = ConsumerGroup::of(stream, group).map_or(0, |group| stream.len_after(group.last));
+        return budget.charge_each(if read.no_ack { 0 } else { new.min(count_max) }, names_len);
     }
     if !is_repeated {
         return Ok(());
     }
     // An earlier `>` of this request may add to the consumer's pending entries, so any entry may be among them.
-    let pending = stream.count(&name(OWNED, &[group, consumer]));
-    budget.charge_each((pending + stream.len()).min(most), names_len + ID_LEN_MAX)?;
+    let pending = stream.count(&name(CONSUMER_PENDING, &[group, consumer]));
+    budget.charge_each((pending + stream.len()).min(count_max), names_len + ID_LEN_MAX)?;
     let entries = stream.after(StreamId::parse(id, 0).unwrap_or_default());
     charge_entries(entries, budget)
 }
@@ -72,7 +72,7 @@ fn charge_entries<'a>(
     budget: &mut Budget,
 ) -> Result<(), OverBudget> {
     entries.try_for_each(|row| {
-        let fields = Rows::packed(row.value).map(|field| field.name.len());
+        let fields = Rows::of_strings(row.value).map(|field| field.name.len());
         budget.charge_elements(fields.chain([ID_LEN_MAX]))
     })
 }

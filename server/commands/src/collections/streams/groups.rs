@@ -8,27 +8,27 @@ use velodrome_protocol::command::{Claim, Delivered, PendingRange, StreamCommand,
 use velodrome_protocol::resp::Encoder;
 
 use super::{
-    CONSUMER, GROUP, Meta, OWNED, PENDING, Stream, entry, id_in, id_of, name, number, numbers,
-    show, shown, with_id,
+    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, entry, error_name, id_in, id_of,
+    name, number, numbers, with_id, write_entry,
 };
-use crate::Moment;
+use crate::ExecContext;
 
 const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
                          the MKSTREAM option to create an empty stream automatically.";
-const BUSY: &str = "BUSYGROUP Consumer Group name already exists";
+const BUSY_GROUP: &str = "BUSYGROUP Consumer Group name already exists";
 /// The number of entries that a group has read is not known.
 const UNKNOWN: u64 = u64::MAX;
 /// Entries that XAUTOCLAIM scans for each one that it may claim.
-const LOOKS_PER_CLAIM: u64 = 10;
+const ATTEMPTS_PER_CLAIM: u64 = 10;
 
 /// A consumer group's position in the stream.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     pub(super) last: StreamId,
     pub(super) entries_read: u64,
 }
 
-impl Group {
+impl ConsumerGroup {
     pub(super) fn of(stream: &Stream<'_>, group: &[u8]) -> Option<Self> {
         stream.view.get(&name(GROUP, &[group])).map(|row| Self::read(&row))
     }
@@ -71,7 +71,7 @@ impl Group {
     }
 
     /// Advances the group past a delivered entry.
-    fn had(&mut self, stream: &Stream<'_>, id: StreamId) {
+    fn record_delivery(&mut self, stream: &Stream<'_>, id: StreamId) {
         let skips = self.last < stream.end_id(false) || stream.has_gap_after(self.last);
         self.entries_read = match self.entries_read() {
             Some(read) if !skips => read + 1,
@@ -83,13 +83,13 @@ impl Group {
 
 /// An entry that was delivered but not acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Delivery<'a> {
+pub(super) struct PendingEntry<'a> {
     pub(super) at_ms: u64,
     pub(super) count: u64,
     pub(super) consumer: &'a [u8],
 }
 
-impl<'a> Delivery<'a> {
+impl<'a> PendingEntry<'a> {
     pub(super) fn read(row: &Row<'a>) -> Self {
         let consumer = row.value.get(16..).unwrap_or_default();
         Self { at_ms: number(row.value, 0), count: number(row.value, 1), consumer }
@@ -102,42 +102,45 @@ impl<'a> Delivery<'a> {
     pub(super) fn put(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         let value = [&numbers(&[self.at_ms, self.count]), self.consumer].concat();
         edits.put(&Row::pair(&with_id(name(PENDING, &[group]), id), &value));
-        edits.put(&Row::pair(&with_id(name(OWNED, &[group, self.consumer]), id), b""));
+        edits.put(&Row::pair(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id), b""));
     }
 
     fn remove(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         edits.remove(&with_id(name(PENDING, &[group]), id));
-        edits.remove(&with_id(name(OWNED, &[group, self.consumer]), id));
+        edits.remove(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id));
     }
 }
 
 /// Updates a consumer's seen time, and its active time if it received entries. Creates the consumer
 /// if necessary.
-fn see(
+fn touch_consumer(
     stream: &Stream<'_>,
     (group, consumer): (&[u8], &[u8]),
-    got: bool,
-    moment: &Moment,
+    was_delivered: bool,
+    ctx: &ExecContext,
     edits: &mut Edits,
 ) {
-    let (name, now_ms) = (name(CONSUMER, &[group, consumer]), moment.wall_ms());
+    let (name, now_ms) = (name(CONSUMER, &[group, consumer]), ctx.wall_ms());
     let active_ms = stream.view.get(&name).map_or(0, |row| number(row.value, 1));
-    edits.put(&Row::pair(&name, &numbers(&[now_ms, if got { now_ms } else { active_ms }])));
+    edits.put(&Row::pair(
+        &name,
+        &numbers(&[now_ms, if was_delivered { now_ms } else { active_ms }]),
+    ));
 }
 
 pub(super) fn no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
     out.error(&format!(
         "NOGROUP No such consumer group '{}' for key name '{}'",
-        shown(group),
-        shown(key.bytes)
+        error_name(group),
+        error_name(key.bytes)
     ));
 }
 
 pub(super) fn no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
     out.error(&format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
-        shown(key.bytes),
-        shown(group)
+        error_name(key.bytes),
+        error_name(group)
     ));
 }
 
@@ -146,7 +149,7 @@ pub(super) fn edits(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Edits {
     let mut edits = Edits::new(Kind::Stream);
@@ -154,17 +157,17 @@ pub(super) fn edits(
         StreamCommand::Ack { group, ids } => {
             let ids: BTreeSet<StreamId> =
                 ids.iter().filter_map(|id| StreamId::parse(id, 0).ok()).collect();
-            let mut done = 0;
+            let mut acknowledged = 0;
             for id in ids {
-                if let Some(delivery) = Delivery::of(stream, group, id) {
+                if let Some(delivery) = PendingEntry::of(stream, group, id) {
                     delivery.remove(group, id, &mut edits);
-                    done += 1;
+                    acknowledged += 1;
                 }
             }
-            out.integer(done);
+            out.integer(acknowledged);
         }
         StreamCommand::Claim { group, consumer, ids, claim } => {
-            let Some(mut found) = Group::of(stream, group) else {
+            let Some(mut found) = ConsumerGroup::of(stream, group) else {
                 no_key_or_group(group, key, out);
                 return edits;
             };
@@ -173,35 +176,36 @@ pub(super) fn edits(
                 found.put(group, &mut edits);
             }
             let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
-            let mut giving =
-                Giving { stream, group, consumer, claim, moment, last: BTreeMap::new() };
-            let given: Vec<_> =
-                ids.filter(|id| giving.give(*id, &mut edits) == Some(true)).collect();
-            see(stream, (group, consumer), !given.is_empty(), moment, &mut edits);
-            show_given(stream, &given, claim, out);
+            let mut claimer =
+                Claimer { stream, group, consumer, claim, ctx, last: BTreeMap::new() };
+            let claimed: Vec<_> =
+                ids.filter(|id| claimer.claim_entry(*id, &mut edits) == Some(true)).collect();
+            touch_consumer(stream, (group, consumer), !claimed.is_empty(), ctx, &mut edits);
+            write_claimed(stream, &claimed, claim, out);
         }
         StreamCommand::AutoClaim { group, consumer, start, count, claim } => {
-            if Group::of(stream, group).is_none() {
+            if ConsumerGroup::of(stream, group).is_none() {
                 no_key_or_group(group, key, out);
                 return edits;
             }
-            let places = stream.places(&name(PENDING, &[group]));
+            let ranks = stream.ranks(&name(PENDING, &[group]));
             let first = stream.view.rank(0.0, &with_id(name(PENDING, &[group]), *start));
-            let looks =
-                (places.end - first.min(places.end)).min(count.saturating_mul(LOOKS_PER_CLAIM));
-            let (mut given, mut deleted, mut next) = (Vec::new(), Vec::new(), StreamId::default());
+            let scan_limit =
+                (ranks.end - first.min(ranks.end)).min(count.saturating_mul(ATTEMPTS_PER_CLAIM));
+            let (mut claimed, mut deleted, mut next) =
+                (Vec::new(), Vec::new(), StreamId::default());
             let mut rows =
-                stream.view.rows_from(first).take((places.end - first.min(places.end)) as usize);
-            let mut giving =
-                Giving { stream, group, consumer, claim, moment, last: BTreeMap::new() };
-            for _ in 0..looks {
-                if (given.len() + deleted.len()) as u64 == *count {
+                stream.view.rows_from(first).take((ranks.end - first.min(ranks.end)) as usize);
+            let mut claimer =
+                Claimer { stream, group, consumer, claim, ctx, last: BTreeMap::new() };
+            for _ in 0..scan_limit {
+                if (claimed.len() + deleted.len()) as u64 == *count {
                     break;
                 }
                 let Some(row) = rows.next() else { break };
                 let id = id_of(row.name);
-                match giving.give(id, &mut edits) {
-                    Some(true) => given.push(id),
+                match claimer.claim_entry(id, &mut edits) {
+                    Some(true) => claimed.push(id),
                     Some(false) => deleted.push(id),
                     None => {}
                 }
@@ -209,36 +213,36 @@ pub(super) fn edits(
             if let Some(row) = rows.next() {
                 next = id_of(row.name);
             }
-            see(stream, (group, consumer), !given.is_empty(), moment, &mut edits);
+            touch_consumer(stream, (group, consumer), !claimed.is_empty(), ctx, &mut edits);
             out.array(3);
             out.bulk_str(&next.to_string());
-            show_given(stream, &given, claim, out);
+            write_claimed(stream, &claimed, claim, out);
             out.array(deleted.len());
             deleted.iter().for_each(|id| out.bulk_str(&id.to_string()));
         }
-        _ => manage(stream, command, key, moment, &mut edits, out),
+        _ => xgroup(stream, command, key, ctx, &mut edits, out),
     }
     edits
 }
 
 /// Claims entries for a consumer.
-struct Giving<'a> {
+struct Claimer<'a> {
     stream: &'a Stream<'a>,
     group: &'a [u8],
     consumer: &'a [u8],
     claim: &'a Claim,
-    moment: &'a Moment,
+    ctx: &'a ExecContext,
     /// The entries that this command has claimed, in case it names one twice.
-    last: BTreeMap<StreamId, Delivery<'a>>,
+    last: BTreeMap<StreamId, PendingEntry<'a>>,
 }
 
-impl Giving<'_> {
+impl Claimer<'_> {
     /// Claims an entry. Returns false if it was pending but has been deleted, and `None` if it is
     /// not claimed.
-    fn give(&mut self, id: StreamId, edits: &mut Edits) -> Option<bool> {
-        let Self { stream, group, consumer, claim, moment, last } = self;
-        let now_ms = moment.wall_ms();
-        let old = last.get(&id).copied().or_else(|| Delivery::of(stream, group, id));
+    fn claim_entry(&mut self, id: StreamId, edits: &mut Edits) -> Option<bool> {
+        let Self { stream, group, consumer, claim, ctx, last } = self;
+        let now_ms = ctx.wall_ms();
+        let old = last.get(&id).copied().or_else(|| PendingEntry::of(stream, group, id));
         if !stream.has(id) {
             old?.remove(group, id, edits);
             return Some(false);
@@ -257,65 +261,66 @@ impl Giving<'_> {
             Some(Delivered::Ago(idle_ms)) => now_ms.checked_sub(idle_ms).unwrap_or(now_ms),
             None => now_ms,
         };
-        let count = if claim.retry_count < Claim::COUNTS_ON { claim.retry_count } else { count };
-        let delivery = Delivery { at_ms: at_ms.min(now_ms), count, consumer };
+        let count =
+            if claim.retry_count < Claim::INCREMENT_COUNT { claim.retry_count } else { count };
+        let delivery = PendingEntry { at_ms: at_ms.min(now_ms), count, consumer };
         delivery.put(group, id, edits);
         last.insert(id, delivery);
         Some(true)
     }
 }
 
-fn show_given(stream: &Stream<'_>, given: &[StreamId], claim: &Claim, out: &mut Encoder<'_>) {
-    out.array(given.len());
-    for id in given {
+fn write_claimed(stream: &Stream<'_>, claimed: &[StreamId], claim: &Claim, out: &mut Encoder<'_>) {
+    out.array(claimed.len());
+    for id in claimed {
         match stream.view.get(&entry(*id)) {
-            Some(row) if !claim.just_id => show(&row, out),
+            Some(row) if !claim.just_id => write_entry(&row, out),
             _ => out.bulk_str(&id.to_string()),
         }
     }
 }
 
 /// XGROUP.
-fn manage(
+fn xgroup(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     edits: &mut Edits,
     out: &mut Encoder<'_>,
 ) {
-    let creates = matches!(command, StreamCommand::CreateGroup { creates: true, .. });
+    let creates = matches!(command, StreamCommand::CreateGroup { mkstream: true, .. });
     if !stream.exists() && !creates {
         return out.error(NO_STREAM);
     }
-    let found = |group: &[u8]| Group::of(stream, group);
+    let found = |group: &[u8]| ConsumerGroup::of(stream, group);
     match command {
         StreamCommand::CreateGroup { group, id, entries_read, .. } => {
             if found(group).is_some() {
-                return out.error(BUSY);
+                return out.error(BUSY_GROUP);
             }
             if !stream.exists() {
                 Meta::default().put(edits);
             }
-            Group::at(stream, *id, *entries_read).put(group, edits);
+            ConsumerGroup::at(stream, *id, *entries_read).put(group, edits);
             out.ok();
         }
         StreamCommand::SetGroupId { group, id, entries_read } => {
             if found(group).is_none() {
                 return no_group(group, key, out);
             }
-            Group::at(stream, *id, *entries_read).put(group, edits);
+            ConsumerGroup::at(stream, *id, *entries_read).put(group, edits);
             out.ok();
         }
         StreamCommand::DestroyGroup { group } => {
-            let is_there = found(group).is_some();
-            if is_there {
+            let exists = found(group).is_some();
+            if exists {
                 edits.remove(&name(GROUP, &[group]));
-                for kind in [PENDING, CONSUMER, OWNED] {
+                for kind in [PENDING, CONSUMER, CONSUMER_PENDING] {
                     stream.rows(&name(kind, &[group])).for_each(|row| edits.remove(row.name));
                 }
             }
-            out.integer(is_there.into());
+            out.integer(exists.into());
         }
         StreamCommand::CreateConsumer { group, consumer } => {
             if found(group).is_none() {
@@ -323,7 +328,7 @@ fn manage(
             }
             let is_new = stream.view.get(&name(CONSUMER, &[group, consumer])).is_none();
             if is_new {
-                see(stream, (group, consumer), false, moment, edits);
+                touch_consumer(stream, (group, consumer), false, ctx, edits);
             }
             out.integer(is_new.into());
         }
@@ -332,7 +337,7 @@ fn manage(
                 return no_group(group, key, out);
             }
             let mut pending = 0;
-            for row in stream.rows(&name(OWNED, &[group, consumer])) {
+            for row in stream.rows(&name(CONSUMER_PENDING, &[group, consumer])) {
                 edits.remove(row.name);
                 edits.remove(&with_id(name(PENDING, &[group]), id_of(row.name)));
                 pending += 1;
@@ -352,29 +357,29 @@ pub(super) fn pending(
     group: &[u8],
     range: Option<&PendingRange<'_>>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    if Group::of(stream, group).is_none() {
+    if ConsumerGroup::of(stream, group).is_none() {
         return no_key_or_group(group, key, out);
     }
     let all = name(PENDING, &[group]);
     let Some(range) = range else {
-        let places = stream.places(&all);
+        let ranks = stream.ranks(&all);
         out.array(4);
-        out.integer((places.end - places.start) as i64);
-        if places.is_empty() {
+        out.integer((ranks.end - ranks.start) as i64);
+        if ranks.is_empty() {
             (0..2).for_each(|_| out.null());
             return out.null_array();
         }
-        for place in [places.start, places.end - 1] {
-            let id = stream.view.rows_from(place).next().map(|row| id_of(row.name));
+        for rank in [ranks.start, ranks.end - 1] {
+            let id = stream.view.rows_from(rank).next().map(|row| id_of(row.name));
             out.bulk_str(&id.unwrap_or_default().to_string());
         }
         let consumers = stream.rows(&name(CONSUMER, &[group]));
         let counts = consumers.map(|row| {
             let consumer = consumer_of(&row, group);
-            let count = stream.count(&name(OWNED, &[group, &consumer]));
+            let count = stream.count(&name(CONSUMER_PENDING, &[group, &consumer]));
             (consumer, count)
         });
         let counts: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
@@ -388,16 +393,16 @@ pub(super) fn pending(
     };
     // Each consumer's pending entries have their own rows.
     let rows = match range.consumer {
-        Some(consumer) => name(OWNED, &[group, consumer]),
+        Some(consumer) => name(CONSUMER_PENDING, &[group, consumer]),
         None => all,
     };
     let first = stream.view.rank(0.0, &with_id(rows.clone(), range.start));
-    let end = stream.places(&rows).end;
-    let now_ms = moment.wall_ms();
+    let end = stream.ranks(&rows).end;
+    let now_ms = ctx.wall_ms();
     let listed = stream.view.rows_from(first).take(end.saturating_sub(first) as usize);
     let listed = listed.map(|row| id_of(row.name)).take_while(|id| *id <= range.end);
-    let listed = listed.filter_map(|id| Some((id, Delivery::of(stream, group, id)?)));
-    let idle = |delivery: &Delivery<'_>| now_ms.saturating_sub(delivery.at_ms);
+    let listed = listed.filter_map(|id| Some((id, PendingEntry::of(stream, group, id)?)));
+    let idle = |delivery: &PendingEntry<'_>| now_ms.saturating_sub(delivery.at_ms);
     let listed = listed.filter(|(_, delivery)| idle(delivery) >= range.idle_ms);
     let listed: Vec<_> = listed.take(range.count as usize).collect();
     out.array(listed.len());
@@ -425,13 +430,13 @@ pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
 }
 
 /// The consumer of an XREADGROUP.
-pub(super) struct Reading<'a> {
+pub(super) struct GroupReader<'a> {
     pub(super) group: &'a [u8],
     pub(super) consumer: &'a [u8],
     pub(super) no_ack: bool,
 }
 
-impl Reading<'_> {
+impl GroupReader<'_> {
     /// Writes undelivered entries (`>`), or the consumer's pending entries after this ID. Returns
     /// whether the stream belongs in the reply, and the resulting edits.
     pub(super) fn next(
@@ -439,56 +444,56 @@ impl Reading<'_> {
         stream: &Stream<'_>,
         id: &[u8],
         count: u64,
-        moment: &Moment,
+        ctx: &ExecContext,
         out: &mut Encoder<'_>,
     ) -> (bool, Edits) {
         let Self { group, consumer, no_ack } = *self;
-        let (mut edits, now_ms) = (Edits::new(Kind::Stream), moment.wall_ms());
-        let most = if count == 0 { usize::MAX } else { count as usize };
+        let (mut edits, now_ms) = (Edits::new(Kind::Stream), ctx.wall_ms());
+        let count_max = if count == 0 { usize::MAX } else { count as usize };
         if id != b">" {
-            see(stream, (group, consumer), true, moment, &mut edits);
+            touch_consumer(stream, (group, consumer), true, ctx, &mut edits);
             let after = StreamId::parse(id, 0).unwrap_or_default();
-            let rows = name(OWNED, &[group, consumer]);
+            let rows = name(CONSUMER_PENDING, &[group, consumer]);
             let first = after
                 .next()
                 .map_or(u64::MAX, |next| stream.view.rank(0.0, &with_id(rows.clone(), next)));
-            let end = stream.places(&rows).end;
+            let end = stream.ranks(&rows).end;
             let own =
                 stream.view.rows_from(first.min(end)).take(end.saturating_sub(first) as usize);
-            let own: Vec<StreamId> = own.take(most).map(|row| id_of(row.name)).collect();
+            let own: Vec<StreamId> = own.take(count_max).map(|row| id_of(row.name)).collect();
             out.array(own.len());
             for id in own {
                 match stream.view.get(&entry(id)) {
-                    Some(row) => show(&row, out),
+                    Some(row) => write_entry(&row, out),
                     None => {
                         out.array(2);
                         out.bulk_str(&id.to_string());
                         out.null_array();
                     }
                 }
-                if let Some(old) = Delivery::of(stream, group, id) {
-                    Delivery { at_ms: now_ms, count: old.count.saturating_add(1), ..old }
+                if let Some(old) = PendingEntry::of(stream, group, id) {
+                    PendingEntry { at_ms: now_ms, count: old.count.saturating_add(1), ..old }
                         .put(group, id, &mut edits);
                 }
             }
             return (true, edits);
         }
-        let Some(mut found) = Group::of(stream, group) else { return (false, edits) };
-        let entries: Vec<Row<'_>> = stream.after(found.last).take(most).collect();
-        see(stream, (group, consumer), !entries.is_empty(), moment, &mut edits);
+        let Some(mut found) = ConsumerGroup::of(stream, group) else { return (false, edits) };
+        let entries: Vec<Row<'_>> = stream.after(found.last).take(count_max).collect();
+        touch_consumer(stream, (group, consumer), !entries.is_empty(), ctx, &mut edits);
         if entries.is_empty() {
             return (false, edits);
         }
         out.array(entries.len());
         for row in &entries {
             let id = id_of(row.name);
-            show(row, out);
-            found.had(stream, id);
+            write_entry(row, out);
+            found.record_delivery(stream, id);
             if !no_ack {
                 // After XGROUP SETID the entry may already be pending.
-                let old = Delivery::of(stream, group, id);
+                let old = PendingEntry::of(stream, group, id);
                 old.into_iter().for_each(|old| old.remove(group, id, &mut edits));
-                Delivery { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
+                PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
             }
         }
         found.put(group, &mut edits);

@@ -4,9 +4,11 @@ use velodrome_engine::Key;
 use velodrome_protocol::command::StreamId;
 use velodrome_protocol::resp::Encoder;
 
-use super::groups::{Delivery, Group, consumer_of, no_group};
-use super::{CONSUMER, ENTRY, GROUP, OWNED, PENDING, Stream, id_of, name, number, show};
-use crate::Moment;
+use super::groups::{ConsumerGroup, PendingEntry, consumer_of, no_group};
+use super::{
+    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, number, write_entry,
+};
+use crate::ExecContext;
 use crate::transfer::NO_KEY;
 
 /// Entries per radix tree node in Redis.
@@ -54,27 +56,26 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
     id(out, "max-deleted-entry-id", meta.max_deleted);
     count(out, "entries-added", Some(meta.added));
     id(out, "recorded-first-entry-id", stream.end_id(false));
-    let Some(most) = full else {
+    let Some(count_max) = full else {
         count(out, "groups", Some(stream.count(&[GROUP])));
-        let places = stream.places(&[ENTRY]);
-        for (name, place) in [("first-entry", places.start), ("last-entry", places.end.max(1) - 1)]
-        {
+        let ranks = stream.ranks(&[ENTRY]);
+        for (name, rank) in [("first-entry", ranks.start), ("last-entry", ranks.end.max(1) - 1)] {
             out.bulk_str(name);
-            match stream.view.rows_from(place).next().filter(|_| !places.is_empty()) {
-                Some(row) => show(&row, out),
+            match stream.view.rows_from(rank).next().filter(|_| !ranks.is_empty()) {
+                Some(row) => write_entry(&row, out),
                 None => out.null(),
             }
         }
         return;
     };
-    let most = if most == 0 { usize::MAX } else { most as usize };
+    let count_max = if count_max == 0 { usize::MAX } else { count_max as usize };
     out.bulk_str("entries");
-    out.array(most.min(len as usize));
-    stream.rows(&[ENTRY]).take(most).for_each(|row| show(&row, out));
+    out.array(count_max.min(len as usize));
+    stream.rows(&[ENTRY]).take(count_max).for_each(|row| write_entry(&row, out));
     out.bulk_str("groups");
     out.array(stream.count(&[GROUP]) as usize);
     for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), Group::read(&row));
+        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
         out.map(7);
         out.bulk_str("name");
         out.bulk(&group);
@@ -84,9 +85,9 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         let pending = stream.count(&name(PENDING, &[&group]));
         count(out, "pel-count", Some(pending));
         out.bulk_str("pending");
-        out.array(most.min(pending as usize));
-        for row in stream.rows(&name(PENDING, &[&group])).take(most) {
-            let delivery = Delivery::read(&row);
+        out.array(count_max.min(pending as usize));
+        for row in stream.rows(&name(PENDING, &[&group])).take(count_max) {
+            let delivery = PendingEntry::read(&row);
             out.array(4);
             out.bulk_str(&id_of(row.name).to_string());
             out.bulk(delivery.consumer);
@@ -97,7 +98,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         out.array(stream.count(&name(CONSUMER, &[&group])) as usize);
         for row in stream.rows(&name(CONSUMER, &[&group])) {
             let consumer = consumer_of(&row, &group);
-            let own = name(OWNED, &[&group, &consumer]);
+            let own = name(CONSUMER_PENDING, &[&group, &consumer]);
             out.map(5);
             out.bulk_str("name");
             out.bulk(&consumer);
@@ -105,11 +106,11 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
             count(out, "active-time", Some(number(row.value, 1)));
             count(out, "pel-count", Some(stream.count(&own)));
             out.bulk_str("pending");
-            out.array(most.min(stream.count(&own) as usize));
-            for row in stream.rows(&own).take(most) {
+            out.array(count_max.min(stream.count(&own) as usize));
+            for row in stream.rows(&own).take(count_max) {
                 let id = id_of(row.name);
                 let pending = super::with_id(name(PENDING, &[&group]), id);
-                let delivery = stream.view.get(&pending).map(|row| Delivery::read(&row));
+                let delivery = stream.view.get(&pending).map(|row| PendingEntry::read(&row));
                 out.array(3);
                 out.bulk_str(&id.to_string());
                 out.integer(delivery.map_or(0, |it| it.at_ms) as i64);
@@ -126,7 +127,7 @@ pub(super) fn groups(stream: &Stream<'_>, out: &mut Encoder<'_>) {
     }
     out.array(stream.count(&[GROUP]) as usize);
     for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), Group::read(&row));
+        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
         out.map(6);
         out.bulk_str("name");
         out.bulk(&group);
@@ -143,13 +144,13 @@ pub(super) fn consumers(
     stream: &Stream<'_>,
     group: &[u8],
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     if !stream.exists() {
         return out.error(NO_KEY);
     }
-    if Group::of(stream, group).is_none() {
+    if ConsumerGroup::of(stream, group).is_none() {
         return no_group(group, key, out);
     }
     out.array(stream.count(&name(CONSUMER, &[group])) as usize);
@@ -158,8 +159,8 @@ pub(super) fn consumers(
         out.map(4);
         out.bulk_str("name");
         out.bulk(&consumer);
-        count(out, "pending", Some(stream.count(&name(OWNED, &[group, &consumer]))));
-        let since = |then_ms| moment.wall_ms().saturating_sub(then_ms) as i64;
+        count(out, "pending", Some(stream.count(&name(CONSUMER_PENDING, &[group, &consumer]))));
+        let since = |then_ms| ctx.wall_ms().saturating_sub(then_ms) as i64;
         out.bulk_str("idle");
         out.integer(since(number(row.value, 0)));
         out.bulk_str("inactive");

@@ -24,29 +24,32 @@ mod tests;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use velodrome_collections::{Edits, Kind, Row, Rows, View, pack};
+use velodrome_collections::{Edits, Kind, Row, Rows, View, encode_strings};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{NewId, StreamCommand, StreamId, StreamRead, Trim, TrimTo};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use super::{change_as, look_up, settle, to_change, wrong_type};
-use crate::transfer::{NO_KEY, hashed};
-use crate::{Listener, Moment, refuse};
+use super::{
+    apply_edits_with_events, apply_or_replace_reply, look_up_for_read, look_up_for_write,
+    wrong_type,
+};
+use crate::transfer::{NO_KEY, hash_key};
+use crate::{CommandEffects, ExecContext, write_engine_error};
 
 const META: u8 = 0;
 const ENTRY: u8 = 1;
 const GROUP: u8 = 2;
 const PENDING: u8 = 3;
 const CONSUMER: u8 = 4;
-const OWNED: u8 = 5;
+const CONSUMER_PENDING: u8 = 5;
 
-const SMALLER: &str =
+const ID_TOO_SMALL: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
-const EXHAUSTED: &str =
+const IDS_EXHAUSTED: &str =
     "ERR The stream has exhausted the last possible ID, unable to add more items";
 
 /// A name for an error message, cut at the first NUL as Redis does.
-fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
+fn error_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
 }
 
@@ -76,13 +79,13 @@ fn entry(id: StreamId) -> Vec<u8> {
 }
 
 /// The big-endian 64-bit word at `index`; 0 if `bytes` is too short.
-fn number(bytes: &[u8], place: usize) -> u64 {
-    let number = bytes.get(8 * place..).and_then(<[u8]>::first_chunk);
+fn number(bytes: &[u8], index: usize) -> u64 {
+    let number = bytes.get(8 * index..).and_then(<[u8]>::first_chunk);
     number.map_or(0, |number| u64::from_be_bytes(*number))
 }
 
-fn id_in(bytes: &[u8], place: usize) -> StreamId {
-    StreamId { ms: number(bytes, place), seq: number(bytes, place + 1) }
+fn id_in(bytes: &[u8], index: usize) -> StreamId {
+    StreamId { ms: number(bytes, index), seq: number(bytes, index + 1) }
 }
 
 /// The ID at the end of a row name.
@@ -137,7 +140,7 @@ impl<'a> Stream<'a> {
     }
 
     /// The ranks of the rows whose names have this prefix.
-    fn places(&self, start: &[u8]) -> Range<u64> {
+    fn ranks(&self, start: &[u8]) -> Range<u64> {
         let mut end = start.to_vec();
         // The last byte of a prefix is never 0xff.
         end.last_mut().into_iter().for_each(|last| *last += 1);
@@ -145,13 +148,13 @@ impl<'a> Stream<'a> {
     }
 
     fn count(&self, start: &[u8]) -> u64 {
-        let places = self.places(start);
-        places.end - places.start
+        let ranks = self.ranks(start);
+        ranks.end - ranks.start
     }
 
     fn rows(&self, start: &[u8]) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let places = self.places(start);
-        self.view.rows_from(places.start).take((places.end - places.start) as usize)
+        let ranks = self.ranks(start);
+        self.view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
     }
 
     /// Number of entries.
@@ -161,25 +164,25 @@ impl<'a> Stream<'a> {
 
     /// The ranks of the entries from `start` to `end`.
     fn between(&self, start: StreamId, end: StreamId) -> Range<u64> {
-        let mut behind = entry(end);
-        behind.push(0);
-        let (start, end) = (self.view.rank(0.0, &entry(start)), self.view.rank(0.0, &behind));
+        let mut after_end = entry(end);
+        after_end.push(0);
+        let (start, end) = (self.view.rank(0.0, &entry(start)), self.view.rank(0.0, &after_end));
         start..end.max(start)
     }
 
-    fn places_after(&self, id: StreamId) -> Range<u64> {
+    fn ranks_after(&self, id: StreamId) -> Range<u64> {
         id.next().map_or(0..0, |next| self.between(next, StreamId::MAX))
     }
 
     fn len_after(&self, id: StreamId) -> u64 {
-        let places = self.places_after(id);
-        places.end - places.start
+        let ranks = self.ranks_after(id);
+        ranks.end - ranks.start
     }
 
     /// The entries after this ID.
     fn after(&self, id: StreamId) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let places = self.places_after(id);
-        self.view.rows_from(places.start).take((places.end - places.start) as usize)
+        let ranks = self.ranks_after(id);
+        self.view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
     }
 
     fn has(&self, id: StreamId) -> bool {
@@ -188,12 +191,12 @@ impl<'a> Stream<'a> {
 
     /// The id of the first entry, or of the last one.
     fn end_id(&self, last: bool) -> StreamId {
-        let places = self.places(&[ENTRY]);
-        if places.is_empty() {
+        let ranks = self.ranks(&[ENTRY]);
+        if ranks.is_empty() {
             return StreamId::default();
         }
-        let place = if last { places.end - 1 } else { places.start };
-        self.view.rows_from(place).next().map_or(StreamId::default(), |row| id_of(row.name))
+        let rank = if last { ranks.end - 1 } else { ranks.start };
+        self.view.rows_from(rank).next().map_or(StreamId::default(), |row| id_of(row.name))
     }
 
     /// Whether an entry after `id` may have been deleted.
@@ -209,9 +212,9 @@ impl<'a> Stream<'a> {
             return Some(added);
         }
         let first = self.end_id(false);
-        let is_whole = max_deleted == StreamId::default() || max_deleted < first;
+        let has_no_gaps = max_deleted == StreamId::default() || max_deleted < first;
         match id.cmp(&first) {
-            _ if id > last || !is_whole => None,
+            _ if id > last || !has_no_gaps => None,
             std::cmp::Ordering::Less => Some(added.saturating_sub(len)),
             std::cmp::Ordering::Equal => Some(added.saturating_sub(len) + 1),
             std::cmp::Ordering::Greater => None,
@@ -220,10 +223,10 @@ impl<'a> Stream<'a> {
 }
 
 pub(crate) fn run(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     command: &StreamCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let reads = matches!(
@@ -236,26 +239,29 @@ pub(crate) fn run(
             | StreamCommand::InfoConsumers { .. }
     );
     if reads {
-        return match look_up(engine, key, Kind::Stream, moment) {
-            Ok(found) => answer(&Stream::of(found.view()), command, key, moment, out),
+        return match look_up_for_read(engine, key, Kind::Stream, ctx) {
+            Ok(found) => write_reply(&Stream::of(found.view()), command, key, ctx, out),
             Err(_) => wrong_type(out),
         };
     }
-    let Ok(found) = to_change(engine, key, Kind::Stream, moment) else { return wrong_type(out) };
+    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else {
+        return wrong_type(out);
+    };
     let (stream, start) = (Stream::of(found.view()), out.written_len());
     let ids = match command {
         StreamCommand::Delete { ids } if stream.exists() => Some(ids),
-        StreamCommand::Ack { ids, group } if groups::Group::of(&stream, group).is_some() => {
+        StreamCommand::Ack { ids, group }
+            if groups::ConsumerGroup::of(&stream, group).is_some() =>
+        {
             Some(ids)
         }
         _ => None,
     };
-    if let Some(refused) =
-        ids.and_then(|ids| ids.iter().find_map(|id| StreamId::parse(id, 0).err()))
+    if let Some(error) = ids.and_then(|ids| ids.iter().find_map(|id| StreamId::parse(id, 0).err()))
     {
-        return out.error(&refused.to_string());
+        return out.error(&error.to_string());
     }
-    if let Err(over) = cost::charge(&stream, command, &mut moment.result_limit.budget()) {
+    if let Err(over) = cost::charge(&stream, command, &mut ctx.result_limit.budget()) {
         return over.write(out);
     }
     let mut events = match command {
@@ -268,7 +274,7 @@ pub(crate) fn run(
     let edits = match command {
         StreamCommand::Add { if_exists: true, .. } if !stream.exists() => return out.null(),
         StreamCommand::Add { trim, id, fields, .. } => {
-            let Some((edits, cut)) = add(&stream, *id, *fields, trim.as_ref(), moment, out) else {
+            let Some((edits, cut)) = add(&stream, *id, *fields, trim.as_ref(), ctx, out) else {
                 return;
             };
             if cut > 0 {
@@ -278,9 +284,9 @@ pub(crate) fn run(
         }
         StreamCommand::Delete { ids } => delete(&stream, *ids, out),
         StreamCommand::Trim(trim) => {
-            let (mut edits, cut) = (Edits::new(Kind::Stream), trimmed(&stream, trim, None));
+            let (mut edits, cut) = (Edits::new(Kind::Stream), trim_count(&stream, trim, None));
             if cut > 0 {
-                edits.cut(stream.places(&[ENTRY]).start, cut);
+                edits.cut(stream.ranks(&[ENTRY]).start, cut);
             }
             out.integer(cut as i64);
             edits
@@ -313,20 +319,20 @@ pub(crate) fn run(
             out.ok();
             edits
         }
-        _ => groups::edits(&stream, command, key, moment, out),
+        _ => groups::edits(&stream, command, key, ctx, out),
     };
     // As in Redis, changes to consumer groups do not abort a transaction that watches the stream.
-    let of_entries = matches!(
+    let changes_entries = matches!(
         command,
         StreamCommand::Add { .. } | StreamCommand::Delete { .. } | StreamCommand::Trim(_)
     );
-    let spares_watchers = stream.exists() && !of_entries;
+    let skips_watchers = stream.exists() && !changes_entries;
     drop(found);
-    engine.effects_mut().spare_watchers(spares_watchers);
-    engine.effects_mut().tell_as(events);
-    settle(engine, key, &edits, moment, start, out);
-    engine.effects_mut().tell_as(&[]);
-    engine.effects_mut().spare_watchers(false);
+    engine.effects_mut().set_skip_watchers(skips_watchers);
+    engine.effects_mut().set_event_names(events);
+    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+    engine.effects_mut().set_event_names(&[]);
+    engine.effects_mut().set_skip_watchers(false);
 }
 
 /// The edits of XADD, and how many entries they trim. `None` if it has written an error.
@@ -335,38 +341,36 @@ fn add(
     id: NewId,
     fields: Args<'_>,
     trim: Option<&Trim>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Option<(Edits, u64)> {
     let (mut edits, mut meta) = (Edits::new(Kind::Stream), stream.meta);
     let id = match id {
-        NewId::Given(id) => Some(id),
-        NewId::Time if moment.wall_ms() > meta.last.ms => {
-            Some(StreamId { ms: moment.wall_ms(), seq: 0 })
-        }
-        NewId::Time => meta.last.next(),
-        NewId::Within(ms) if ms == meta.last.ms => {
+        NewId::Explicit(id) => Some(id),
+        NewId::Auto if ctx.wall_ms() > meta.last.ms => Some(StreamId { ms: ctx.wall_ms(), seq: 0 }),
+        NewId::Auto => meta.last.next(),
+        NewId::AutoSequence(ms) if ms == meta.last.ms => {
             let seq = meta.last.seq.checked_add(1);
             let Some(seq) = seq else {
-                out.error(SMALLER);
+                out.error(ID_TOO_SMALL);
                 return None;
             };
             Some(StreamId { ms, seq })
         }
-        NewId::Within(ms) => Some(StreamId { ms, seq: 0 }),
+        NewId::AutoSequence(ms) => Some(StreamId { ms, seq: 0 }),
     };
     let Some(id) = id.filter(|_| meta.last != StreamId::MAX) else {
-        out.error(EXHAUSTED);
+        out.error(IDS_EXHAUSTED);
         return None;
     };
     if id <= meta.last {
-        out.error(SMALLER);
+        out.error(ID_TOO_SMALL);
         return None;
     }
     (meta.last, meta.added) = (id, meta.added.saturating_add(1));
     meta.put(&mut edits);
-    edits.put(&Row::pair(&entry(id), &pack(fields.iter())));
-    let cut = trim.map_or(0, |trim| trimmed(stream, trim, Some(id)));
+    edits.put(&Row::pair(&entry(id), &encode_strings(fields.iter())));
+    let cut = trim.map_or(0, |trim| trim_count(stream, trim, Some(id)));
     if cut > 0 {
         // The entries start after the metadata row.
         edits.cut(1, cut);
@@ -376,12 +380,12 @@ fn add(
 }
 
 /// How many entries a trim removes, after this one has been added.
-fn trimmed(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
+fn trim_count(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
     let len = stream.len() + u64::from(added.is_some());
     let surplus = match trim.to {
         TrimTo::Len(kept) => len.saturating_sub(kept),
         TrimTo::Id(id) => {
-            let before = id.before().map_or(0..0, |end| stream.between(StreamId::default(), end));
+            let before = id.previous().map_or(0..0, |end| stream.between(StreamId::default(), end));
             before.end - before.start + u64::from(added.is_some_and(|added| added < id))
         }
     };
@@ -403,33 +407,33 @@ fn delete(stream: &Stream<'_>, ids: Args<'_>, out: &mut Encoder<'_>) -> Edits {
     edits
 }
 
-fn answer(
+fn write_reply(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
     key: &Key<'_>,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     match command {
         StreamCommand::Len => out.integer(stream.len() as i64),
         StreamCommand::Range { count: Some(0), .. } if stream.exists() => out.null_array(),
         StreamCommand::Range { start, end, reversed, count } => {
-            let places = stream.between(*start, *end);
-            let len = (places.end - places.start).min(count.unwrap_or(u64::MAX)) as usize;
+            let ranks = stream.between(*start, *end);
+            let len = (ranks.end - ranks.start).min(count.unwrap_or(u64::MAX)) as usize;
             out.array(len);
             if *reversed {
-                stream.view.rows_before(places.end).take(len).for_each(|row| show(&row, out));
+                stream.view.rows_before(ranks.end).take(len).for_each(|row| write_entry(&row, out));
             } else {
-                stream.view.rows_from(places.start).take(len).for_each(|row| show(&row, out));
+                stream.view.rows_from(ranks.start).take(len).for_each(|row| write_entry(&row, out));
             }
         }
         StreamCommand::Pending { group, range } => {
-            groups::pending(stream, group, range.as_ref(), key, moment, out);
+            groups::pending(stream, group, range.as_ref(), key, ctx, out);
         }
         StreamCommand::Info { full } => info::stream(stream, *full, out),
         StreamCommand::InfoGroups => info::groups(stream, out),
         StreamCommand::InfoConsumers { group } => {
-            info::consumers(stream, group, key, moment, out);
+            info::consumers(stream, group, key, ctx, out);
         }
         _ => {}
     }
@@ -438,63 +442,65 @@ fn answer(
 /// An entry's ID and its alternating fields and values; `None` if the row is not an entry.
 #[must_use]
 pub fn entry_of(name: &[u8], value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
-    let fields = Rows::packed(value).map(|field| field.name.to_vec());
+    let fields = Rows::of_strings(value).map(|field| field.name.to_vec());
     (name.first() == Some(&ENTRY)).then(|| (id_of(name).to_string(), fields.collect()))
 }
 
 /// Writes an entry: its id, and its fields and values.
-fn show(row: &Row<'_>, out: &mut Encoder<'_>) {
+fn write_entry(row: &Row<'_>, out: &mut Encoder<'_>) {
     out.array(2);
     out.bulk_str(&id_of(row.name).to_string());
-    let fields = Rows::packed(row.value);
+    let fields = Rows::of_strings(row.value);
     out.array(fields.count());
     fields.for_each(|field| out.bulk(field.name));
 }
 
 /// XREAD and XREADGROUP when all streams are on this shard.
 pub(crate) fn read(
-    engine: &mut Engine<impl Listener>,
+    engine: &mut Engine<impl CommandEffects>,
     read: &StreamRead<'_>,
     db: u8,
-    moment: &Moment,
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
     let keys: Vec<Key<'_>> =
-        (0..read.keys().len()).map(|at| hashed(engine, db, read.keys().key(at))).collect();
-    let (mut budget, mut named) = (moment.result_limit.budget(), BTreeSet::new());
+        (0..read.keys().len()).map(|at| hash_key(engine, db, read.keys().key(at))).collect();
+    let (mut budget, mut seen) = (ctx.result_limit.budget(), BTreeSet::new());
     for (key, id) in keys.iter().zip(read.ids().iter()) {
-        let Ok(found) = to_change(engine, key, Kind::Stream, moment) else {
+        let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else {
             return wrong_type(out);
         };
         if let Some((group, _)) = read.group
-            && groups::Group::of(&Stream::of(found.view()), group).is_none()
+            && groups::ConsumerGroup::of(&Stream::of(found.view()), group).is_none()
         {
             return out.error(&format!(
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                shown(key.bytes),
-                shown(group)
+                error_name(key.bytes),
+                error_name(group)
             ));
         }
-        let is_repeated = keys.len() > 1 && !named.insert(key.bytes);
+        let is_repeated = keys.len() > 1 && !seen.insert(key.bytes);
         let stream = Stream::of(found.view());
         if let Err(over) = cost::charge_read(&stream, read, (id, is_repeated), &mut budget) {
             return over.write(out);
         }
     }
-    let (mut parts, mut count, mut last) = (Vec::new(), 0, String::from("$"));
+    let (mut replies, mut count, mut last) = (Vec::new(), 0, String::from("$"));
     let proto = out.proto();
     for (key, id) in keys.iter().zip(read.ids().iter()) {
-        let Ok(found) = look_up(engine, key, Kind::Stream, moment) else { return wrong_type(out) };
-        let (stream, start) = (Stream::of(found.view()), parts.len());
-        let mut part = Encoder::new(&mut parts, proto);
-        if !part.is_resp3() {
-            part.array(2);
+        let Ok(found) = look_up_for_read(engine, key, Kind::Stream, ctx) else {
+            return wrong_type(out);
+        };
+        let (stream, start) = (Stream::of(found.view()), replies.len());
+        let mut reply = Encoder::new(&mut replies, proto);
+        if !reply.is_resp3() {
+            reply.array(2);
         }
-        part.bulk(key.bytes);
-        let (shown, edits) = match read.group {
+        reply.bulk(key.bytes);
+        let (has_reply, edits) = match read.group {
             Some((group, consumer)) => {
-                let reading = groups::Reading { group, consumer, no_ack: read.no_ack };
-                reading.next(&stream, id, read.count, moment, &mut part)
+                let reader = groups::GroupReader { group, consumer, no_ack: read.no_ack };
+                reader.next(&stream, id, read.count, ctx, &mut reply)
             }
             None => {
                 let after = match id {
@@ -502,61 +508,69 @@ pub(crate) fn read(
                     id => StreamId::parse(id, 0).unwrap_or_default(),
                 };
                 last += &format!(" {after}");
-                (show_after(&stream, after, read.count, &mut part) > 0, Edits::new(Kind::Stream))
+                (
+                    write_entries_after(&stream, after, read.count, &mut reply) > 0,
+                    Edits::new(Kind::Stream),
+                )
             }
         };
         let events =
             read.group.map_or(&[][..], |(group, name)| stream.consumer_events(group, name));
         drop(found);
-        engine.effects_mut().spare_watchers(true);
-        let changed = change_as(engine, key, &edits, events, moment);
-        engine.effects_mut().spare_watchers(false);
-        if let Err(refused) = changed {
-            return refuse(engine, &refused, out);
+        engine.effects_mut().set_skip_watchers(true);
+        let changed = apply_edits_with_events(engine, key, &edits, events, ctx);
+        engine.effects_mut().set_skip_watchers(false);
+        if let Err(error) = changed {
+            return write_engine_error(engine, &error, out);
         }
-        match shown {
+        match has_reply {
             true => count += 1,
-            false => parts.truncate(start),
+            false => replies.truncate(start),
         }
     }
     match count {
-        0 if read.tells_last => return out.simple(&last),
+        0 if read.returns_last_ids => return out.simple(&last),
         0 => return out.null_array(),
         _ if out.is_resp3() => out.map(count),
         _ => out.array(count),
     }
-    out.encoded(&parts);
+    out.encoded(&replies);
 }
 
 /// The number of entries after this ID.
 pub(crate) fn len_after(
-    engine: &Engine<impl Listener>,
+    engine: &Engine<impl CommandEffects>,
     key: &Key<'_>,
     id: &[u8],
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> u64 {
-    let Ok(found) = to_change(engine, key, Kind::Stream, moment) else { return 0 };
+    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else { return 0 };
     Stream::of(found.view()).len_after(StreamId::parse(id, 0).unwrap_or_default())
 }
 
 /// The number of entries not yet delivered to a group. `u64::MAX` if the group does not exist, so
 /// that all blocked clients wake up with an error.
-pub(crate) fn news_of(
-    engine: &Engine<impl Listener>,
+pub(crate) fn undelivered_count(
+    engine: &Engine<impl CommandEffects>,
     key: &Key<'_>,
     group: &[u8],
-    moment: &Moment,
+    ctx: &ExecContext,
 ) -> u64 {
-    let Ok(found) = to_change(engine, key, Kind::Stream, moment) else { return u64::MAX };
+    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else { return u64::MAX };
     let stream = Stream::of(found.view());
-    groups::Group::of(&stream, group).map_or(u64::MAX, |group| stream.len_after(group.last))
+    groups::ConsumerGroup::of(&stream, group).map_or(u64::MAX, |group| stream.len_after(group.last))
 }
 
 /// Writes the entries after an ID. Returns their number.
-fn show_after(stream: &Stream<'_>, id: StreamId, count: u64, out: &mut Encoder<'_>) -> usize {
-    let most = if count == 0 { usize::MAX } else { count as usize };
-    let entries: Vec<Row<'_>> = stream.after(id).take(most).collect();
+fn write_entries_after(
+    stream: &Stream<'_>,
+    id: StreamId,
+    count: u64,
+    out: &mut Encoder<'_>,
+) -> usize {
+    let count_max = if count == 0 { usize::MAX } else { count as usize };
+    let entries: Vec<Row<'_>> = stream.after(id).take(count_max).collect();
     out.array(entries.len());
-    entries.iter().for_each(|row| show(row, out));
+    entries.iter().for_each(|row| write_entry(row, out));
     entries.len()
 }

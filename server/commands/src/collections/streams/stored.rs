@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use velodrome_collections::{Row, Rows, View, pack};
+use velodrome_collections::{Row, Rows, View, encode_strings};
 use velodrome_protocol::command::StreamId;
 
-use super::groups::{Delivery, Group, consumer_of};
+use super::groups::{ConsumerGroup, PendingEntry, consumer_of};
 use super::info::group_of;
 use super::{
-    CONSUMER, ENTRY, GROUP, Meta, OWNED, PENDING, Stream, entry, id_of, name, number, numbers,
+    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, Meta, PENDING, Stream, entry, id_of, name, number,
+    numbers,
 };
-use crate::dump::packed::{Form, Text, elements};
-use crate::dump::read::Invalid::{self, Damaged};
-use crate::dump::read::{Items, Raw, Reader, Restoring};
-use crate::dump::write::{Listpack, push_number, push_text};
+use crate::dump::compact::{Element, Encoding, elements};
+use crate::dump::read::RestoreError::{self, Corrupt};
+use crate::dump::read::{Items, RawString, Reader, Restorer};
+use crate::dump::write::{Listpack, push_number, push_string};
 
 /// Entries per listpack node.
 const ENTRIES_PER_NODE: usize = 100;
@@ -26,22 +27,22 @@ const WITH_ACTIVE_TIMES: u8 = 21;
 const WITH_PRODUCERS: u8 = 26;
 
 /// An RDB stream that has been delimited but not yet decoded.
-pub(crate) struct Stored<'a> {
-    nodes: Items<'a, (Raw<'a>, Raw<'a>)>,
+pub(crate) struct RdbStream<'a> {
+    nodes: Items<'a, (RawString<'a>, RawString<'a>)>,
     meta: Meta,
-    groups: Items<'a, StoredGroup<'a>>,
+    groups: Items<'a, RdbGroup<'a>>,
 }
 
-struct StoredGroup<'a> {
-    name: Raw<'a>,
-    group: Group,
+struct RdbGroup<'a> {
+    name: RawString<'a>,
+    group: ConsumerGroup,
     /// The delivery time and count of each pending entry.
     pending: Items<'a, (StreamId, (u64, u64))>,
-    consumers: Items<'a, StoredConsumer<'a>>,
+    consumers: Items<'a, RdbConsumer<'a>>,
 }
 
-struct StoredConsumer<'a> {
-    name: Raw<'a>,
+struct RdbConsumer<'a> {
+    name: RawString<'a>,
     seen_ms: u64,
     active_ms: u64,
     pending: Items<'a, StreamId>,
@@ -51,46 +52,46 @@ fn id(from: &mut Reader<'_>) -> Option<StreamId> {
     Some(StreamId { ms: from.number()?, seq: from.number()? })
 }
 
-impl<'a> Stored<'a> {
-    pub(crate) fn find(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
-        let nodes = from.all(|from| Some((from.text()?, from.text()?)))?;
+impl<'a> RdbStream<'a> {
+    pub(crate) fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
+        let nodes = from.counted(|from| Some((from.string()?, from.string()?)))?;
         let len = from.number()?;
         let mut meta = Meta { last: id(from)?, added: len, max_deleted: StreamId::default() };
         if kind >= WITH_COUNTS {
             id(from)?;
             (meta.max_deleted, meta.added) = (id(from)?, from.number()?);
         }
-        let groups = from.all(move |from| StoredGroup::find(kind, from))?;
+        let groups = from.counted(move |from| RdbGroup::parse(kind, from))?;
         if kind >= WITH_PRODUCERS {
-            pass_producers(from)?;
+            skip_producers(from)?;
         }
         Some(Self { nodes, meta, groups })
     }
 
     /// Adds the edits that build this stream.
-    pub(crate) fn restore(self, to: &mut Restoring) -> Result<(), Invalid> {
+    pub(crate) fn restore(self, to: &mut Restorer) -> Result<(), RestoreError> {
         self.meta.put(&mut to.edits);
         for (first, node) in self.nodes {
-            let (first, node) = (to.text(first)?, to.text(node)?);
-            let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Damaged)?;
-            let texts = || elements(Form::Listpack, &node);
-            to.check(texts().count() * size_of::<Text<'_>>())?;
-            put_entries(first, &texts().collect::<Option<Vec<_>>>().ok_or(Damaged)?, to)?;
+            let (first, node) = (to.string(first)?, to.string(node)?);
+            let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Corrupt)?;
+            let strings = || elements(Encoding::Listpack, &node);
+            to.check(strings().count() * size_of::<Element<'_>>())?;
+            put_entries(first, &strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?, to)?;
         }
         for group in self.groups {
-            let group_name = to.text(group.name)?;
+            let group_name = to.string(group.name)?;
             to.check(group_name.len())?;
             group.group.put(&group_name, &mut to.edits);
             let pending: BTreeMap<_, _> = group.pending.collect();
             for consumer in group.consumers {
-                let consumer_name = to.text(consumer.name)?;
+                let consumer_name = to.string(consumer.name)?;
                 let times = numbers(&[consumer.seen_ms, consumer.active_ms]);
                 to.put(&Row::pair(&name(CONSUMER, &[&group_name, &consumer_name]), &times))?;
                 for id in consumer.pending {
-                    let (at_ms, count) = *pending.get(&id).ok_or(Damaged)?;
+                    let (at_ms, count) = *pending.get(&id).ok_or(Corrupt)?;
                     // Each pending entry has two rows with both names.
                     to.check(2 * (group_name.len() + consumer_name.len()))?;
-                    let delivery = Delivery { at_ms, count, consumer: &consumer_name };
+                    let delivery = PendingEntry { at_ms, count, consumer: &consumer_name };
                     delivery.put(&group_name, id, &mut to.edits);
                 }
             }
@@ -99,32 +100,32 @@ impl<'a> Stored<'a> {
     }
 }
 
-impl<'a> StoredGroup<'a> {
-    fn find(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
-        let (name, last) = (from.text()?, id(from)?);
+impl<'a> RdbGroup<'a> {
+    fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
+        let (name, last) = (from.string()?, id(from)?);
         let entries_read = if kind >= WITH_COUNTS { from.number()? } else { u64::MAX };
-        let pending = from.all(|from| {
+        let pending = from.counted(|from| {
             let id = id_of(from.take(16)?);
-            Some((id, (from.little()? as u64, from.number()?)))
+            Some((id, (from.int_le()? as u64, from.number()?)))
         })?;
-        let consumers = from.all(move |from| {
-            let (name, seen_ms) = (from.text()?, from.little()? as u64);
-            let active_ms = if kind >= WITH_ACTIVE_TIMES { from.little()? as u64 } else { seen_ms };
-            let pending = from.all(|from| from.take(16).map(id_of))?;
-            Some(StoredConsumer { name, seen_ms, active_ms, pending })
+        let consumers = from.counted(move |from| {
+            let (name, seen_ms) = (from.string()?, from.int_le()? as u64);
+            let active_ms = if kind >= WITH_ACTIVE_TIMES { from.int_le()? as u64 } else { seen_ms };
+            let pending = from.counted(|from| from.take(16).map(id_of))?;
+            Some(RdbConsumer { name, seen_ms, active_ms, pending })
         })?;
-        Some(Self { name, group: Group { last, entries_read }, pending, consumers })
+        Some(Self { name, group: ConsumerGroup { last, entries_read }, pending, consumers })
     }
 }
 
 /// Skips the idempotent-producer state of Redis 8.6: its duration and size limit, each producer's
 /// IDs with their entry IDs, and two counters.
-fn pass_producers(from: &mut Reader<'_>) -> Option<()> {
+fn skip_producers(from: &mut Reader<'_>) -> Option<()> {
     from.number()?;
     from.number()?;
-    let _producers = from.all(|from| {
-        from.text()?;
-        from.all(|from| Some((from.text()?, id(from)?)))
+    let _producers = from.counted(|from| {
+        from.string()?;
+        from.counted(|from| Some((from.string()?, id(from)?)))
     })?;
     from.number()?;
     from.number()?;
@@ -132,13 +133,17 @@ fn pass_producers(from: &mut Reader<'_>) -> Option<()> {
 }
 
 /// Adds the entries of a node, whose IDs are deltas from the first.
-fn put_entries(first: StreamId, node: &[Text<'_>], to: &mut Restoring) -> Result<(), Invalid> {
+fn put_entries(
+    first: StreamId,
+    node: &[Element<'_>],
+    to: &mut Restorer,
+) -> Result<(), RestoreError> {
     let mut rest = Node(node);
     // The counts of live and deleted entries.
     rest.number()?;
     rest.number()?;
     let count = rest.count()?;
-    let fields = rest.texts(count)?;
+    let fields = rest.strings(count)?;
     let fields_len: usize = fields.iter().map(|field| field.len()).sum();
     while !rest.0.is_empty() {
         let flags = rest.number()?;
@@ -146,15 +151,17 @@ fn put_entries(first: StreamId, node: &[Text<'_>], to: &mut Restoring) -> Result
         let id = StreamId { ms, seq: first.seq.wrapping_add(rest.number()? as u64) };
         let shares_fields = flags & SAME_FIELDS != 0;
         let count = if shares_fields { fields.len() } else { rest.count()?.saturating_mul(2) };
-        let texts = rest.texts(count)?;
+        let strings = rest.strings(count)?;
         if flags & DELETED != 0 {
             continue;
         }
         let packed = if shares_fields {
             to.check(fields_len)?;
-            pack(fields.iter().zip(texts).flat_map(|(field, value)| [&**field, &**value]))
+            encode_strings(
+                fields.iter().zip(strings).flat_map(|(field, value)| [&**field, &**value]),
+            )
         } else {
-            pack(texts.iter().map(|text| &**text))
+            encode_strings(strings.iter().map(|text| &**text))
         };
         to.put(&Row::pair(&entry(id), &packed))?;
     }
@@ -162,22 +169,22 @@ fn put_entries(first: StreamId, node: &[Text<'_>], to: &mut Restoring) -> Result
 }
 
 /// The elements of a node that have not been read.
-struct Node<'n, 'a>(&'n [Text<'a>]);
+struct Node<'n, 'a>(&'n [Element<'a>]);
 
 impl<'n, 'a> Node<'n, 'a> {
-    fn number(&mut self) -> Result<i64, Invalid> {
-        let text = self.0.split_off_first().ok_or(Damaged)?;
-        std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Damaged)
+    fn number(&mut self) -> Result<i64, RestoreError> {
+        let text = self.0.split_off_first().ok_or(Corrupt)?;
+        std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Corrupt)
     }
 
-    fn count(&mut self) -> Result<usize, Invalid> {
-        usize::try_from(self.number()?).map_err(|_| Damaged)
+    fn count(&mut self) -> Result<usize, RestoreError> {
+        usize::try_from(self.number()?).map_err(|_| Corrupt)
     }
 
     /// Reads `count` strings, and skips the trailing count that serves backward traversal.
-    fn texts(&mut self, count: usize) -> Result<&'n [Text<'a>], Invalid> {
-        let texts = self.0.split_off(..count).ok_or(Damaged)?;
-        self.0.split_off_first().map(|_| texts).ok_or(Damaged)
+    fn strings(&mut self, count: usize) -> Result<&'n [Element<'a>], RestoreError> {
+        let strings = self.0.split_off(..count).ok_or(Corrupt)?;
+        self.0.split_off_first().map(|_| strings).ok_or(Corrupt)
     }
 }
 
@@ -192,22 +199,22 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
     push_number(entries.len().div_ceil(ENTRIES_PER_NODE) as u64, out);
     for node in entries.chunks(ENTRIES_PER_NODE) {
         let first = id_of(node[0].name);
-        push_text(&numbers(&[first.ms, first.seq]), out);
-        let mut packed = Listpack::default();
+        push_string(&numbers(&[first.ms, first.seq]), out);
+        let mut listpack = Listpack::default();
         // The master entry: no deleted entries and no shared fields.
-        [node.len() as i64, 0, 0, 0].into_iter().for_each(|number| packed.number(number));
+        [node.len() as i64, 0, 0, 0].into_iter().for_each(|number| listpack.number(number));
         for row in node {
             let id = id_of(row.name);
-            let texts = Rows::packed(row.value);
-            let count = texts.count() as i64;
-            packed.number(0);
-            packed.number(id.ms.wrapping_sub(first.ms) as i64);
-            packed.number(id.seq.wrapping_sub(first.seq) as i64);
-            packed.number(count / 2);
-            texts.for_each(|text| packed.text(text.name));
-            packed.number(count + 4);
+            let strings = Rows::of_strings(row.value);
+            let count = strings.count() as i64;
+            listpack.number(0);
+            listpack.number(id.ms.wrapping_sub(first.ms) as i64);
+            listpack.number(id.seq.wrapping_sub(first.seq) as i64);
+            listpack.number(count / 2);
+            strings.for_each(|text| listpack.string(text.name));
+            listpack.number(count + 4);
         }
-        push_text(&packed.finish(), out);
+        push_string(&listpack.finish(), out);
     }
     push_number(entries.len() as u64, out);
     push_id(stream.meta.last, out);
@@ -216,14 +223,14 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
     push_number(stream.meta.added, out);
     push_number(stream.count(&[GROUP]), out);
     for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), Group::read(&row));
-        push_text(&group, out);
+        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
+        push_string(&group, out);
         push_id(found.last, out);
         push_number(found.entries_read, out);
         let pending = name(PENDING, &[&group]);
         push_number(stream.count(&pending), out);
         for row in stream.rows(&pending) {
-            let delivery = Delivery::read(&row);
+            let delivery = PendingEntry::read(&row);
             let id = id_of(row.name);
             out.extend(numbers(&[id.ms, id.seq]));
             out.extend(delivery.at_ms.to_le_bytes());
@@ -233,8 +240,8 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
         push_number(stream.count(&consumers), out);
         for row in stream.rows(&consumers) {
             let consumer = consumer_of(&row, &group);
-            let owned = name(OWNED, &[&group, &consumer]);
-            push_text(&consumer, out);
+            let owned = name(CONSUMER_PENDING, &[&group, &consumer]);
+            push_string(&consumer, out);
             out.extend(number(row.value, 0).to_le_bytes());
             push_number(stream.count(&owned), out);
             for row in stream.rows(&owned) {

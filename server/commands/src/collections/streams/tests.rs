@@ -1,4 +1,4 @@
-use crate::conversation::{Conversation, check};
+use crate::test_client::{TestClient, check};
 
 #[test]
 fn entries_have_ascending_ids() {
@@ -81,28 +81,27 @@ fn a_delivery_before_1970_or_in_the_future_counts_as_now() {
 
 #[test]
 fn names_with_nul_bytes_stay_distinct() {
-    let mut conversation = Conversation::new();
-    conversation.check(&[("XADD s 1-0 a 1", "$3 1-0")]);
+    let mut client = TestClient::new();
+    client.check(&[("XADD s 1-0 a 1", "$3 1-0")]);
     for group in ["g", "g\\x00", "g\\x00\\x00", "\\x00", "\\xff"] {
         let request = format!("XGROUP CREATE s \"{group}\" 0");
-        conversation.check(&[(&request, "+OK")]);
+        client.check(&[(&request, "+OK")]);
         let read = format!("XREADGROUP GROUP \"{group}\" c STREAMS s >");
-        conversation.check(&[(&read, "*1 *2 $1 s *1 *2 $3 1-0 *2 $1 a $1 1")]);
-        conversation
-            .check(&[(&format!("XPENDING s \"{group}\" - + 9 c"), "*1 *4 $3 1-0 $1 c :0 :1")]);
+        client.check(&[(&read, "*1 *2 $1 s *1 *2 $3 1-0 *2 $1 a $1 1")]);
+        client.check(&[(&format!("XPENDING s \"{group}\" - + 9 c"), "*1 *4 $3 1-0 $1 c :0 :1")]);
     }
-    conversation.check(&[("XGROUP DESTROY s g", ":1"), ("XGROUP DESTROY s \"g\\x00\"", ":1")]);
-    conversation.check(&[("XPENDING s \"\\x00\" - + 9", "*1 *4 $3 1-0 $1 c :0 :1")]);
+    client.check(&[("XGROUP DESTROY s g", ":1"), ("XGROUP DESTROY s \"g\\x00\"", ":1")]);
+    client.check(&[("XPENDING s \"\\x00\" - + 9", "*1 *4 $3 1-0 $1 c :0 :1")]);
 }
 
 #[test]
 fn deleted_entries_count_for_a_claim_and_keep_their_ids() {
-    let mut conversation = Conversation::new();
+    let mut client = TestClient::new();
     let requests = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g a STREAMS s >; XDEL s 1 2";
-    requests.split("; ").for_each(|request| _ = conversation.say(request));
-    conversation.check(&[("XAUTOCLAIM s g b 0 0 COUNT 1", "*3 $3 2-0 *0 *1 $3 1-0")]);
-    assert!(conversation.say("XSETID s 1").contains("smaller than current max_deleted_entry_id"));
-    let info = conversation.say("XINFO STREAM s FULL");
+    requests.split("; ").for_each(|request| _ = client.send(request));
+    client.check(&[("XAUTOCLAIM s g b 0 0 COUNT 1", "*3 $3 2-0 *0 *1 $3 1-0")]);
+    assert!(client.send("XSETID s 1").contains("smaller than current max_deleted_entry_id"));
+    let info = client.send("XINFO STREAM s FULL");
     assert_eq!(info.matches("pel-count :1 $7 pending *1").count(), 2, "{info}");
 }
 
@@ -124,11 +123,11 @@ fn the_lag_counts_only_entries_that_can_still_be_delivered() {
         (&["XGROUP SETID s g 0"], "$-1", ":5"),
         (&["XGROUP SETID s g 5 ENTRIESREAD 9"], ":5", ":0"),
     ] {
-        let mut conversation = Conversation::new();
-        (1..=5).for_each(|id| _ = conversation.say(&format!("XADD s {id} f v")));
+        let mut client = TestClient::new();
+        (1..=5).for_each(|id| _ = client.send(&format!("XADD s {id} f v")));
         let all = ["XGROUP CREATE s g 0", read].into_iter().chain(requests.iter().copied());
-        all.for_each(|request| _ = conversation.say(request));
-        let info = conversation.say("XINFO GROUPS s");
+        all.for_each(|request| _ = client.send(request));
+        let info = client.send("XINFO GROUPS s");
         let expected = format!("entries-read {entries_read} $3 lag {lag}");
         assert!(info.ends_with(&expected), "{requests:?}: {info}");
     }

@@ -1,0 +1,179 @@
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{BoxError, Cache, Error, Ttl};
+
+/// Most keys that may be queued for the source.
+const KEYS_MAX: usize = 10_000;
+/// Number of lock stripes, and so the most keys that can be written concurrently.
+const STRIPES: usize = 64;
+
+type Save<T> = dyn Fn(Vec<(String, T)>) -> Saved + Send + Sync;
+type Saved = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+
+/// A write-behind queue: writes go to the cache immediately and to the source later, in batches.
+///
+/// Writes to one key are coalesced, so only the last reaches the source. A failed batch is retried
+/// with the next one, so `save` must be idempotent and must not fail permanently because of one
+/// value. Once 10,000 keys are queued, [`set`](Self::set) rejects new keys. Write each key from one
+/// process only, because writes from different processes are not ordered.
+///
+/// **A crash loses the writes of the last interval.** Call [`close`](Self::close) before the
+/// process exits.
+pub struct WriteBehind<T> {
+    cache: Cache,
+    /// Striped locks, held while writing, so that the queue and the cache agree on a key's last
+    /// value.
+    stripes: [tokio::sync::Mutex<()>; STRIPES],
+    queue: Arc<Queue<T>>,
+    /// Dropping this stops the background flush task.
+    open: oneshot::Sender<()>,
+    task: JoinHandle<Result<(), Error>>,
+}
+
+struct Queue<T> {
+    waiting: Mutex<Waiting<T>>,
+    /// Held while saving, so that an older value never overtakes a newer one.
+    saving: tokio::sync::Mutex<()>,
+    save: Box<Save<T>>,
+}
+
+struct Waiting<T> {
+    /// The sequence number of the latest write.
+    writes: u64,
+    /// The latest value of each key, with its sequence number.
+    by_key: HashMap<String, (u64, T)>,
+}
+
+impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
+    pub(crate) fn new<E, F>(
+        cache: Cache,
+        every: Duration,
+        save: impl Fn(Vec<(String, T)>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        E: Into<BoxError>,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        let save = move |batch| -> Saved {
+            let saved = save(batch);
+            Box::pin(async { saved.await.map_err(Error::source) })
+        };
+        let queue = Arc::new(Queue {
+            waiting: Mutex::new(Waiting { writes: 0, by_key: HashMap::new() }),
+            saving: tokio::sync::Mutex::default(),
+            save: Box::new(save),
+        });
+        let (open, mut closed) = oneshot::channel();
+        let saver = Arc::clone(&queue);
+        let task = tokio::spawn(async move {
+            loop {
+                let is_last = tokio::time::timeout(every, &mut closed).await.is_ok();
+                // Flush in a separate task, so that a panic in `save` does not end this one.
+                let saved = tokio::spawn(Arc::clone(&saver).flush()).await.unwrap_or_else(panicked);
+                if let Err(error) = &saved {
+                    tracing::warn!(%error, waiting = saver.len(), "write-behind flush failed; writes stay queued");
+                }
+                if is_last {
+                    return saved;
+                }
+            }
+        });
+        Self { cache, stripes: std::array::from_fn(|_| Default::default()), queue, open, task }
+    }
+
+    /// Caches a value and queues it for the source. If the cache evicts it before it is saved,
+    /// readers briefly see the old value.
+    pub async fn set(&self, key: &str, value: T, ttl: impl Into<Ttl>) -> Result<(), Error> {
+        let _stripe = self.stripes[xxh3_64(key.as_bytes()) as usize % STRIPES].lock().await;
+        self.queue.push(key, value.clone())?;
+        // The value is queued for the source even if the cache is unavailable.
+        let _ = self.cache.set(key, &value, ttl).await;
+        Ok(())
+    }
+
+    /// Saves all queued writes now.
+    pub async fn flush(&self) -> Result<(), Error> {
+        Arc::clone(&self.queue).flush().await
+    }
+
+    /// Saves all queued writes and stops the background task. On error, unsaved writes are lost.
+    pub async fn close(self) -> Result<(), Error> {
+        drop(self.open);
+        self.task.await.unwrap_or_else(panicked)
+    }
+
+    /// The number of keys queued for the source.
+    pub fn waiting(&self) -> usize {
+        self.queue.len()
+    }
+}
+
+impl<T: Clone> Queue<T> {
+    fn push(&self, key: &str, value: T) -> Result<(), Error> {
+        let mut waiting = self.waiting();
+        if waiting.by_key.len() >= KEYS_MAX && !waiting.by_key.contains_key(key) {
+            return Err(Error::Full(KEYS_MAX));
+        }
+        waiting.writes += 1;
+        let write = waiting.writes;
+        waiting.by_key.insert(key.to_owned(), (write, value));
+        Ok(())
+    }
+
+    /// Saves all queued writes. A value is dequeued only after it has been saved, so cancelling
+    /// this future loses nothing.
+    async fn flush(self: Arc<Self>) -> Result<(), Error> {
+        let _saving = self.saving.lock().await;
+        let (last, batch) = {
+            let waiting = self.waiting();
+            let batch = waiting.by_key.iter().map(|(key, (_, value))| (key.clone(), value.clone()));
+            (waiting.writes, batch.collect::<Vec<_>>())
+        };
+        if batch.is_empty() {
+            return Ok(());
+        }
+        (self.save)(batch).await?;
+        self.waiting().by_key.retain(|_, (write, _)| *write > last);
+        Ok(())
+    }
+
+    fn len(&self) -> usize {
+        self.waiting().by_key.len()
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Waiting<T>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn panicked(_: tokio::task::JoinError) -> Result<(), Error> {
+    Err(Error::source("the writer has panicked"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_queue_is_bounded() {
+        let queue = Queue {
+            waiting: Mutex::new(Waiting { writes: 0, by_key: HashMap::new() }),
+            saving: tokio::sync::Mutex::default(),
+            save: Box::new(|_| Box::pin(async { Ok(()) })),
+        };
+        for i in 0..KEYS_MAX {
+            queue.push(&i.to_string(), i).unwrap();
+        }
+        assert!(matches!(queue.push("one more", 0), Err(Error::Full(KEYS_MAX))));
+        queue.push("0", 7).expect("this key is already queued");
+        assert_eq!(queue.len(), KEYS_MAX);
+    }
+}

@@ -1,0 +1,315 @@
+//! File format of the append-only log (AOF) and of snapshots.
+//!
+//! A file is a header followed by frames. A frame contains what several shards changed at about the
+//! same time. One checksum covers it, so it is recovered atomically.
+//!
+//! ```text
+//! header  magic 8 │ run ID 8 │ first frame 8 │ checksum 4 │ zero 4
+//! frame   magic 4 │ checksum 4 │ length 8 │ number 8 │ synced 8 │ records │ zeros to a multiple of 8
+//! record  length 4 │ effect, or 0xffffffff │ metadata, opaque to the engine
+//! ```
+//!
+//! Integers are little-endian. Frames are numbered consecutively, across files. The run ID is a
+//! random number chosen at each start of a node. It is part of every checksum, so stale data from
+//! another run is never mistaken for a frame.
+//!
+//! `synced` is the last frame that was known to be durable when this one was written. A power
+//! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
+//! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
+//!
+//! A snapshot ends with an empty frame, whose `synced` is the last frame of the append-only log
+//! that must be replayed after it.
+
+use core::ops::RangeInclusive;
+
+use crate::change::Effect;
+use crate::limits::FRAME_BYTES_MAX;
+
+const FILE_MAGIC: [u8; 8] = *b"velolog1";
+const FRAME_MAGIC: [u8; 4] = *b"vfrm";
+/// Length of a frame's header.
+pub const FRAME_HEADER_LEN: usize = 32;
+/// Frames begin at multiples of this.
+pub const FRAME_ALIGNMENT: usize = 8;
+/// Marks a metadata record. No encoded effect starts with these bytes.
+const METADATA_MARKER: [u8; 4] = [0xff; 4];
+
+/// The header of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileHeader {
+    /// The run ID of the node that wrote it.
+    pub run_id: u64,
+    /// The number of its first frame.
+    pub first_frame: u64,
+}
+
+impl FileHeader {
+    /// Length of the encoded header.
+    pub const LEN: usize = 32;
+
+    /// Encodes the header.
+    pub fn encode(&self) -> [u8; Self::LEN] {
+        let mut bytes = [0; Self::LEN];
+        bytes[..8].copy_from_slice(&FILE_MAGIC);
+        bytes[8..16].copy_from_slice(&self.run_id.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.first_frame.to_le_bytes());
+        let checksum = crc32c::crc32c(&bytes[..24]);
+        bytes[24..28].copy_from_slice(&checksum.to_le_bytes());
+        bytes
+    }
+
+    /// Decodes the header at the start of `bytes`; `None` if it is truncated or corrupt.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes: &[u8; Self::LEN] = bytes.first_chunk()?;
+        let header = Self { run_id: word(&bytes[8..]), first_frame: word(&bytes[16..]) };
+        (header.encode() == *bytes).then_some(header)
+    }
+}
+
+/// Appends an effect to the records of a frame.
+pub fn push_effect(effect: &Effect<'_>, records: &mut Vec<u8>) {
+    push(records, |records| effect.encode(records));
+}
+
+/// Appends a metadata record, which is opaque to the engine.
+pub fn push_metadata(metadata: &[u8], records: &mut Vec<u8>) {
+    push(records, |records| records.extend([&METADATA_MARKER, metadata].concat()));
+}
+
+fn push(records: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+    let start = records.len();
+    records.extend_from_slice(&[0; 4]);
+    encode(records);
+    let len = (records.len() - start - 4) as u32;
+    records[start..start + 4].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Iterates over the effects in a frame's records, and passes metadata records to `on_metadata`.
+/// Yields `None` and ends at a malformed record.
+pub fn effects<'a>(
+    mut records: &'a [u8],
+    mut on_metadata: impl FnMut(&'a [u8]),
+) -> impl Iterator<Item = Option<Effect<'a>>> {
+    core::iter::from_fn(move || {
+        loop {
+            let (len, rest) = records.split_first_chunk::<4>()?;
+            let split = rest.split_at_checked(u32::from_le_bytes(*len) as usize);
+            let (record, rest) = split.unwrap_or_default();
+            if let Some(bytes) = record.strip_prefix(&METADATA_MARKER) {
+                (records, _) = (rest, on_metadata(bytes));
+                continue;
+            }
+            let effect = Effect::decode(record);
+            records = if effect.is_some() { rest } else { &[] };
+            return Some(effect);
+        }
+    })
+}
+
+/// Length of the longest prefix of `records` that consists of whole records and fits in one frame.
+/// At least one record always fits.
+pub fn fitting_len(records: &[u8]) -> usize {
+    let mut end = 0;
+    while let Some(len) = records[end..].first_chunk::<4>() {
+        let next = end + 4 + u32::from_le_bytes(*len) as usize;
+        if next > FRAME_BYTES_MAX.min(records.len()) {
+            break;
+        }
+        end = next;
+    }
+    end
+}
+
+/// Completes frame `number` in a buffer of `FRAME_HEADER_LEN` reserved bytes followed by records.
+///
+/// # Panics
+/// If the records are longer than `FRAME_BYTES_MAX`.
+pub fn seal(frame: &mut Vec<u8>, run_id: u64, number: u64, synced: u64) {
+    let len = frame.len() - FRAME_HEADER_LEN;
+    assert!(len <= FRAME_BYTES_MAX, "the writer bounds its frames");
+    frame.resize(frame.len().next_multiple_of(FRAME_ALIGNMENT), 0);
+    frame[..4].copy_from_slice(&FRAME_MAGIC);
+    frame[8..16].copy_from_slice(&(len as u64).to_le_bytes());
+    frame[16..24].copy_from_slice(&number.to_le_bytes());
+    frame[24..32].copy_from_slice(&synced.to_le_bytes());
+    let checksum = checksum(run_id, &frame[8..]);
+    frame[4..8].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// A decoded frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Frame<'a> {
+    /// The frame's sequence number.
+    pub number: u64,
+    /// The last frame that was durable when this one was written.
+    pub synced: u64,
+    /// The encoded records; see [`effects`].
+    pub records: &'a [u8],
+    /// Its length in the file.
+    pub len: usize,
+}
+
+/// The result of reading a frame at some offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameRead<'a> {
+    /// A complete frame with a valid checksum.
+    Frame(Frame<'a>),
+    /// Possibly a frame; this many bytes are needed to decide.
+    Incomplete(usize),
+    /// Not a valid frame.
+    Invalid,
+}
+
+impl<'a> FrameRead<'a> {
+    /// Reads the frame at the start of `bytes`, from a file with this run ID.
+    pub fn read(run_id: u64, bytes: &'a [u8]) -> Self {
+        let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
+            return Self::Incomplete(FRAME_HEADER_LEN);
+        };
+        let records_len = word(&header[8..]);
+        if header[..4] != FRAME_MAGIC || records_len > FRAME_BYTES_MAX as u64 {
+            return Self::Invalid;
+        }
+        let records_len = records_len as usize;
+        let len = (FRAME_HEADER_LEN + records_len).next_multiple_of(FRAME_ALIGNMENT);
+        let Some(frame) = bytes.get(..len) else { return Self::Incomplete(len) };
+        if checksum(run_id, &frame[8..]).to_le_bytes() != header[4..8] {
+            return Self::Invalid;
+        }
+        let records = &frame[FRAME_HEADER_LEN..FRAME_HEADER_LEN + records_len];
+        Self::Frame(Frame {
+            number: word(&header[16..]),
+            synced: word(&header[24..]),
+            records,
+            len,
+        })
+    }
+}
+
+/// Whether frame `number`, which is unreadable at the start of `rest`, had been synced according to
+/// a later frame.
+pub fn was_synced(run_id: u64, number: u64, rest: &[u8]) -> bool {
+    // A value may contain many frame-like headers, and checksumming each would be slow.
+    let is_plausible = |at: &usize| {
+        let header = rest[*at..].first_chunk::<FRAME_HEADER_LEN>();
+        header.is_some_and(|header| {
+            let (later, synced) = (word(&header[16..]), word(&header[24..]));
+            let frames_max = (rest.len() / FRAME_HEADER_LEN) as u64;
+            (number..later).contains(&synced) && later - number <= frames_max
+        })
+    };
+    let mut starts = (0..rest.len()).step_by(FRAME_ALIGNMENT).filter(is_plausible);
+    starts.any(|at| match FrameRead::read(run_id, &rest[at..]) {
+        FrameRead::Frame(frame) => frame.number > number && frame.synced >= number,
+        FrameRead::Incomplete(_) | FrameRead::Invalid => false,
+    })
+}
+
+/// The offset and the number of the first frame in `rest` whose number is in `numbers`.
+pub fn find(run_id: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(usize, u64)> {
+    (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
+        let header = rest[at..].first_chunk::<FRAME_HEADER_LEN>()?;
+        let is_plausible = header[..4] == FRAME_MAGIC && numbers.contains(&word(&header[16..]));
+        match is_plausible.then(|| FrameRead::read(run_id, &rest[at..]))? {
+            FrameRead::Frame(frame) => Some((at, frame.number)),
+            FrameRead::Incomplete(_) | FrameRead::Invalid => None,
+        }
+    })
+}
+
+fn checksum(run_id: u64, bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&run_id.to_le_bytes()), bytes)
+}
+
+fn word(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::{Change, Version};
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    const RUN_ID: u64 = 77;
+
+    fn frame(number: u64, synced: u64, records: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0; FRAME_HEADER_LEN];
+        frame.extend_from_slice(records);
+        seal(&mut frame, RUN_ID, number, synced);
+        frame
+    }
+
+    #[test]
+    fn frames_round_trip_and_corruption_is_detected() {
+        let mut rng = SmallRng::seed_from_u64(7);
+        for len in 0..300 {
+            let records: Vec<u8> = (0..len).map(|_| rng.random()).collect();
+            let bytes = frame(5, 3, &records);
+            assert_eq!(bytes.len() % FRAME_ALIGNMENT, 0);
+            let expected = Frame { number: 5, synced: 3, records: &records, len: bytes.len() };
+            assert_eq!(FrameRead::read(RUN_ID, &bytes), FrameRead::Frame(expected));
+            assert_eq!(FrameRead::read(RUN_ID + 1, &bytes), FrameRead::Invalid, "wrong run ID");
+            for len in 0..bytes.len() {
+                let FrameRead::Incomplete(needed) = FrameRead::read(RUN_ID, &bytes[..len]) else {
+                    panic!("{len}")
+                };
+                assert!(needed > len && needed <= bytes.len());
+            }
+            let (at, bit) = (rng.random_range(0..bytes.len()), 1 << rng.random_range(0..8));
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= bit;
+            assert!(
+                !matches!(FrameRead::read(RUN_ID, &corrupted), FrameRead::Frame(_)),
+                "{at} {bit}"
+            );
+        }
+        assert_eq!(FrameRead::read(RUN_ID, &[0; 64]), FrameRead::Invalid);
+    }
+
+    #[test]
+    fn file_headers_round_trip_and_corruption_is_detected() {
+        let header = FileHeader { run_id: RUN_ID, first_frame: 9 };
+        let mut bytes = header.encode();
+        assert_eq!(FileHeader::decode(&bytes), Some(header));
+        assert_eq!(FileHeader::decode(&bytes[1..]), None);
+        for at in 0..bytes.len() {
+            bytes[at] ^= 1;
+            assert_eq!(FileHeader::decode(&bytes), None, "{at}");
+            bytes[at] ^= 1;
+        }
+    }
+
+    #[test]
+    fn iteration_stops_at_a_malformed_record() {
+        let change = Change::Removed { key: b"key", cause: crate::Cause::Deleted };
+        let effect = Effect { slot: 3, db: 1, version: Version(8), change };
+        let mut records = Vec::new();
+        push_effect(&effect, &mut records);
+        push_effect(&effect, &mut records);
+        let no_metadata = |_: &[u8]| panic!("unexpected metadata record");
+        assert!(effects(&records, no_metadata).eq([Some(effect); 2]));
+        assert_eq!(fitting_len(&records), records.len());
+        assert_eq!(fitting_len(&records[..records.len() - 1]), records.len() / 2);
+        assert!(effects(&records[..records.len() - 1], no_metadata).eq([Some(effect), None]));
+        assert!(effects(&[0; 12], no_metadata).eq([None]));
+        let mut metadata_records = Vec::new();
+        push_metadata(b"note", &mut records);
+        assert!(
+            effects(&records, |metadata| metadata_records.push(metadata)).eq([Some(effect); 2])
+        );
+        assert_eq!(metadata_records, [b"note"]);
+    }
+
+    #[test]
+    fn a_later_frame_records_what_was_synced() {
+        let torn = vec![1; 40];
+        let later = |synced| [torn.clone(), frame(9, synced, b"x")].concat();
+        assert!(!was_synced(RUN_ID, 7, &torn));
+        assert!(!was_synced(RUN_ID, 7, &later(6)));
+        assert!(was_synced(RUN_ID, 7, &later(7)));
+        assert_eq!(find(RUN_ID, 8..=9, &later(7)), Some((40, 9)));
+        assert_eq!(find(RUN_ID, 8..=8, &later(7)), None);
+    }
+}

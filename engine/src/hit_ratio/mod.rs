@@ -1,0 +1,245 @@
+//! Hit-ratio curves (miss-ratio curves): how many reads would hit with more or less memory.
+//!
+//! Under LRU, a read hits if the cache can fit everything accessed since the key's last access: its
+//! *reuse distance*. The engine measures that for a sample of the keys, which it keeps tracking
+//! after they are evicted (SHARDS: Waldspurger et al., FAST '15). Deleted and expired keys miss at
+//! any size.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `stack` | the LRU stack of sampled keys |
+//! | `curve` | reads by reuse distance, and the resulting curves |
+//! | `prefixes` | memory and reads by key prefix |
+//!
+//! Keys outside the sample cost one comparison. With few keys, most are sampled, so tracking pauses
+//! for the rest of any minute in which it has seen `USES_PER_ROUND_MAX` accesses.
+
+mod curve;
+mod prefixes;
+mod stack;
+
+use serde::{Deserialize, Serialize};
+
+pub use curve::Curve;
+use curve::{Distances, Reads};
+pub use prefixes::Prefix;
+use prefixes::Prefixes;
+use stack::{Size, Stack};
+
+use crate::change::{Cause, Effects};
+use crate::engine::Engine;
+use crate::key::{Key, KeyHash};
+use crate::memory::Address;
+use crate::stats::Stats;
+
+const ROUND_MS: u64 = 60_000;
+/// Maximum accesses tracked per round. Each costs several hundred instructions.
+const USES_PER_ROUND_MAX: u32 = 1 << 17;
+/// Decay of earlier reads per round, for a half-life of ten rounds.
+const DECAY: f32 = 0.933;
+
+/// One engine's estimate of its hit ratio at other sizes, from its recent reads. `MEMORY FORECAST`
+/// returns it as JSON, so the serialised field names are fixed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HitRatioCurves {
+    /// The number of reads behind the estimate, exponentially decayed.
+    pub reads: f32,
+    /// Of those, the hits.
+    pub hits: f32,
+    /// Hits by capacity in bytes.
+    pub by_bytes: Curve,
+    /// Hits by capacity in items.
+    pub by_items: Curve,
+    /// Current memory usage of the items.
+    pub bytes: u64,
+    /// Current number of items.
+    pub items: u64,
+    /// Of those, the items in replica slots. The curves exclude them.
+    #[serde(rename = "copies")]
+    pub replica_items: u64,
+    /// The working set: memory that the accessed keys would take if none had been evicted.
+    #[serde(rename = "wanted_bytes")]
+    pub working_set_bytes: u64,
+    /// The working set in items.
+    #[serde(rename = "wanted_items")]
+    pub working_set_items: u64,
+    /// Memory and reads by key prefix.
+    pub prefixes: Vec<Prefix>,
+}
+
+/// Tracks the reuse distances of sampled keys.
+#[derive(Debug, Default)]
+pub(crate) struct ReuseTracker {
+    /// The stack's sampling threshold; 0 while tracking is paused.
+    threshold: u32,
+    uses_left: u32,
+    round_ends_ms: u64,
+    /// The engine's hits and misses when `reads` was last brought up to date.
+    counted: (u64, u64),
+    /// All reads while tracking was not paused, sampled or not.
+    reads: Reads,
+    stack: Stack,
+    by_bytes: Distances,
+    by_items: Distances,
+    prefixes: Prefixes,
+}
+
+impl ReuseTracker {
+    /// Whether a key with this hash fragment is in the sample.
+    #[inline(always)]
+    pub(crate) fn is_sampled(&self, fragment: u32) -> bool {
+        fragment < self.threshold
+    }
+
+    /// Clears all read counts, along with the engine's counters.
+    pub(crate) fn reset(&mut self) {
+        self.decay(0.0);
+        (self.counted, self.round_ends_ms) = ((0, 0), 0);
+    }
+
+    /// Drops the keys of a flushed store.
+    pub(crate) fn flushed(&mut self, store: u8) {
+        self.stack.retain(|hash| hash.store != store);
+        self.round_ends_ms = 0;
+    }
+
+    fn count_reads(&mut self, counters: &Stats) {
+        let (hits, misses) =
+            core::mem::replace(&mut self.counted, (counters.hits, counters.misses));
+        if self.threshold > 0 {
+            self.reads.add(true, (counters.hits - hits) as f32);
+            self.reads.add(false, (counters.misses - misses) as f32);
+        }
+    }
+
+    fn decay(&mut self, factor: f32) {
+        let sampled = self.by_bytes.reads_mut().chain(self.by_items.reads_mut());
+        let all = sampled.chain(self.prefixes.reads_mut()).chain([&mut self.reads]);
+        all.for_each(|reads| reads.decay(factor));
+    }
+}
+
+impl<E: Effects> Engine<E> {
+    /// How many of the recent reads would have hit at other sizes, if the policy were LRU.
+    pub fn hit_ratio_curves(&mut self) -> HitRatioCurves {
+        self.reuse_tracker.count_reads(&self.counters);
+        let Stats { live_bytes, index_bytes, large_bytes, items, replica_items, .. } = self.stats();
+        let ReuseTracker { reads, stack, by_bytes, by_items, prefixes, .. } = &self.reuse_tracker;
+        HitRatioCurves {
+            reads: reads.all(),
+            hits: reads.hits,
+            by_bytes: by_bytes.curve(*reads),
+            by_items: by_items.curve(*reads),
+            bytes: live_bytes + index_bytes + large_bytes,
+            items,
+            replica_items,
+            working_set_bytes: stack.total().bytes,
+            working_set_items: stack.total().items,
+            prefixes: prefixes.report(stack),
+        }
+    }
+
+    /// Tracks an access that is not a read.
+    #[inline(always)]
+    pub(crate) fn track_access(&mut self, key: &Key<'_>, now_ms: u64) {
+        if self.reuse_tracker.is_sampled(key.fragment) {
+            self.track_sampled(key.hash(), key.bytes, false, now_ms);
+        }
+    }
+
+    /// Tracks an access to a sampled key. Takes the key's fields, because passing its address would
+    /// spill it to the stack.
+    #[cold]
+    #[inline(never)]
+    fn track_sampled(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
+        if self.is_replica(hash.slot) {
+            return;
+        }
+        let bytes = self.find_live_by_hash(hash, now_ms).map(|at| self.bytes_at(at));
+        let ReuseTracker { stack, by_bytes, by_items, prefixes, .. } = &mut self.reuse_tracker;
+        if is_read {
+            let is_hit = bytes.is_some();
+            let distance = stack.distance(hash, is_hit, now_ms).or_else(|| {
+                // The key was inserted untracked, for example from disk. All that is known is that
+                // the current size was enough.
+                let bytes = self.segments.totals().live_bytes + self.large.bytes();
+                is_hit.then(|| Size { items: self.index.primary_items(), bytes })
+            });
+            by_bytes.add(distance.map(|it| it.bytes), is_hit, stack.weight());
+            by_items.add(distance.map(|it| it.items), is_hit, stack.weight());
+        }
+        match bytes {
+            Some(bytes) => stack.push(hash, bytes, || prefixes.number_of(key)),
+            None if is_read => {}
+            // A miss on a write: deleting an evicted key would have removed it from a larger cache
+            // too.
+            None => stack.remove(hash),
+        }
+        let reuse_tracker = &mut self.reuse_tracker;
+        reuse_tracker.threshold = reuse_tracker.stack.threshold();
+        reuse_tracker.uses_left -= 1;
+        if reuse_tracker.uses_left == 0 {
+            reuse_tracker.count_reads(&self.counters);
+            reuse_tracker.threshold = 0;
+        }
+    }
+
+    /// Tracks a read that is sampled for reuse distances or for hot keys. One function for both
+    /// reduces register pressure on other reads.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn sample_read(&mut self, hash: KeyHash, key: &[u8], now_ms: u64) {
+        if self.reuse_tracker.is_sampled(hash.fragment) {
+            self.track_sampled(hash, key, true, now_ms);
+        }
+        let Some(weight) = self.hot_keys.due() else { return };
+        // Sample by access here: sampling by key would miss a prefix with a few hot keys.
+        if self.reuse_tracker.threshold > 0 {
+            let is_hit = self.find_live_by_hash(hash, now_ms).is_some();
+            self.reuse_tracker.prefixes.count(key, is_hit, weight as f32);
+        }
+        self.hot_keys.sample(hash, key, now_ms);
+    }
+
+    /// Tracks the removal of the item at `at`, even while tracking is paused.
+    #[inline(always)]
+    pub(crate) fn track_removal(&mut self, hash: KeyHash, at: Address, cause: Cause) {
+        let stack = &mut self.reuse_tracker.stack;
+        if hash.fragment < stack.threshold() {
+            match cause {
+                Cause::Evicted => stack.evict(hash, self.segments.record(at).expires_at_ms()),
+                Cause::Deleted | Cause::Expired => stack.remove(hash),
+            }
+        }
+    }
+
+    /// Begins the next tracking round when it is due.
+    #[inline]
+    pub(crate) fn maintain_reuse_tracker(&mut self, now_ms: u64) {
+        if now_ms >= self.reuse_tracker.round_ends_ms {
+            self.begin_round(now_ms);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn begin_round(&mut self, now_ms: u64) {
+        let (reuse_tracker, index) = (&mut self.reuse_tracker, &self.index);
+        reuse_tracker.count_reads(&self.counters);
+        // An idle cache keeps its estimate.
+        if reuse_tracker.uses_left < USES_PER_ROUND_MAX {
+            reuse_tracker.decay(DECAY);
+        }
+        let is_present = |hash: KeyHash| {
+            let has_slot = index.directory(hash.store).is_some_and(|it| it.slot_len(hash.slot) > 0);
+            has_slot && !index.is_replica(hash.slot)
+        };
+        reuse_tracker.stack.prune(is_present, now_ms);
+        reuse_tracker.prefixes.prune(&mut reuse_tracker.stack);
+        reuse_tracker.threshold = reuse_tracker.stack.threshold();
+        (reuse_tracker.uses_left, reuse_tracker.round_ends_ms) =
+            (USES_PER_ROUND_MAX, now_ms + ROUND_MS);
+    }
+}
+
+const _: () = assert!(stack::BYTES + 2 * curve::BYTES + prefixes::BYTES <= 64_000);

@@ -1,0 +1,166 @@
+//! Index compaction: shrinks tables after removals, and closes the gaps between tables.
+//!
+//! A removal shrinks its table only if the table is far too large. So when many items are removed
+//! at once, for example when half of them expire, few tables are rebuilt. Tables that are only a
+//! little too large are *loose*. Once many removals have left loose tables, a pass through all
+//! tables shrinks them.
+//!
+//! Tables that grow or shrink leave gaps in the arena. When these waste too much, the last tables
+//! of a size class move into its gaps. The owner of such a table is found through the key of any of
+//! its entries.
+
+use crate::change::Effects;
+use crate::engine::Engine;
+use crate::index::directory::Directory;
+use crate::index::table::TABLE_BYTES_MAX;
+use crate::index::tree::Footprint;
+use crate::limits::{
+    CLOSED_GAPS_MAX, FRAGMENT_BITS, MOVED_TABLES_MAX, SLOT_COUNT, STEP_BYTES_MAX, TRIM_CHECKS_MAX,
+};
+use crate::stats::Work;
+
+/// A trimming pass begins when removals from loose tables exceed 1/N of all items plus the number
+/// of tables.
+const LOOSENED_SHARE: u64 = 32;
+/// Bits of a position below the store: those of the slot and the fragment.
+const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
+
+impl<E: Effects> Engine<E> {
+    /// Trims a table, moves some into gaps, or releases memory that no table needs. Returns whether
+    /// there was anything to do.
+    #[inline]
+    pub(crate) fn compact_index_step(&mut self) -> bool {
+        if self.index.is_loose() {
+            self.index.trim_step();
+            return true;
+        }
+        // Retired tables cannot be found through a key, so wait until they are drained.
+        self.index.footprint.arena.is_fragmented() && !self.index.is_draining() && self.close_gaps()
+    }
+
+    #[cold]
+    fn close_gaps(&mut self) -> bool {
+        let (mut work, mut gaps) = (Work::default(), CLOSED_GAPS_MAX);
+        while work.tables < MOVED_TABLES_MAX && work.bytes + TABLE_BYTES_MAX <= STEP_BYTES_MAX {
+            let Some(entry) = self.index.footprint.arena.next_to_move(&mut gaps) else { break };
+            let moved = self.index.fill_gap(self.hash_at(entry.address()));
+            assert!(moved > 0, "the last table of a size is in the index");
+            work.bytes += moved;
+            work.tables += 1;
+        }
+        if work.tables == 0 {
+            work.bytes = self.index.footprint.arena.release_step();
+        }
+        self.counters.longest_step.raise(work);
+        true
+    }
+}
+
+/// Progress of the pass that shrinks loose tables.
+#[derive(Debug, Default)]
+pub(super) struct Trimming {
+    /// Where the pass continues, `store | slot 14 | fragment 28`; 0 if none is under way.
+    at: u64,
+    /// Number of tables checked by this pass, and by the previous one.
+    checks: u64,
+    previous_checks: u64,
+}
+
+impl Trimming {
+    /// Whether a pass is under way or should begin.
+    #[inline]
+    pub(super) fn is_due(&self, loosened: u64, items: u64) -> bool {
+        self.at != 0 || loosened > items / LOOSENED_SHARE + self.previous_checks
+    }
+
+    /// Checks a few tables and shrinks at most one.
+    pub(super) fn step(
+        &mut self,
+        stores: &mut [Option<Box<Directory>>],
+        footprint: &mut Footprint,
+    ) {
+        if self.at == 0 {
+            footprint.loosened = 0;
+        }
+        for _ in 0..TRIM_CHECKS_MAX {
+            let store = self.at >> STORE_SHIFT;
+            let Some(directory) = stores.get_mut(store as usize) else {
+                (self.at, self.previous_checks) = (0, core::mem::take(&mut self.checks));
+                return;
+            };
+            let slot = (self.at >> FRAGMENT_BITS) as usize % SLOT_COUNT;
+            let next = directory.as_ref().and_then(|it| it.next_filled(slot));
+            let found = next.and_then(|next| Some((next, directory.as_mut()?.tree_mut(next)?)));
+            let Some((next, tree)) = found else {
+                self.at = (store + 1) << STORE_SHIFT;
+                continue;
+            };
+            let begin = (store << STORE_SHIFT) | (u64::from(next) << FRAGMENT_BITS);
+            let fragment = self.at.saturating_sub(begin) as u32;
+            self.at = begin + u64::from(tree.leaf(fragment).1);
+            self.checks += 1;
+            if tree.trim(fragment, footprint) {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::bucket::Entry;
+    use crate::limits::DATABASES_MAX;
+    use crate::memory::Address;
+
+    fn entry(i: u64) -> Entry {
+        Entry::new(Address(i), (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36) as u32)
+    }
+
+    /// Databases 0 and 15, each with a slot of one table and a slot of many. Two thirds of the
+    /// items are removed again, so that some tables are loose.
+    fn loosened(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
+        let mut dbs = [const { None }; DATABASES_MAX];
+        for db in [0, DATABASES_MAX - 1] {
+            let mut directory = Directory::new([0; SLOT_COUNT / 64], footprint);
+            for (slot, count) in [(0, 200), (7, 600), (8, 50_000), (16383, 700)] {
+                (0..count).for_each(|i| directory.insert(slot, entry(i), footprint));
+                (0..count / 3).for_each(|i| _ = directory.remove(slot, entry(i), footprint));
+            }
+            dbs[db] = Some(directory);
+        }
+        dbs
+    }
+
+    /// Makes one pass through all tables. Returns the number of steps.
+    fn pass(
+        trimming: &mut Trimming,
+        dbs: &mut [Option<Box<Directory>>],
+        footprint: &mut Footprint,
+    ) -> usize {
+        for steps in 1.. {
+            footprint.longest = Work::default();
+            trimming.step(dbs, footprint);
+            assert!(footprint.longest.tables <= 2, "a step shrinks one");
+            if trimming.at == 0 {
+                return steps;
+            }
+        }
+        unreachable!()
+    }
+
+    #[test]
+    fn a_pass_leaves_no_loose_table() {
+        let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
+        let mut dbs = loosened(&mut footprint);
+        let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
+        let loosened = footprint.loosened;
+        assert!(loosened > 0 && trimming.is_due(loosened, 31 * loosened));
+        let steps = pass(&mut trimming, &mut dbs, &mut footprint);
+        let trimmed = footprint.arena.allocated_bytes();
+        assert!(trimmed < before * 9 / 10 && steps > 100, "{before} bytes, {trimmed}, {steps}");
+        assert!(!trimming.is_due(footprint.loosened, 0), "nothing was removed since");
+        assert!(pass(&mut trimming, &mut dbs, &mut footprint) < 20, "no loose table was left");
+        assert_eq!(footprint.arena.allocated_bytes(), trimmed);
+    }
+}

@@ -1,0 +1,118 @@
+//! Background maintenance, done incrementally on every turn.
+//!
+//! Each step is bounded by `STEP_ITEMS_MAX` and `STEP_BYTES_MAX`. `Stats::longest_step` reports the
+//! most work that one step did.
+
+use crate::change::Effects;
+use crate::engine::Engine;
+use crate::eviction::Policy;
+use crate::stats::Progress;
+
+/// Items evicted per step after the item limit was lowered.
+const ITEM_STEP: usize = 8;
+/// New huge pages are disabled while they could push resident memory 1/N above the limit.
+const REFILL_SHARE: u64 = 32;
+
+impl<E: Effects> Engine<E> {
+    /// Does up to `steps_max` bounded steps of the work that is due.
+    pub fn maintain(&mut self, now_ms: u64, steps_max: usize) -> Progress {
+        self.policy.advance(now_ms);
+        self.segments.now_ms = now_ms;
+        self.check_big_keys(now_ms);
+        self.maintain_reuse_tracker(now_ms);
+        self.fit_idle_memory();
+        self.victim.is_stuck = false;
+        let mut more = true;
+        for _ in 0..steps_max {
+            more = self.maintain_step(now_ms);
+            self.enforce_limit(now_ms);
+            if !more {
+                break;
+            }
+        }
+        let due_ms =
+            [self.wheel.next_due_ms(), self.fields_due_ms(), self.compaction_due_ms(now_ms)];
+        Progress { more, next_due_ms: due_ms.into_iter().flatten().min() }
+    }
+
+    fn maintain_step(&mut self, now_ms: u64) -> bool {
+        // Expiry waits until loaded expiry times have been corrected for a clock step.
+        if self.correct_step(now_ms) || self.expire_step(now_ms) || self.expire_fields_step(now_ms)
+        {
+            return true;
+        }
+        self.lower_ceiling();
+        if self.index.is_draining() {
+            self.drain_step();
+            return true;
+        }
+        let has_large = self.large.is_retiring() || self.large.is_pinned();
+        (has_large && self.free_large_step() > 0)
+            || (self.segments.is_releasing() && self.release_step() > 0)
+            || self.compact_index_step()
+            // While converging on a lower limit, evict first: defragmentation would move much that
+            // is evicted later.
+            || (self.is_over_limit() && self.evict_step(now_ms))
+            || self.defragment_step()
+            || (self.is_below_reserve() && self.evict_step(now_ms))
+            || (self.is_over_limit() && self.reclaim_last())
+            || self.item_step(now_ms)
+            || self.compact_step(now_ms)
+            || self.sweep_step()
+            || self.sweep_fields_step()
+            || self.ghost_step()
+            || self.age_step()
+    }
+
+    /// Frees memory, unless the limit can rise instead.
+    fn evict_step(&mut self, now_ms: u64) -> bool {
+        !self.try_grow_limit(0) && !self.victim.is_deferred && self.reclaim_step(now_ms)
+    }
+
+    /// Bounds memory that is resident but not accounted, relative to the limit.
+    fn fit_idle_memory(&mut self) {
+        let limit = self.limits.memory_bytes_max + self.effects.spare_bytes();
+        self.segments.fit_to_limit(limit);
+        let released = self.segments.released_bytes() + self.index.footprint.released_bytes();
+        if released == 0 && self.segments.has_huge_pages() {
+            return;
+        }
+        // The kernel repopulates released ranges when it collapses their neighbours into huge
+        // pages.
+        let excess = (self.accounted_bytes() + released).saturating_sub(limit);
+        let share = if self.segments.has_huge_pages() { REFILL_SHARE } else { 2 * REFILL_SHARE };
+        let are_allowed = released == 0 || excess <= limit / share;
+        self.segments.allow_huge_pages(are_allowed);
+        self.index.footprint.allow_huge_pages(are_allowed);
+    }
+
+    /// After the memory limit was lowered, lowers the ceiling as memory is freed.
+    fn lower_ceiling(&mut self) {
+        let limit = self.limits.memory_bytes_max;
+        if self.ceiling > limit {
+            let slack = self.reserve_bytes();
+            self.ceiling = limit.max(self.ceiling.min(self.accounted_bytes() + slack));
+        }
+        if self.overdraft > 0 {
+            self.lower_overdraft();
+        }
+    }
+
+    /// Evicts items in excess of a lowered item limit.
+    fn item_step(&mut self, now_ms: u64) -> bool {
+        let Some(items_max) = self.limits.items_max else { return false };
+        let before = self.index.items();
+        for _ in 0..ITEM_STEP {
+            if self.index.items() <= items_max || !self.evict_one(now_ms) {
+                break;
+            }
+        }
+        self.index.items() < before
+    }
+
+    /// Frees the ghost queue's memory when it is not in use.
+    fn ghost_step(&mut self) -> bool {
+        let wanted = self.policy.kind == Policy::S3Fifo && self.index.items() > 0;
+        !wanted && self.policy.ghost.free_step()
+    }
+}

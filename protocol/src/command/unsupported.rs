@@ -1,0 +1,76 @@
+//! Redis and Valkey commands that Velodrome does not implement. ACL rules may still name them, so
+//! that existing users and ACL files can be imported unchanged.
+
+/// Top-level commands, separated by spaces.
+const COMMANDS: &str = "\
+    clusterscan commandlog debug failover lolwut migrate module pfdebug \
+    pfselftest psync replconf replicaof sentinel sflush slaveof sort \
+    sort_ro sync trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember \
+    vrange vrem vsetattr vsim waitaof xackdel xcfgset xdelex";
+
+/// Subcommands by container. The container itself may be supported.
+const SUBCOMMANDS: &[(&str, &str)] = &[
+    ("client", "capa import-source"),
+    (
+        "cluster",
+        "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports delslots \
+         delslotsrange flushslot flushslots getslotmigrations meet migrateslots migration \
+         replicate reset saveconfig set-config-epoch setslot slot-stats syncslots",
+    ),
+    ("commandlog", "get help len reset"),
+    ("latency", "doctor graph"),
+    ("module", "help list load loadex unload"),
+    ("script", "debug show"),
+    (
+        "sentinel",
+        "ckquorum config debug failover flushconfig get-master-addr-by-name \
+         get-primary-addr-by-name help info-cache is-master-down-by-addr is-primary-down-by-addr \
+         master masters monitor myid pending-scripts primaries primary remove replicas reset \
+         sentinels set simulate-failure slaves",
+    ),
+];
+
+/// Commands and ACL categories of the modules that come with Redis 8 and Valkey.
+const MODULES: &[&str] = &["json", "ft", "ts", "bf", "cf", "cms", "topk", "tdigest", "search"];
+const MODULE_CATEGORIES: &[&str] =
+    &["json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
+
+/// Whether Redis or Valkey has a command with this lower-case full name, such as `client|capa`.
+#[must_use]
+pub fn is_unsupported_command(full_name: &str) -> bool {
+    let module = full_name.split_once('.').map(|(module, _)| module.trim_start_matches('_'));
+    let (name, subcommand) = full_name.split_once('|').unwrap_or((full_name, ""));
+    let has = |names: &str, name| names.split(' ').any(|known| known == name);
+    module.is_some_and(|module| MODULES.contains(&module))
+        || subcommand.is_empty() && full_name == name && has(COMMANDS, name)
+        || SUBCOMMANDS.iter().any(|(known, all)| *known == name && has(all, subcommand))
+}
+
+/// Whether this is an ACL category of a Redis or Valkey module.
+#[must_use]
+pub fn is_unsupported_category(name: &str) -> bool {
+    MODULE_CATEGORIES.contains(&name)
+}
+
+/// The top-level command names, excluding subcommands and module commands.
+pub fn unsupported_commands() -> impl Iterator<Item = &'static str> {
+    COMMANDS.split(' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exact_names_match() {
+        for name in ["vadd", "debug", "client|capa", "json.get"] {
+            assert!(is_unsupported_command(name), "{name}");
+        }
+        for name in
+            ["", "vadded", "function|", "function|nope", "vadd|x", "load", "client", "nope.get"]
+        {
+            assert!(!is_unsupported_command(name), "{name}");
+        }
+        assert!(is_unsupported_category("json") && !is_unsupported_category("list"));
+    }
+}

@@ -1,0 +1,81 @@
+//! The conditions that blocked clients wait for: BLPOP, XREAD and related commands.
+
+use serde::{Deserialize, Serialize};
+use velodrome_collections::Kind;
+use velodrome_engine::{Engine, Key};
+use velodrome_protocol::command::{Command, Keys};
+
+use crate::collections::{look_up_for_write, streams};
+use crate::{CommandEffects, ExecContext};
+
+/// What a blocked client waits for on a key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum WaitCondition {
+    /// An element of a collection with this type tag.
+    Element(u8),
+    /// Stream entries after this ID.
+    EntriesAfter(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Stream entries not yet delivered to this consumer group.
+    Undelivered(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl WaitCondition {
+    /// Whether serving one client consumes the data, so that another cannot get it.
+    #[must_use]
+    pub fn is_consuming(&self) -> bool {
+        !matches!(self, Self::EntriesAfter(_))
+    }
+
+    /// How many clients blocked on this condition can be served.
+    pub fn available(
+        &self,
+        engine: &Engine<impl CommandEffects>,
+        key: &Key<'_>,
+        ctx: &ExecContext,
+    ) -> u64 {
+        match self {
+            Self::Element(tag) => {
+                let found =
+                    Kind::of(*tag).and_then(|kind| look_up_for_write(engine, key, kind, ctx).ok());
+                found.map_or(0, |found| found.view().len())
+            }
+            Self::EntriesAfter(id) => streams::len_after(engine, key, id, ctx),
+            Self::Undelivered(group) => streams::undelivered_count(engine, key, group, ctx),
+        }
+    }
+}
+
+/// The keys of a command that may block; `None` if it never does.
+#[must_use]
+pub fn blocking_keys<'a>(command: &Command<'a>) -> Option<Keys<'a>> {
+    match command {
+        Command::ListMove { keys, .. } | Command::MultiPop { keys, .. } => Some(*keys),
+        Command::ReadStreams(read) => Some(read.keys()),
+        _ => None,
+    }
+}
+
+/// The conditions that a blocking command waits for, by key.
+#[must_use]
+pub fn wait_conditions<'a>(command: &Command<'a>) -> Vec<(&'a [u8], WaitCondition)> {
+    let element = |keys: &Keys<'a>, kind: Kind| {
+        keys.iter().map(|(key, _)| (key, WaitCondition::Element(kind.tag()))).collect()
+    };
+    match command {
+        // An element moves from the first of two keys.
+        Command::ListMove { keys, .. } => {
+            vec![(keys.key(0), WaitCondition::Element(Kind::List.tag()))]
+        }
+        Command::MultiPop { keys, sorted: true, .. } => element(keys, Kind::Sorted),
+        Command::MultiPop { keys, .. } => element(keys, Kind::List),
+        Command::ReadStreams(read) => {
+            let condition = |id: &[u8]| match read.group {
+                Some((group, _)) => WaitCondition::Undelivered(group.to_vec()),
+                None => WaitCondition::EntriesAfter(id.to_vec()),
+            };
+            let keys = read.keys().iter().map(|(key, _)| key);
+            keys.zip(read.ids().iter()).map(|(key, id)| (key, condition(id))).collect()
+        }
+        _ => Vec::new(),
+    }
+}

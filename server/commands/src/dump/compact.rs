@@ -1,0 +1,176 @@
+//! Redis's compact encodings of small collections, and LZF decompression.
+
+use std::borrow::Cow;
+
+/// An element of a compact encoding. Integers are converted to strings.
+pub(crate) type Element<'a> = Cow<'a, [u8]>;
+
+fn number<'a>(number: i64) -> Element<'a> {
+    number.to_string().into_bytes().into()
+}
+
+/// Decodes a signed little-endian integer.
+pub(super) fn int_le(bytes: &[u8]) -> i64 {
+    let is_negative = bytes.last().is_some_and(|highest| *highest >= 0x80);
+    let mut wide = [if is_negative { 0xff } else { 0 }; 8];
+    wide[..bytes.len()].copy_from_slice(bytes);
+    i64::from_le_bytes(wide)
+}
+
+/// Decodes a big-endian length.
+pub(super) fn uint_be(bytes: &[u8]) -> usize {
+    bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+}
+
+/// How elements are encoded in a string.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Encoding {
+    /// The string is a single element.
+    Single,
+    Listpack,
+    /// Used by Redis before version 7.
+    Ziplist,
+    Intset,
+    /// Fields and values, as Redis wrote them before version 2.6.
+    Zipmap,
+}
+
+/// An element and the remaining bytes, or `Some(None)` at the end. `None` if the bytes are corrupt.
+type Next<'a> = Option<Option<(Element<'a>, &'a [u8])>>;
+
+/// The elements of an encoded string. They are not collected, because each may take sixteen times
+/// its encoded size. On corruption the last item is `None`.
+pub(crate) fn elements(
+    encoding: Encoding,
+    bytes: &[u8],
+) -> impl Iterator<Item = Option<Element<'_>>> {
+    let header_len = match encoding {
+        Encoding::Single => 0,
+        Encoding::Zipmap => 1,
+        Encoding::Listpack => 6,
+        Encoding::Intset => 8,
+        Encoding::Ziplist => 10,
+    };
+    let (mut rest, mut is_done) = (bytes.get(header_len..), false);
+    (0_usize..).map_while(move |index| {
+        if is_done {
+            return None;
+        }
+        let next = rest.and_then(|rest| match encoding {
+            Encoding::Single => Some((index == 0).then_some((Cow::Borrowed(rest), rest))),
+            Encoding::Listpack => next_of_listpack(rest),
+            Encoding::Ziplist => next_of_ziplist(rest),
+            Encoding::Intset => next_of_intset(rest, int_le(&bytes[..4])),
+            Encoding::Zipmap => next_of_zipmap(rest, index % 2 == 1),
+        });
+        let Some(next) = next else {
+            is_done = true;
+            return Some(None);
+        };
+        let (element, after) = next?;
+        rest = Some(after);
+        Some(Some(element))
+    })
+}
+
+fn next_of_listpack(rest: &[u8]) -> Next<'_> {
+    let first = *rest.first()?;
+    let string =
+        |head: usize, len: usize| Some((Cow::Borrowed(rest.get(head..)?.get(..len)?), head + len));
+    let integer = |len: usize| Some((number(int_le(rest.get(1..=len)?)), 1 + len));
+    let (element, len) = match first {
+        0xff => return Some(None),
+        0..=0x7f => (number(first.into()), 1),
+        0x80..=0xbf => string(1, usize::from(first & 0x3f))?,
+        0xc0..=0xdf => {
+            let bits = uint_be(rest.get(..2)?) as i64 & 0x1fff;
+            (number(if bits < 1 << 12 { bits } else { bits - (1 << 13) }), 2)
+        }
+        0xe0..=0xef => string(2, uint_be(rest.get(..2)?) & 0xfff)?,
+        0xf0 => string(5, int_le(rest.get(1..5)?) as u32 as usize)?,
+        0xf1..=0xf3 => integer(usize::from(first - 0xef))?,
+        0xf4 => integer(8)?,
+        _ => return None,
+    };
+    Some(Some((element, rest.get(len + back_len(len)..)?)))
+}
+
+/// The size of a listpack entry's trailing length field.
+pub(super) fn back_len(len: usize) -> usize {
+    match len {
+        0..=127 => 1,
+        128..=16_382 => 2,
+        16_383..=2_097_150 => 3,
+        2_097_151..=268_435_454 => 4,
+        _ => 5,
+    }
+}
+
+fn next_of_ziplist(rest: &[u8]) -> Next<'_> {
+    // Each entry begins with the length of the one before.
+    let rest = match *rest.first()? {
+        0xff => return Some(None),
+        0xfe => rest.get(5..)?,
+        _ => rest.get(1..)?,
+    };
+    let first = *rest.first()?;
+    let string =
+        |head: usize, len: usize| Some((Cow::Borrowed(rest.get(head..)?.get(..len)?), head + len));
+    let integer = |len: usize| Some((number(int_le(rest.get(1..=len)?)), 1 + len));
+    let (element, len) = match first {
+        0..=0x3f => string(1, usize::from(first))?,
+        0x40..=0x7f => string(2, uint_be(rest.get(..2)?) & 0x3fff)?,
+        0x80..=0xbf => string(5, uint_be(rest.get(1..5)?))?,
+        0xc0 => integer(2)?,
+        0xd0 => integer(4)?,
+        0xe0 => integer(8)?,
+        0xf0 => integer(3)?,
+        0xfe => integer(1)?,
+        0xf1..=0xfd => (number(i64::from(first & 0xf) - 1), 1),
+        _ => return None,
+    };
+    Some(Some((element, rest.get(len..)?)))
+}
+
+fn next_of_intset(rest: &[u8], width: i64) -> Next<'_> {
+    let width = Some(width as usize).filter(|width| [2, 4, 8].contains(width))?;
+    Some(rest.split_at_checked(width).map(|(member, rest)| (number(int_le(member)), rest)))
+}
+
+fn next_of_zipmap(rest: &[u8], is_value: bool) -> Next<'_> {
+    let (head, len) = match *rest.first()? {
+        0xff => return Some(None),
+        0xfe => (5, int_le(rest.get(1..5)?) as u32 as usize),
+        len => (1, usize::from(len)),
+    };
+    // A value's length is followed by the number of free bytes after the value.
+    let unused = if is_value { usize::from(*rest.get(head)?) } else { 0 };
+    let (string, rest) = rest.get(head + usize::from(is_value)..)?.split_at_checked(len)?;
+    Some(Some((Cow::Borrowed(string), rest.get(unused..)?)))
+}
+
+/// Decompresses LZF data to exactly `len` bytes.
+pub(super) fn lzf_decompress(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
+    let (mut out, mut rest): (Vec<u8>, _) = (Vec::new(), bytes.iter());
+    while let Some(control) = rest.next() {
+        let control = usize::from(*control);
+        if control < 32 {
+            let (run, after) = rest.as_slice().split_at_checked(control + 1)?;
+            out.extend_from_slice(run);
+            rest = after.iter();
+        } else {
+            let mut count = control >> 5;
+            if count == 7 {
+                count += usize::from(*rest.next()?);
+            }
+            let back = (control & 31) << 8 | usize::from(*rest.next()?);
+            let start = out.len().checked_sub(back + 1)?;
+            // A back reference may overlap its own output.
+            (start..start + count + 2).for_each(|at| out.push(out[at]));
+        }
+        if out.len() > len {
+            return None;
+        }
+    }
+    (out.len() == len).then_some(out)
+}

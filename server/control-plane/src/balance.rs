@@ -1,0 +1,106 @@
+//! Load balancing: the leader collects each group's CPU time from all nodes and moves primaries off
+//! an overloaded node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
+use velodrome_ring::limits::CORES_MAX;
+use velodrome_ring::planner::Progress;
+use velodrome_ring::{NodeId, spread};
+
+use super::local::{LocalNode, RaftContext};
+use super::message::{Request, Response};
+use crate::features::Features;
+
+/// The sampling interval: load is measured for this long before any primary moves.
+const PERIOD: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// How long a node may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Each group's cumulative CPU time on its primary at one instant.
+struct LoadSample {
+    revision: u64,
+    at: Instant,
+    costs_us: [u64; GROUP_COUNT],
+}
+
+/// Periodically checks for an overloaded node and rebalances primaries.
+pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) {
+    let mut before = None;
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let cluster = context.machine.cluster();
+        let now = match is_stable(local, &cluster) {
+            true => sample_load(local, &cluster).await,
+            false => None,
+        };
+        if let (Some(before), Some(now)) = (&before, &now)
+            && let Some(assignments) = assignments(&cluster, before, now)
+        {
+            let groups = assignments.len();
+            tracing::info!(groups, "a node is overloaded: swapping primaries with other nodes");
+            if let Err(error) = context.write(Change::Lead(assignments).into()).await {
+                tracing::debug!(%error, "could not rebalance primaries");
+            }
+        }
+        before = now;
+    }
+}
+
+/// Whether all nodes are serving and support load reports, and no migration is in progress.
+fn is_stable(local: &LocalNode, cluster: &Cluster) -> bool {
+    let mut nodes = cluster.nodes.values();
+    let members = cluster.nodes.values().map(|node| node.info.member);
+    nodes.all(|node| !node.is_down && !node.is_yielding && !node.is_leaving)
+        && Progress::of(cluster) == Progress::default()
+        && local.all_support(members, Features::GROUP_LOAD)
+}
+
+/// Queries each node for the CPU time of the groups that it is the primary of.
+async fn sample_load(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<LoadSample> {
+    let mut sample =
+        LoadSample { revision: cluster.revision, at: Instant::now(), costs_us: [0; GROUP_COUNT] };
+    for node in cluster.nodes.values() {
+        let member = node.info.member;
+        let costs_us = match member.node == local.node() {
+            true => local.shards.costs_us(),
+            false => {
+                let peer = local.peer(member.node, &node.info.peer_address);
+                match timeout(RESPONSE_TIMEOUT, peer.call(Request::Costs)).await {
+                    Ok(Ok(Response::Costs(costs_us))) => costs_us,
+                    _ => return None,
+                }
+            }
+        };
+        for ((sum_us, cost_us), group) in
+            sample.costs_us.iter_mut().zip(costs_us).zip(&cluster.groups)
+        {
+            if group.configuration.primary == Some(member) {
+                *sum_us = cost_us;
+            }
+        }
+    }
+    Some(sample)
+}
+
+/// The primary reassignments, if any are worthwhile.
+fn assignments(
+    cluster: &Cluster,
+    before: &LoadSample,
+    now: &LoadSample,
+) -> Option<Vec<(u16, NodeId)>> {
+    // If the cluster changed in between, the two samples may come from different primaries.
+    if before.revision != now.revision || now.revision != cluster.revision {
+        return None;
+    }
+    let took_us = now.at.duration_since(before.at).as_micros().max(1) as u64;
+    let costs = before.costs_us.iter().zip(&now.costs_us);
+    let mut per_second = [0; GROUP_COUNT];
+    for (cost, (before_us, now_us)) in per_second.iter_mut().zip(costs) {
+        let spent_us = now_us.saturating_sub(*before_us).min(took_us * CORES_MAX as u64);
+        *cost = spent_us * 1_000_000 / took_us;
+    }
+    Some(spread(&cluster.placement, &per_second)).filter(|assignments| !assignments.is_empty())
+}

@@ -1,0 +1,376 @@
+//! Bootstrap: how a node discovers its cluster, or creates one.
+//!
+//! Nodes that start together must never form two clusters. A cluster is therefore created only when
+//! *all* expected peers report that they belong to none, and only by the node with the smallest id.
+//! The others wait until a peer belongs to a cluster, and join it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use velodrome_ring::cluster::Change;
+use velodrome_ring::replication::Member;
+
+use super::handshake::{Hello, Purpose};
+use super::local::{LocalNode, RaftContext, strip_scheme};
+use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
+use super::peer::connect;
+use super::raft;
+use super::raft_log::{Owner, RaftLog};
+use super::recovery::{self, RecoveryAction};
+use super::state_machine::{Proposal, RaftNode, StateMachine};
+
+/// The interval between probes of the peers.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a restarting node probes its peers before it tries to rejoin.
+const FIRST_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the leader may take to admit this node.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The Raft id of the node that creates the cluster. Other nodes get the index of their join entry,
+/// which is never 1 because the first entries of the Raft log are Raft's own.
+const FOUNDER: u64 = 1;
+
+/// The marker file in the data directory of a node that has left its cluster.
+const LEFT_MARKER: &str = "cluster.left";
+
+const NAME_TAKEN: &str =
+    "another running node has the name of this one: give each node its own --node-id";
+
+/// Joins or creates a cluster, or rejoins the one in the recovered Raft log `found`.
+///
+/// # Errors
+/// Returns a message that tells the operator what to change.
+pub(crate) async fn join_or_create(
+    local: &Arc<LocalNode>,
+    found: Option<(Owner, RaftLog)>,
+) -> Result<RaftContext, String> {
+    let may_create = local.setup.join.is_empty();
+    let addresses = if may_create { &local.setup.peers } else { &local.setup.join };
+    let addresses: Vec<String> =
+        addresses.iter().map(|address| strip_scheme(address).to_owned()).collect();
+    if let Some((owner, raft_log)) = found
+        && let Some(context) = resume(local, owner, raft_log, &addresses).await?
+    {
+        return Ok(context);
+    }
+    let mut last_logged = String::new();
+    loop {
+        let (found, problem) = probe_peers(local, &addresses).await?;
+        match found {
+            Discovery::Cluster(members) => {
+                let mut error = None;
+                for (address, member) in members {
+                    match join(local, &address, &member).await? {
+                        Ok(context) => return Ok(context),
+                        Err(reason) => error = Some(reason),
+                    }
+                }
+                if let Some(reason) = error.filter(|reason| *reason != last_logged) {
+                    tracing::warn!("the cluster has not admitted this node yet: {reason}");
+                    last_logged = reason;
+                }
+            }
+            Discovery::NoCluster { others } if may_create => {
+                return create_cluster(local, others + 1).await;
+            }
+            Discovery::NoCluster { .. } | Discovery::Waiting => {
+                let others = addresses.join(", ");
+                let state = problem.unwrap_or_else(|| format!("waiting for other nodes: {others}"));
+                if last_logged != state {
+                    tracing::warn!("{state}");
+                    last_logged = state;
+                }
+            }
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+enum Discovery {
+    /// These peers belong to a cluster.
+    Cluster(Vec<(String, Hello)>),
+    /// All peers responded, none belongs to a cluster, and this node has the smallest id.
+    NoCluster { others: usize },
+    /// Some peers did not respond, or another node will create the cluster.
+    Waiting,
+}
+
+/// Queries all peers for their cluster. Also returns the error of one unusable peer, if any.
+async fn probe_peers(
+    local: &Arc<LocalNode>,
+    addresses: &[String],
+) -> Result<(Discovery, Option<String>), String> {
+    let attempts: Vec<_> = addresses
+        .iter()
+        .cloned()
+        .map(|address| {
+            let local = local.clone();
+            tokio::spawn(async move {
+                let response = connect(&local, &address, Purpose::Control).await;
+                (address, response.map(|(_, hello)| hello))
+            })
+        })
+        .collect();
+    let (mut responses, mut rejected, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lists_self = false;
+    for attempt in attempts {
+        match attempt.await {
+            // The list may include this node.
+            Ok((address, Ok(hello))) if hello.process == local.process => {
+                if std::mem::replace(&mut lists_self, true) {
+                    return Err(format!(
+                        "--peers has this node twice, also as {address}: list each node once, \
+                         with its peer port"
+                    ));
+                }
+            }
+            Ok((address, Ok(hello))) => responses.push((address, hello)),
+            Ok((address, Err(error))) if error.is_permanent() => {
+                rejected.push(format!("node {address} cannot be used: {error}"));
+            }
+            Ok((address, Err(error))) => {
+                unreachable.push(format!("waiting for node {address}: {error}"));
+            }
+            Err(error) => unreachable.push(error.to_string()),
+        }
+    }
+    let own_id = local.node();
+    // Of two nodes with the same name, the one that started later exits.
+    if responses.iter().any(|(_, other)| other.node == own_id && other.process < local.process) {
+        return Err(NAME_TAKEN.to_owned());
+    }
+    let members: Vec<_> =
+        responses.iter().filter(|(_, other)| other.cluster != 0).cloned().collect();
+    let Some((_, first)) = members.first() else {
+        // If most peers reject this node, it is the misconfigured one and exits. Otherwise the
+        // rejecting peer does.
+        let problem = rejected.first().or(unreachable.first()).cloned();
+        if rejected.len() > responses.len() {
+            return Err(rejected.swap_remove(0));
+        }
+        let is_first = responses.iter().all(|(_, other)| own_id < other.node);
+        let found = unreachable.is_empty() && rejected.is_empty() && is_first;
+        return Ok((
+            if found {
+                Discovery::NoCluster { others: responses.len() }
+            } else {
+                Discovery::Waiting
+            },
+            problem,
+        ));
+    };
+    if members.iter().any(|(_, other)| other.cluster != first.cluster) {
+        return Err("the peers belong to different clusters: check --peers and --join".to_owned());
+    }
+    Ok((Discovery::Cluster(members), None))
+}
+
+/// Joins the cluster of another node. The inner error is transient; the outer one is fatal.
+async fn join(
+    local: &Arc<LocalNode>,
+    address: &str,
+    member: &Hello,
+) -> Result<Result<RaftContext, String>, String> {
+    let command = LeaderCommand::Join {
+        info: local.advertised_info(),
+        process: local.process,
+        raft_id: None,
+    };
+    let request = Request::ToLeader { command, forwarded: false };
+    let peer = local.peer(member.node, address);
+    let (cluster, member, raft_id) = match timeout(JOIN_TIMEOUT, peer.call(request)).await {
+        Ok(Ok(Response::Joined { cluster, member, raft_id })) => (cluster, member, raft_id),
+        Ok(Ok(Response::NameTaken)) => return Err(NAME_TAKEN.to_owned()),
+        Ok(Ok(Response::Failed(reason))) => {
+            if reason.starts_with(HAS_LEFT) && is_new(local) {
+                // An earlier node with this name has left; this is a fresh one, so readmit the
+                // name.
+                let command = LeaderCommand::Commit(vec![Change::Stay(local.node())]);
+                let _ = timeout(
+                    JOIN_TIMEOUT,
+                    peer.call(Request::ToLeader { command, forwarded: false }),
+                )
+                .await;
+            }
+            return Ok(Err(reason));
+        }
+        _ => return Ok(Err(format!("{address} is not responding"))),
+    };
+    let raft_log = create_raft_log(local, cluster, raft_id)?;
+    local
+        .setup
+        .data_dir
+        .iter()
+        .for_each(|directory| _ = fs::remove_file(directory.join(LEFT_MARKER)));
+    tracing::info!("joined the cluster of {address}");
+    start_raft(local, cluster, raft_id, member, raft_log).await.map(Ok)
+}
+
+/// Records that this node has left its cluster, so that it stays out if a supervisor restarts it.
+pub(crate) fn write_left_marker(local: &LocalNode) {
+    if let Some(directory) = &local.setup.data_dir
+        && let Err(error) = fs::write(directory.join(LEFT_MARKER), "")
+    {
+        tracing::warn!(%error, "could not write cluster.left: this node will rejoin if restarted");
+    }
+}
+
+/// Whether this node has a data directory without the `LEFT_MARKER` file. Without a data directory
+/// this is unknown.
+fn is_new(local: &LocalNode) -> bool {
+    local.setup.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
+}
+
+/// Creates a cluster with this node as its only member.
+async fn create_cluster(
+    local: &Arc<LocalNode>,
+    nodes_expected: usize,
+) -> Result<RaftContext, String> {
+    let random = || {
+        getrandom::u64()
+            .map_err(|error| format!("the system random number generator failed: {error}"))
+    };
+    let cluster = u128::from(random()?) << 64 | u128::from(random()?.max(1));
+    let raft_log = create_raft_log(local, cluster, FOUNDER)?;
+    let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
+    context.nodes_expected = nodes_expected;
+    let info = local.advertised_info();
+    let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
+    let initialised = context.raft.initialize(BTreeMap::from([(FOUNDER, node)])).await;
+    initialised.map_err(|error| format!("could not create the cluster: {error}"))?;
+    let failed = |error: std::io::Error| format!("could not create the cluster: {error}");
+    let elected =
+        context.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
+    elected.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
+    let begin_change = Change::Begin { id: cluster, layout: local.setup.layout };
+    context.write(begin_change.into()).await.map_err(failed)?;
+    let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
+    context.member.incarnation = context.write(join).await.map_err(failed)?;
+    let users = Change::Users(local.setup.users.get().to_cluster());
+    context.write(users.into()).await.map_err(failed)?;
+    for change in local.setup.scripts.get().lessons() {
+        context.write(Change::Teach(change).into()).await.map_err(failed)?;
+    }
+    tracing::info!("created a new cluster");
+    Ok(context)
+}
+
+/// Creates an empty Raft log, persisted in the data directory if there is one.
+fn create_raft_log(local: &LocalNode, cluster: u128, raft_id: u64) -> Result<RaftLog, String> {
+    let owner = Owner { node: local.node(), cluster, raft_id };
+    RaftLog::create(owner, local.setup.data_dir.as_deref())
+        .map_err(|error| data_dir_error(local, &error))
+}
+
+fn data_dir_error(local: &LocalNode, error: &std::io::Error) -> String {
+    let directory = local.setup.data_dir.as_deref().unwrap_or(Path::new("")).display();
+    format!("the data directory {directory} cannot be used: {error}")
+}
+
+/// Starts Raft on this log.
+async fn start_raft(
+    local: &Arc<LocalNode>,
+    cluster: u128,
+    raft_id: u64,
+    member: Member,
+    raft_log: RaftLog,
+) -> Result<RaftContext, String> {
+    let machine = StateMachine::new(local.setup.layout, raft_log.clone());
+    let machine =
+        machine.map_err(|error| format!("the cluster's state cannot be read: {error}"))?;
+    local.set_cluster_id(cluster);
+    let raft = raft::start(local, cluster, raft_id, raft_log.clone(), machine.clone()).await?;
+    Ok(RaftContext { cluster, member, raft_id, raft, machine, raft_log, nodes_expected: 0 })
+}
+
+/// Loads this node's Raft log from its data directory.
+///
+/// # Errors
+/// Returns a message that tells the operator what to change.
+pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String> {
+    let Some(directory) = local.setup.data_dir.as_deref() else { return Ok(None) };
+    let recovered =
+        RaftLog::load(local.node(), directory).map_err(|error| data_dir_error(local, &error))?;
+    local.set_cluster_id(recovered.as_ref().map_or(0, |(owner, _)| owner.cluster));
+    Ok(recovered)
+}
+
+/// Resumes from the Raft log of an earlier incarnation. The node's keys may not have survived, so
+/// it rejoins as a new incarnation. Returns `None` if the cluster has removed it meanwhile.
+async fn resume(
+    local: &Arc<LocalNode>,
+    owner: Owner,
+    raft_log: RaftLog,
+    addresses: &[String],
+) -> Result<Option<RaftContext>, String> {
+    let Owner { cluster, raft_id, .. } = owner;
+    let mut context = start_raft(local, cluster, raft_id, local.info.member, raft_log).await?;
+    if let Some(own_id) = context.machine.cluster().nodes.get(&local.node()) {
+        context.member = own_id.info.member;
+    }
+    tracing::info!("waiting for the other nodes of the cluster");
+    // Start voting first: no node can rejoin until there is a leader.
+    local.set_context(Some(context.clone()));
+    let discover = discover(local, addresses);
+    tokio::pin!(discover);
+    // Probe before rejoining, to learn the address at which peers reach this node.
+    if let Ok(reason) = timeout(FIRST_DISCOVERY_TIMEOUT, &mut discover).await {
+        return Err(reason);
+    }
+    loop {
+        let action = tokio::select! {
+            member = rejoin(local, raft_id) => {
+                return Ok(Some(RaftContext { member: member?, ..context }));
+            }
+            action = recovery::needed(local, &context) => action,
+            reason = &mut discover => return Err(reason),
+        };
+        match action {
+            RecoveryAction::ForceQuorum => {
+                context = recovery::force_quorum(local, &context).await?
+            }
+            RecoveryAction::Restart => context = recovery::restart(local, &context).await?,
+            RecoveryAction::Rejoin => {
+                forget_cluster(local, &context).await;
+                return Ok(None);
+            }
+        }
+    }
+}
+
+/// Probes all addresses periodically. Returns only on an error that the operator must fix.
+async fn discover(local: &Arc<LocalNode>, addresses: &[String]) -> String {
+    loop {
+        if let Err(reason) = probe_peers(local, addresses).await {
+            return reason;
+        }
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
+    }
+}
+
+/// Erases this node's Raft state. Its Raft id is never reused.
+pub(crate) async fn forget_cluster(local: &LocalNode, context: &RaftContext) {
+    local.set_context(None);
+    // Erase first: shutdown waits for the Raft log, which may be blocked on a full disk.
+    context.raft_log.erase();
+    let _ = context.raft.shutdown().await;
+    local.set_cluster_id(0);
+}
+
+/// Rejoins under this node's existing Raft id.
+async fn rejoin(local: &Arc<LocalNode>, raft_id: u64) -> Result<Member, String> {
+    loop {
+        let (info, process) = (local.advertised_info(), local.process);
+        let command = LeaderCommand::Join { info, process, raft_id: Some(raft_id) };
+        match local.send_to_leader(command, false).await {
+            Response::Joined { member, .. } => return Ok(member),
+            Response::NameTaken => return Err(NAME_TAKEN.to_owned()),
+            other => tracing::debug!(?other, "rejoin failed; retrying"),
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}

@@ -1,0 +1,36 @@
+//! Each node broadcasts its metrics, so that any node can show the whole cluster.
+//!
+//! Metrics do not count as a heartbeat: a node that the leader cannot reach would otherwise flap
+//! once a second.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, timeout};
+
+use super::local::{LocalNode, RaftContext};
+use super::message::Request;
+use crate::features::Features;
+
+pub(crate) const PERIOD: Duration = Duration::from_secs(1);
+
+/// Broadcasts this node's metrics once a second. Losses are harmless: the next broadcast supersedes
+/// them.
+pub(crate) async fn broadcast(local: Arc<LocalNode>, context: RaftContext) {
+    let mut ticker = tokio::time::interval(PERIOD);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticker.tick().await;
+        let metrics = local.shards.metrics();
+        for node in context.machine.cluster().nodes.values().filter(|node| !node.is_down) {
+            let member = node.info.member;
+            if member.node != local.node()
+                && local.all_support([member].into_iter(), Features::METRICS)
+            {
+                let peer = local.peer(member.node, &node.info.peer_address);
+                let request = Request::Metrics(metrics.clone());
+                tokio::spawn(async move { timeout(PERIOD, peer.call(request)).await });
+            }
+        }
+    }
+}

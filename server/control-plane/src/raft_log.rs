@@ -1,0 +1,300 @@
+//! Storage for the Raft log, vote and snapshot: in memory, and also in a file if the node has a
+//! data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::io::{self, Cursor};
+use std::ops::RangeBounds;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
+use openraft::{
+    CommittedLeaderId, Entry, EntryPayload, LogId, Membership, RaftLogReader, Snapshot,
+    SnapshotMeta, StorageError, StorageIOError, Vote,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use velodrome_ring::NodeId;
+
+use super::journal::{self, Journal};
+use super::state_machine::{RaftNode, Types};
+
+/// The file is compacted when it exceeds both this size and twice its size after the last
+/// compaction.
+const FILE_BYTES_MIN: usize = 4 << 20;
+
+/// The Raft log. Clones share the same storage.
+#[derive(Clone, Default)]
+pub(crate) struct RaftLog(Arc<Mutex<LogStore>>);
+
+#[derive(Default)]
+struct LogStore {
+    owner: Owner,
+    vote: Option<Vote<u64>>,
+    committed: Option<LogId<u64>>,
+    /// The last entry that was dropped because a snapshot includes it.
+    purged: Option<LogId<u64>>,
+    entries: BTreeMap<u64, Entry<Types>>,
+    snapshot: Option<Snapshot<Types>>,
+    journal: Option<Journal>,
+    /// The current size of the file.
+    file_bytes: usize,
+    compacted_bytes: usize,
+}
+
+/// Identifies the node, cluster and Raft id that a Raft log belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) node: NodeId,
+    pub(crate) cluster: u128,
+    pub(crate) raft_id: u64,
+}
+
+/// A record in the journal file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Record {
+    Owner(Owner),
+    Vote(Vote<u64>),
+    Entry(Entry<Types>),
+    /// The entries from this index on were removed.
+    Truncated(u64),
+    /// The entries up to and including this one were removed.
+    Purged(LogId<u64>),
+    Snapshot(SnapshotMeta<u64, RaftNode>, Vec<u8>),
+}
+
+impl RaftLog {
+    /// An empty Raft log for a node that has just been assigned its Raft id.
+    pub(crate) fn create(owner: Owner, directory: Option<&Path>) -> io::Result<RaftLog> {
+        let mut store = LogStore { owner, ..LogStore::default() };
+        store.open(directory)?;
+        Ok(RaftLog(Arc::new(Mutex::new(store))))
+    }
+
+    /// Loads the Raft log of `node` from its data directory.
+    pub(crate) fn load(node: NodeId, directory: &Path) -> io::Result<Option<(Owner, RaftLog)>> {
+        let Some(records) = journal::read::<Record>(directory)? else { return Ok(None) };
+        let mut store = LogStore::default();
+        records.into_iter().for_each(|record| store.apply(record));
+        if store.owner.node != node || store.owner.raft_id == 0 {
+            return Ok(None);
+        }
+        store.open(Some(directory))?;
+        Ok(Some((store.owner, RaftLog(Arc::new(Mutex::new(store))))))
+    }
+
+    /// Deletes the file. This Raft id is never used again.
+    pub(crate) fn erase(&self) {
+        if let Some(journal) = self.store().journal.take() {
+            journal.erase();
+        }
+    }
+
+    /// The id of the last entry.
+    pub(crate) fn last(&self) -> Option<LogId<u64>> {
+        self.store().last()
+    }
+
+    /// Makes this node the only voter without the agreement of a majority. Use only when the quorum
+    /// is permanently lost, and only while Raft is stopped.
+    pub(crate) fn force_single_voter(&self, nodes: BTreeMap<u64, RaftNode>) {
+        let mut store = self.store();
+        let Some(last) = store.last() else { return };
+        let raft_id = store.owner.raft_id;
+        let voted = store.vote.map_or(0, |vote| vote.leader_id.term);
+        // A new term distinguishes this entry from any that a lost node may have had at the same
+        // index.
+        let term = voted.max(last.leader_id.term) + 1;
+        let log_id = LogId::new(CommittedLeaderId::new(term, raft_id), last.index + 1);
+        let membership = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
+        let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
+        store.write(vec![Record::Vote(Vote::new(term, raft_id)), Record::Entry(entry)], None);
+    }
+
+    pub(crate) fn snapshot(&self) -> Option<Snapshot<Types>> {
+        self.store().snapshot.clone()
+    }
+
+    pub(crate) fn save_snapshot(&self, snapshot: &Snapshot<Types>) {
+        let bytes = snapshot.snapshot.get_ref().clone();
+        self.store().write(vec![Record::Snapshot(snapshot.meta.clone(), bytes)], None);
+    }
+
+    fn store(&self) -> MutexGuard<'_, LogStore> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LogStore {
+    fn last(&self) -> Option<LogId<u64>> {
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
+    }
+
+    /// Applies a record to the in-memory state.
+    fn apply(&mut self, record: Record) {
+        match record {
+            Record::Owner(owner) => self.owner = owner,
+            Record::Vote(vote) => self.vote = Some(vote),
+            Record::Entry(entry) => _ = self.entries.insert(entry.log_id.index, entry),
+            Record::Truncated(from) => _ = self.entries.split_off(&from),
+            Record::Purged(last) => {
+                self.purged = Some(last);
+                self.entries = self.entries.split_off(&(last.index + 1));
+            }
+            Record::Snapshot(meta, bytes) => {
+                self.snapshot = Some(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) });
+            }
+        }
+    }
+
+    /// Applies these records and appends them to the file. `done` is called once they are durable.
+    fn write(&mut self, records: Vec<Record>, done: Option<Done>) {
+        let mut frames = Vec::new();
+        if self.journal.is_some() {
+            records.iter().for_each(|record| journal::frame(&mut frames, record));
+        }
+        records.into_iter().for_each(|record| self.apply(record));
+        self.file_bytes += frames.len();
+        let needs_compaction = self.file_bytes > FILE_BYTES_MIN.max(2 * self.compacted_bytes);
+        let content = if needs_compaction { self.content() } else { Vec::new() };
+        match &self.journal {
+            Some(journal) => journal.append(frames, done),
+            None => _ = done.map(|done| done(Ok(()))),
+        }
+        if let Some(journal) = self.journal.as_ref().filter(|_| needs_compaction) {
+            (self.file_bytes, self.compacted_bytes) = (content.len(), content.len());
+            journal.replace(content);
+        }
+    }
+
+    fn open(&mut self, directory: Option<&Path>) -> io::Result<()> {
+        let Some(directory) = directory else { return Ok(()) };
+        let content = self.content();
+        (self.file_bytes, self.compacted_bytes) = (content.len(), content.len());
+        self.journal = Some(Journal::create(directory, &content)?);
+        Ok(())
+    }
+
+    /// The content of a compacted file: only the current state.
+    fn content(&self) -> Vec<u8> {
+        let mut frames = Vec::new();
+        let mut add = |record| journal::frame(&mut frames, &record);
+        add(Record::Owner(self.owner));
+        self.vote.into_iter().for_each(|vote| add(Record::Vote(vote)));
+        if let Some(Snapshot { meta, snapshot }) = &self.snapshot {
+            add(Record::Snapshot(meta.clone(), snapshot.get_ref().clone()));
+        }
+        self.purged.into_iter().for_each(|last| add(Record::Purged(last)));
+        self.entries.values().for_each(|entry| add(Record::Entry(entry.clone())));
+        frames
+    }
+}
+
+type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+impl RaftLogReader<Types> for RaftLog {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
+        Ok(self.store().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+}
+
+impl RaftLogStorage<Types> for RaftLog {
+    type LogReader = RaftLog;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+        let store = self.store();
+        Ok(LogState { last_purged_log_id: store.purged, last_log_id: store.last() })
+    }
+
+    async fn get_log_reader(&mut self) -> RaftLog {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+        let (done, saved) = oneshot::channel();
+        // The vote must be durable before this returns.
+        let done: Done = Box::new(|outcome| _ = done.send(outcome));
+        self.store().write(vec![Record::Vote(*vote)], Some(done));
+        let outcome = saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()));
+        outcome.map_err(|error| StorageIOError::write_vote(&error).into())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
+        Ok(self.store().vote)
+    }
+
+    async fn save_committed(
+        &mut self,
+        committed: Option<LogId<u64>>,
+    ) -> Result<(), StorageError<u64>> {
+        // Not persisted: the leader sends the commit index again after a restart.
+        self.store().committed = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
+        Ok(self.store().committed)
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<Types>,
+    ) -> Result<(), StorageError<u64>>
+    where
+        I: IntoIterator<Item = Entry<Types>> + Send,
+        I::IntoIter: Send,
+    {
+        let records = entries.into_iter().map(Record::Entry).collect();
+        self.store().write(records, Some(Box::new(|outcome| callback.log_io_completed(outcome))));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.store().write(vec![Record::Truncated(log_id.index)], None);
+        Ok(())
+    }
+
+    async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.store().write(vec![Record::Purged(log_id)], None);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::testing::{StoreBuilder, Suite};
+    use tempfile::TempDir;
+    use velodrome_ring::cluster::Layout;
+
+    use super::*;
+    use crate::state_machine::StateMachine;
+
+    const LAYOUT: Layout = Layout { copies: 3, virtual_nodes: 150 };
+
+    struct Fresh {
+        in_file: bool,
+    }
+
+    impl StoreBuilder<Types, RaftLog, StateMachine, Option<TempDir>> for Fresh {
+        async fn build(
+            &self,
+        ) -> Result<(Option<TempDir>, RaftLog, StateMachine), StorageError<u64>> {
+            let directory = self.in_file.then(|| TempDir::new().expect("a temporary directory"));
+            let path = directory.as_ref().map(TempDir::path);
+            let raft_log = RaftLog::create(Owner::default(), path).expect("a file");
+            let machine = StateMachine::new(LAYOUT, raft_log.clone()).expect("an empty state");
+            Ok((directory, raft_log, machine))
+        }
+    }
+
+    #[test]
+    fn passes_the_openraft_storage_suite() {
+        Suite::test_all(Fresh { in_file: false }).expect("the suite passes in memory");
+        Suite::test_all(Fresh { in_file: true }).expect("the suite passes with a file");
+    }
+}

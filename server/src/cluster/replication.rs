@@ -1,0 +1,231 @@
+//! A shard's replication state: its replicas, read leases and pending replication work.
+
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+use velodrome_collections::Builder;
+use velodrome_ring::cluster::GROUP_COUNT;
+use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
+
+use crate::cluster::shortages::Shortages;
+use crate::cluster::uncommitted::Uncommitted;
+use crate::durability::positions::LoggedPositions;
+use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
+use crate::mail::replication::Change;
+
+/// The groups that one request touches.
+pub(crate) type Groups = SmallVec<[u16; 8]>;
+
+/// Why a command cannot run on this shard now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unavailable {
+    /// The key will be served again shortly, here or elsewhere: retry internally.
+    Retry,
+    /// Reply to the client with this error.
+    Error(&'static str),
+}
+
+/// The replication state of all groups on this shard.
+#[derive(Debug, Default)]
+pub(crate) struct Replication {
+    pub(crate) me: Option<Member>,
+    /// By group; empty on a standalone node.
+    pub(crate) replicas: Vec<Option<Replica<Change>>>,
+    /// Leases that this shard has granted and received.
+    pub(crate) leases: Leases,
+    /// The shards that replicate groups of which this shard is the primary.
+    pub(crate) lease_grantors: Vec<u16>,
+    pub(crate) read_leases: ReadLeases,
+    /// Changes of transactions that are still open.
+    pub(crate) uncommitted: Uncommitted,
+    pub(crate) shortages: Shortages,
+    /// Collections whose slices are still arriving, by sender and transfer number.
+    pub(crate) partial_collections: HashMap<(u16, u64), Builder>,
+    /// Scratch buffer: empty between uses, kept for its capacity.
+    pub(crate) actions: Vec<Action<Change>>,
+    /// Groups with messages to send or requests to complete.
+    pub(crate) changed: GroupSet,
+    /// For how many turns the changes in `changed` have been coalesced.
+    coalesced_turns: u32,
+    effects_before: u64,
+    /// Outcomes that groups have reported for deferred replies, by reply id.
+    pub(crate) outcomes: Vec<(u64, Outcome)>,
+    /// Groups that were recently active and must be polled at every heartbeat.
+    pub(crate) active: GroupSet,
+    /// Idle groups are polled round-robin; this one is next.
+    pub(crate) next_idle: u16,
+    pub(crate) idle_ms: u64,
+    /// The live peers, and when each was last seen.
+    pub(crate) alive: Vec<(Member, u64)>,
+    /// Groups whose replication position is not in the append-only log yet.
+    pub(crate) unlogged_positions: GroupSet,
+    /// Replication positions recovered from disk, kept until this node has joined its cluster.
+    pub(crate) recovered: LoggedPositions,
+    /// When this shard last became primary of a group.
+    pub(crate) promoted_ms: u64,
+    /// Groups whose replicas have not yet joined this shard's new epoch. Their writes wait.
+    pub(crate) newly_promoted: Vec<u16>,
+    pub(crate) heartbeat_ms: u64,
+    /// Changes replicated since startup.
+    pub(crate) effects: u64,
+}
+
+/// By group: until when reads may be served without contacting replicas. Unlimited on a standalone
+/// node.
+#[derive(Debug)]
+pub(crate) struct ReadLeases {
+    /// No other replica can become primary before this time.
+    pub(crate) leased_until_ms: Box<[u64; GROUP_COUNT]>,
+    /// The same, but 0 while a quorum has not acknowledged all changes.
+    pub(crate) confirmed_until_ms: Box<[u64; GROUP_COUNT]>,
+    /// Leases have changed since these deadlines were computed.
+    pub(crate) are_stale: bool,
+    /// A group can serve reads again, so waiting requests should be retried.
+    pub(crate) have_resumed: bool,
+}
+
+impl Default for ReadLeases {
+    fn default() -> Self {
+        let forever = || Box::new([u64::MAX; GROUP_COUNT]);
+        Self {
+            leased_until_ms: forever(),
+            confirmed_until_ms: forever(),
+            are_stale: false,
+            have_resumed: false,
+        }
+    }
+}
+
+impl ReadLeases {
+    /// Revokes all leases when this node joins a cluster.
+    pub(crate) fn revoke_all(&mut self) {
+        self.leased_until_ms.fill(0);
+        self.confirmed_until_ms.fill(0);
+    }
+}
+
+/// A bitset of groups.
+#[derive(Debug, Default)]
+pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
+
+impl GroupSet {
+    pub(crate) fn add(&mut self, group: u16) {
+        self.0[usize::from(group / 64)] |= 1 << (group % 64);
+    }
+
+    /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
+    /// the hardware prefetcher.
+    pub(crate) fn take(&mut self) -> Option<u16> {
+        let at = self.0.iter().position(|word| *word != 0)?;
+        let bit = self.0[at].trailing_zeros();
+        self.0[at] &= self.0[at] - 1;
+        Some((at * 64) as u16 + bit as u16)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
+    pub(crate) fn contains(&self, group: usize) -> bool {
+        self.0[group / 64] & 1 << (group % 64) != 0
+    }
+}
+
+impl Replication {
+    /// Whether this shard's data may be replicated to other nodes.
+    #[inline]
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.replicas.is_empty()
+    }
+
+    pub(crate) fn begin_turn(&mut self) {
+        self.coalesced_turns = if self.changed.is_empty() { 0 } else { self.coalesced_turns + 1 };
+        self.effects_before = self.effects;
+    }
+
+    /// Whether to delay this turn's changes and send them with those of the next. Under heavy write
+    /// load the next turn follows immediately, and a message costs about the same for several
+    /// changes as for one.
+    pub(crate) fn should_coalesce(&self) -> bool {
+        self.effects - self.effects_before >= COALESCE_CHANGES_MIN
+            && self.coalesced_turns < COALESCE_TURNS_MAX
+    }
+
+    /// Whether there are messages to send or replies to release.
+    pub(crate) fn has_work(&self) -> bool {
+        self.is_enabled() && !(self.changed.is_empty() && self.outcomes.is_empty())
+    }
+
+    /// The replica of a group, for deferring a reply on it. Marks the group as changed.
+    #[inline]
+    pub(crate) fn replica_for_wait(&mut self, group: u16) -> Option<&mut Replica<Change>> {
+        let replica = self.replicas.get_mut(usize::from(group))?.as_mut()?;
+        self.changed.add(group);
+        Some(replica)
+    }
+
+    /// The replication lag in changes: the sum over all groups of the slowest replica's lag.
+    pub(crate) fn unconfirmed(&self) -> u64 {
+        let active =
+            self.replicas.iter().enumerate().filter(|(group, _)| self.active.contains(*group));
+        let replicas = active.filter_map(|(_, replica)| replica.as_ref());
+        replicas.filter_map(|it| it.lags().filter_map(|(_, lag)| lag).max()).sum()
+    }
+
+    /// The lowest number of in-sync replicas, excluding the primary, among the groups that this
+    /// shard is the primary of.
+    pub(crate) fn replicas_in_sync(&self) -> usize {
+        let primaries = self.replicas.iter().flatten().filter(|replica| replica.is_primary());
+        primaries.map(|replica| replica.copies_in_step()).min().unwrap_or(0)
+    }
+
+    /// The groups that this shard is the primary of, ascending, with their epochs.
+    pub(crate) fn primary_epochs(&self) -> impl Iterator<Item = (u16, u32)> {
+        (0..).zip(&self.replicas).filter_map(|(group, replica)| {
+            let primary = replica.as_ref().filter(|replica| replica.is_primary())?;
+            Some((group, primary.position().epoch()))
+        })
+    }
+
+    /// The replication position of a group.
+    pub(crate) fn replication_position(&self, group: u16) -> Standing {
+        let replica = self.replicas.get(usize::from(group)).and_then(Option::as_ref);
+        replica.map_or(Standing::default(), |replica| replica.standing())
+    }
+
+    /// Schedules the replication positions of all groups to be written to the append-only log.
+    pub(crate) fn mark_positions_unlogged(&mut self) {
+        let groups: Vec<u16> = self.groups().collect();
+        groups.into_iter().for_each(|group| self.unlogged_positions.add(group));
+    }
+
+    /// The groups that have a replica on this shard.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
+        (0..).zip(&self.replicas).filter(|(_, replica)| replica.is_some()).map(|(group, _)| group)
+    }
+
+    /// Whether this shard's replica of a group is fully synchronised in `epoch`.
+    #[cfg(test)]
+    pub(crate) fn is_complete(&self, group: u16, epoch: u32) -> bool {
+        let replica = self.replicas.get(usize::from(group)).and_then(Option::as_ref);
+        replica.is_some_and(|replica| replica.position().epoch() == epoch)
+    }
+
+    /// Records that the latest changes of these groups are still being transmitted to `to`, which
+    /// postpones retransmission.
+    pub(crate) fn mark_sending(
+        &mut self,
+        now_ms: u64,
+        to: Member,
+        groups: impl Iterator<Item = u16>,
+    ) {
+        for group in groups {
+            if let Some(Some(replica)) = self.replicas.get_mut(usize::from(group)) {
+                replica.is_sending(now_ms, to);
+            }
+        }
+    }
+}

@@ -1,0 +1,618 @@
+//! The append-only log (AOF): its thread, and the state shared with the shards.
+//!
+//! ```text
+//! shard 0 ─► buffers of changes ─┐
+//! shard 1 ─► buffers of changes ─┼─► one frame ─► file ─► fsync ─► shards release replies
+//! shard 2 ─► buffers of changes ─┘
+//! ```
+//!
+//! Each shard hands over a buffer at the end of a turn. Everything that arrives while one frame is
+//! being written goes into the next, so one fsync serves all clients of all shards (group commit).
+//! A buffer is never split: what a shard does in one turn is recovered atomically.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::{JoinHandle, Thread, park, park_timeout};
+use std::time::Duration;
+
+use crossbeam_queue::ArrayQueue;
+use crossbeam_utils::CachePadded;
+use hashbrown::HashMap;
+use velodrome_config::FsyncPolicy;
+use velodrome_engine::aof;
+use velodrome_engine::limits::FRAME_BYTES_MAX;
+use velodrome_process::clock::boot_ns;
+use velodrome_process::signals;
+use velodrome_storage::disk::Disk;
+use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
+use velodrome_storage::writer::{WriteError, Writer};
+
+use crate::durability::records::Records;
+use crate::limits::{
+    AOF_BATCH_DELAY, AOF_BUFFERS_WAITING_MAX, AOF_WAITING_BYTES_MAX, DISK_FULL_RETRY,
+    FRAME_BYTES_TARGET, SYNC_EVERY, SYNC_LAG_MAX,
+};
+use crate::mail::batch::TransactionId;
+use crate::mail::mailbox::Mailboxes;
+
+/// Backpressure from the append-only log on writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Backpressure {
+    #[default]
+    Admit,
+    /// The disk is too slow: writes wait.
+    Delay,
+    /// The disk is full or has failed: writes are rejected.
+    Reject,
+}
+
+/// The state of the append-only log that the shards share with its thread.
+pub(crate) struct Aof {
+    /// Indexed by shard.
+    queues: Vec<CachePadded<ShardQueue>>,
+    mailboxes: Arc<Mailboxes>,
+    /// Whether the append-only log is enabled.
+    is_on: AtomicBool,
+    /// Incremented by each shard when logging is enabled at run time. All shards do so together.
+    begun: AtomicU64,
+    /// The `FsyncPolicy`.
+    sync: AtomicU8,
+    /// Bytes that were handed over and are not in the file yet.
+    waiting_bytes: AtomicU64,
+    /// A shard has a large buffer that it cannot hand over.
+    is_backlogged: AtomicBool,
+    /// When the oldest unsynced change was written; 0 if there is none.
+    unsynced_since_ns: AtomicU64,
+    is_full: AtomicBool,
+    /// How many times all shards have enabled logging, as processed by the thread.
+    eras: AtomicU64,
+    /// The number of gaps: times when logging was disabled, or the disk may have lost changes.
+    gaps: AtomicU64,
+    /// How many of these gaps are covered by a snapshot.
+    filled: AtomicU64,
+    /// The thread has exited after an error.
+    has_ended: AtomicBool,
+    /// The number of the next frame.
+    next_frame: AtomicU64,
+    /// The last synced frame.
+    synced_frame: AtomicU64,
+    /// An fsync has been requested.
+    is_sync_requested: AtomicBool,
+    /// Bytes written since the start.
+    written_bytes: AtomicU64,
+    is_asleep: AtomicBool,
+    stopping: AtomicBool,
+    thread: OnceLock<Thread>,
+    handle: Mutex<Option<JoinHandle<io::Result<()>>>>,
+}
+
+/// The changes of a shard in a turn.
+#[derive(Debug)]
+struct Buffer {
+    records: Records,
+    transactions: Vec<MultiShardTransaction>,
+}
+
+/// A transaction that ends in some turn of each of its shards. All of these turns are written
+/// atomically.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MultiShardTransaction {
+    pub(crate) transaction: TransactionId,
+    /// The number of shards involved.
+    pub(crate) shards: u16,
+}
+
+/// The queue from one shard to the thread.
+struct ShardQueue {
+    buffers: ArrayQueue<Buffer>,
+    /// How many buffers were handed over.
+    handed: AtomicU64,
+    /// Empty buffers returned for reuse.
+    free_buffers: ArrayQueue<Vec<u8>>,
+    /// How many buffers have been synced.
+    durable: AtomicU64,
+}
+
+impl Aof {
+    pub(crate) fn new(shards: usize, sync: FsyncPolicy, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
+        let queue = || ShardQueue {
+            buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
+            handed: AtomicU64::new(0),
+            free_buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
+            durable: AtomicU64::new(0),
+        };
+        Arc::new(Self {
+            queues: (0..shards).map(|_| CachePadded::new(queue())).collect(),
+            mailboxes,
+            is_on: AtomicBool::new(false),
+            begun: AtomicU64::new(0),
+            sync: AtomicU8::new(sync as u8),
+            waiting_bytes: AtomicU64::new(0),
+            is_backlogged: AtomicBool::new(false),
+            unsynced_since_ns: AtomicU64::new(0),
+            is_full: AtomicBool::new(false),
+            eras: AtomicU64::new(0),
+            gaps: AtomicU64::new(0),
+            filled: AtomicU64::new(0),
+            has_ended: AtomicBool::new(false),
+            next_frame: AtomicU64::new(1),
+            synced_frame: AtomicU64::new(0),
+            is_sync_requested: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
+            is_asleep: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
+            thread: OnceLock::new(),
+            handle: Mutex::new(None),
+        })
+    }
+
+    /// Starts the thread, which continues at the writer's position.
+    pub(crate) fn start<D>(self: &Arc<Self>, writer: Writer<D>) -> io::Result<()>
+    where
+        D: Disk + Send + 'static,
+        D::File: Send,
+    {
+        let mut worker = AofThread::new(Arc::clone(self), writer);
+        let thread = std::thread::Builder::new().name("aof".into());
+        let handle = thread.spawn(move || worker.run())?;
+        let known = self.thread.set(handle.thread().clone());
+        assert!(known.is_ok(), "the thread starts once");
+        *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
+        Ok(())
+    }
+
+    /// Stops the thread after it has written everything. Fails if changes may have been lost.
+    pub(crate) fn stop(&self) -> io::Result<()> {
+        self.stopping.store(true, Ordering::SeqCst);
+        self.thread.get().into_iter().for_each(Thread::unpark);
+        let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let ended = handle.map_or(Ok(Ok(())), JoinHandle::join);
+        ended.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
+    }
+
+    /// Takes a shard's changes and leaves an empty buffer. Returns false if the queue is full.
+    pub(crate) fn hand_over(
+        &self,
+        shard: u16,
+        records: &mut Records,
+        transactions: &mut Vec<MultiShardTransaction>,
+    ) -> bool {
+        if self.has_ended.load(Ordering::Relaxed) {
+            // The node is stopping, and will report that changes were lost.
+            records.clear();
+            transactions.clear();
+            return true;
+        }
+        let queue = &self.queues[usize::from(shard)];
+        if queue.buffers.is_full() {
+            self.is_backlogged.fetch_or(records.len() > FRAME_BYTES_TARGET, Ordering::Relaxed);
+            return false;
+        }
+        let len = records.len() as u64;
+        let buffer =
+            Buffer { records: std::mem::take(records), transactions: std::mem::take(transactions) };
+        assert!(queue.buffers.push(buffer).is_ok(), "only this shard fills the queue");
+        queue.handed.fetch_add(1, Ordering::Relaxed);
+        *records = queue.free_buffers.pop().unwrap_or_default().into();
+        self.waiting_bytes.fetch_add(len, Ordering::Relaxed);
+        self.wake();
+        true
+    }
+
+    /// Wakes the thread if it is asleep. No wake-up is lost, because the thread checks for work
+    /// after setting `is_asleep`.
+    fn wake(&self) {
+        fence(Ordering::SeqCst);
+        if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
+            self.thread.get().into_iter().for_each(Thread::unpark);
+        }
+    }
+
+    /// Requests an fsync of everything handed over, regardless of `--appendfsync`.
+    pub(crate) fn request_sync(&self) {
+        self.is_sync_requested.store(true, Ordering::SeqCst);
+        self.wake();
+    }
+
+    /// The last synced frame; 0 if there is none since the last gap.
+    pub(crate) fn synced_frame(&self) -> u64 {
+        self.synced_frame.load(Ordering::Acquire)
+    }
+
+    /// The number of the next frame. Earlier frames contain only changes that have already been
+    /// handed over.
+    pub(crate) fn next_frame(&self) -> u64 {
+        self.next_frame.load(Ordering::Acquire)
+    }
+
+    /// Whether changes are logged.
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_on(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::SeqCst);
+    }
+
+    /// Records that a shard has enabled logging at run time.
+    pub(crate) fn record_enabled(&self) {
+        self.begun.fetch_add(1, Ordering::SeqCst);
+        self.request_sync();
+    }
+
+    /// How many buffers a shard has handed over.
+    pub(crate) fn handed(&self, shard: u16) -> u64 {
+        self.queues[usize::from(shard)].handed.load(Ordering::Relaxed)
+    }
+
+    /// How many of a shard's buffers have been synced.
+    pub(crate) fn durable(&self, shard: u16) -> u64 {
+        self.queues[usize::from(shard)].durable.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn sync(&self) -> FsyncPolicy {
+        let sync = self.sync.load(Ordering::Relaxed);
+        let all = [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::No];
+        all.into_iter().find(|choice| *choice as u8 == sync).unwrap_or(FsyncPolicy::Always)
+    }
+
+    pub(crate) fn set_sync(&self, sync: FsyncPolicy) {
+        self.sync.store(sync as u8, Ordering::Relaxed);
+    }
+
+    /// The current backpressure on writes.
+    pub(crate) fn backpressure(&self, now_ns: u64) -> Backpressure {
+        if self.is_stuck() {
+            return Backpressure::Reject;
+        }
+        let since_ns = self.unsynced_since_ns.load(Ordering::Relaxed);
+        let lag_ns = if since_ns == 0 { 0 } else { now_ns.saturating_sub(since_ns) };
+        let lags = self.sync() == FsyncPolicy::EverySec
+            && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
+        let is_backlogged = self.is_backlogged.load(Ordering::Relaxed);
+        match lags || is_backlogged || self.waiting_bytes() > AOF_WAITING_BYTES_MAX {
+            true => Backpressure::Delay,
+            false => Backpressure::Admit,
+        }
+    }
+
+    /// Whether the disk is full or has failed.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the shards, whose replies may be waiting for an fsync.
+    fn wake_shards(&self) {
+        let shards = 0..self.queues.len() as u16;
+        shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
+    }
+
+    /// The number of gaps so far. A snapshot that begins now covers them.
+    pub(crate) fn gaps(&self) -> u64 {
+        self.gaps.load(Ordering::SeqCst)
+    }
+
+    /// Whether a snapshot must replace the append-only log.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.filled.load(Ordering::SeqCst) < self.gaps()
+    }
+
+    /// Whether replaying the append-only log would not restore all data.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        let handled = self.eras.load(Ordering::SeqCst) * self.queues.len() as u64;
+        self.begun.load(Ordering::SeqCst) > handled || self.has_gap()
+    }
+
+    /// Records that a snapshot covers this many gaps.
+    pub(crate) fn fill(&self, gaps: u64) {
+        self.filled.store(gaps, Ordering::SeqCst);
+    }
+
+    /// Bytes written since the start.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that shards have handed over and that have not been written yet.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes.load(Ordering::Relaxed)
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_sync_requested.load(Ordering::SeqCst)
+            && self.queues.iter().all(|queue| queue.buffers.is_empty())
+    }
+}
+
+/// What the thread has to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// Continue immediately.
+    Continue,
+    /// Continue after this delay.
+    Pause(Duration),
+    /// Sleep until a shard hands something over, or until the timeout.
+    Sleep(Option<Duration>),
+}
+
+/// The thread that writes the append-only log.
+pub(crate) struct AofThread<D: Disk> {
+    aof: Arc<Aof>,
+    writer: Writer<D>,
+    /// Unwritten buffers by shard, oldest first.
+    waiting: Vec<VecDeque<Buffer>>,
+    /// What goes into the next frame.
+    batch: Vec<(usize, Vec<u8>)>,
+    /// How many buffers of each shard are in the file.
+    written: Vec<u64>,
+    synced_ns: u64,
+    /// How many times logging was enabled.
+    eras: u64,
+}
+
+impl<D: Disk> AofThread<D> {
+    pub(crate) fn new(aof: Arc<Aof>, writer: Writer<D>) -> Self {
+        let written = vec![0; aof.queues.len()];
+        aof.next_frame.store(writer.next(), Ordering::Release);
+        let waiting = written.iter().map(|_| VecDeque::new()).collect();
+        Self { aof, writer, waiting, batch: Vec::new(), written, synced_ns: 0, eras: 0 }
+    }
+
+    fn run(&mut self) -> io::Result<()> {
+        loop {
+            let stopping = self.aof.stopping.load(Ordering::SeqCst);
+            match self.work(boot_ns()) {
+                Err(error) => {
+                    self.aof.has_ended.store(true, Ordering::SeqCst);
+                    self.aof.wake_shards();
+                    tracing::error!(%error, "the disk may have lost changes: stopping the node");
+                    signals::request_stop();
+                    return Err(error);
+                }
+                Ok(Next::Continue) => {}
+                Ok(_) if stopping && self.aof.is_idle() && self.batch.is_empty() => {
+                    return self.end();
+                }
+                // The node is stopping, so do not wait for disk space.
+                Ok(_) if stopping && !self.batch.is_empty() => {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                Ok(Next::Pause(time)) if !stopping => park_timeout(time),
+                Ok(Next::Sleep(time)) if !stopping => self.sleep(time),
+                Ok(_) => {}
+            }
+        }
+    }
+
+    /// Syncs everything and writes the end marker.
+    pub(crate) fn end(&mut self) -> io::Result<()> {
+        self.sync().map_err(into_io_error)?;
+        let has_written = self.written.iter().any(|count| *count > 0);
+        if has_written
+            && !self.aof.is_incomplete()
+            && let Err(error) = self.writer.write_end_marker()
+        {
+            tracing::warn!(%error, "cannot mark the end of the append-only log: a lost tail would go undetected");
+        }
+        Ok(())
+    }
+
+    fn sleep(&self, time: Option<Duration>) {
+        self.aof.is_asleep.store(true, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
+        if self.aof.is_idle() && !self.aof.stopping.load(Ordering::SeqCst) {
+            time.map_or_else(park, park_timeout);
+        }
+        self.aof.is_asleep.store(false, Ordering::SeqCst);
+    }
+
+    /// Performs one round of work. Fails if changes that were acknowledged as durable may be lost,
+    /// or if the disk fails again before a snapshot has replaced the append-only log.
+    pub(crate) fn work(&mut self, now_ns: u64) -> io::Result<Next> {
+        match self.write(now_ns) {
+            Err(error) if self.aof.sync() != FsyncPolicy::Always && !self.aof.has_gap() => {
+                self.aof.gaps.fetch_add(1, Ordering::SeqCst);
+                tracing::error!(%error, "the disk may have lost changes: replacing the append-only log with a snapshot");
+                self.writer.start_new_file();
+                Ok(Next::Continue)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Leaves a gap for the time in which logging was disabled. Once all shards are logging, a
+    /// snapshot covers it.
+    fn begin_era(&mut self) {
+        let (begun, shards) = (self.aof.begun.load(Ordering::SeqCst), self.written.len() as u64);
+        if self.eras < begun.div_ceil(shards) {
+            self.eras += 1;
+            self.writer.begin_era();
+            self.aof.next_frame.store(self.writer.next(), Ordering::Release);
+            self.aof.gaps.fetch_add(1, Ordering::SeqCst);
+        }
+        if self.aof.eras.load(Ordering::SeqCst) < begun / shards {
+            self.aof.gaps.fetch_add(1, Ordering::SeqCst);
+            self.aof.eras.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Writes the waiting changes as one frame, and syncs if that is due. An error means that
+    /// changes may be lost.
+    fn write(&mut self, now_ns: u64) -> io::Result<Next> {
+        if self.batch.is_empty() {
+            self.begin_era();
+        }
+        let sync = self.aof.sync();
+        let is_requested = self.aof.is_sync_requested.swap(false, Ordering::SeqCst);
+        let more = self.batch.is_empty() && self.gather();
+        let wrote = !self.batch.is_empty();
+        if wrote {
+            match self.append_batch(sync == FsyncPolicy::Always) {
+                Ok(()) => self.finish_batch(now_ns),
+                Err(WriteError::DiskFull) => {
+                    if !self.aof.is_full.swap(true, Ordering::Relaxed) {
+                        tracing::error!(
+                            "no space left for the append-only log: rejecting writes until space is freed"
+                        );
+                        self.aof.wake_shards();
+                    }
+                    return Ok(Next::Pause(DISK_FULL_RETRY));
+                }
+                Err(error) => return Err(into_io_error(error)),
+            }
+        }
+        let every_ns = SYNC_EVERY.as_nanos() as u64;
+        let left_ns = (self.synced_ns + every_ns).saturating_sub(now_ns);
+        let is_due = match sync {
+            FsyncPolicy::Always => true,
+            FsyncPolicy::EverySec => left_ns == 0,
+            FsyncPolicy::No => false,
+        };
+        if is_requested || is_due && (wrote || self.writer.is_unsynced()) {
+            self.sync().map_err(into_io_error)?;
+            self.synced_ns = now_ns;
+        }
+        Ok(match wrote {
+            true if sync == FsyncPolicy::Always || more => Next::Continue,
+            true => Next::Pause(AOF_BATCH_DELAY),
+            false if sync == FsyncPolicy::EverySec && self.writer.is_unsynced() => {
+                Next::Sleep(Some(Duration::from_nanos(left_ns)))
+            }
+            false => Next::Sleep(None),
+        })
+    }
+
+    fn append_batch(&mut self, write_through: bool) -> Result<(), WriteError> {
+        let Self { batch, writer, .. } = self;
+        let all = batch.iter().map(|(_, records)| records.as_slice());
+        if all.clone().map(<[u8]>::len).sum::<usize>() <= FRAME_BYTES_MAX {
+            return writer.append(all, write_through);
+        }
+        // The batch exceeds the maximum frame size. Writing changes twice after an error is
+        // harmless.
+        for mut rest in all {
+            while !rest.is_empty() {
+                let (records, later) = rest.split_at(aof::fitting_len(rest));
+                writer.append(std::iter::once(records), write_through)?;
+                rest = later;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the shards' buffers round-robin, so that no shard starves. Returns whether there is
+    /// enough for another frame.
+    fn gather(&mut self) -> bool {
+        let mut bytes = 0;
+        self.aof.is_backlogged.store(false, Ordering::Relaxed);
+        loop {
+            let before = bytes;
+            for (queue, waiting) in self.aof.queues.iter().zip(&mut self.waiting) {
+                if let Some(buffer) = queue.buffers.pop() {
+                    // The + 1 makes an empty buffer count as progress.
+                    bytes += buffer.records.len() + 1;
+                    waiting.push_back(buffer);
+                }
+            }
+            if bytes == before || bytes >= FRAME_BYTES_TARGET {
+                break;
+            }
+        }
+        for (shard, count) in self.writable_counts().into_iter().enumerate() {
+            for Buffer { records, .. } in self.waiting[shard].drain(..count) {
+                let expected = records.len();
+                let records = records.into_bytes();
+                // `waiting_bytes` was based on an estimate.
+                let more = (records.len() - expected) as u64;
+                self.aof.waiting_bytes.fetch_add(more, Ordering::Relaxed);
+                self.batch.push((shard, records));
+            }
+        }
+        bytes >= FRAME_BYTES_TARGET
+    }
+
+    /// How many buffers of each shard can be written now. A multi-shard transaction must go into
+    /// one frame, so it waits until all its shards have handed it over, and later changes wait
+    /// behind it.
+    fn writable_counts(&self) -> Vec<usize> {
+        let mut counts: Vec<usize> = self.waiting.iter().map(VecDeque::len).collect();
+        // When stopping, the shards have exited and nothing more will arrive.
+        while !self.aof.stopping.load(Ordering::SeqCst) {
+            let mut found: HashMap<TransactionId, u16> = HashMap::new();
+            let all = self
+                .waiting
+                .iter()
+                .zip(&counts)
+                .flat_map(|(waiting, count)| waiting.range(..*count));
+            for entry in all.flat_map(|buffer| &buffer.transactions) {
+                *found.entry(entry.transaction).or_default() += 1;
+            }
+            let is_incomplete = |buffer: &Buffer| {
+                buffer.transactions.iter().any(|entry| found[&entry.transaction] < entry.shards)
+            };
+            let mut is_stable = true;
+            for (waiting, count) in self.waiting.iter().zip(&mut counts) {
+                if let Some(first) = waiting.range(..*count).position(is_incomplete) {
+                    (*count, is_stable) = (first, false);
+                }
+            }
+            if is_stable {
+                break;
+            }
+        }
+        counts
+    }
+
+    /// Updates the counters and recycles the buffers of a batch that has been written.
+    fn finish_batch(&mut self, now_ns: u64) {
+        let mut bytes = 0;
+        for (shard, mut records) in self.batch.drain(..) {
+            bytes += records.len() as u64;
+            self.written[shard] += 1;
+            records.clear();
+            if records.capacity() <= AOF_BUFFER_KEPT_BYTES {
+                // If the shard has enough buffers, this one is freed.
+                let _ = self.aof.queues[shard].free_buffers.push(records);
+            }
+        }
+        self.aof.next_frame.store(self.writer.next(), Ordering::Release);
+        self.aof.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.aof.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if self.aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
+            self.aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
+        }
+        if self.aof.is_full.swap(false, Ordering::Relaxed) {
+            tracing::info!("the append-only log has disk space again: accepting writes");
+        }
+    }
+
+    /// Syncs everything and notifies the shards.
+    fn sync(&mut self) -> Result<(), WriteError> {
+        if self.writer.is_unsynced() {
+            self.writer.sync()?;
+        }
+        self.aof.unsynced_since_ns.store(0, Ordering::Relaxed);
+        self.aof.synced_frame.store(self.writer.synced(), Ordering::Release);
+        for (shard, written) in self.written.iter().enumerate() {
+            let durable = &self.aof.queues[shard].durable;
+            if durable.load(Ordering::Relaxed) < *written {
+                durable.store(*written, Ordering::Release);
+                if self.aof.sync() == FsyncPolicy::Always
+                    && let Some(waker) = self.aof.mailboxes.waker(shard as u16)
+                {
+                    waker.wake();
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn into_io_error(error: WriteError) -> io::Error {
+    match error {
+        WriteError::DiskFull => io::ErrorKind::StorageFull.into(),
+        WriteError::Io(error) => error,
+    }
+}

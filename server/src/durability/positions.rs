@@ -1,0 +1,84 @@
+//! Replication positions, persisted with the data so that a restarted node fetches only the changes
+//! that it missed.
+//!
+//! A group's position is written to the append-only log after the changes that led to it, in the
+//! same buffer. The recovered data and positions therefore match, even after a crash.
+
+use std::collections::BTreeMap;
+
+use velodrome_engine::aof;
+use velodrome_ring::cluster::{Cluster, GROUP_COUNT};
+use velodrome_ring::replication::{Standing, Version};
+
+/// The positions recovered from disk, by group.
+pub(crate) type LoggedPositions = BTreeMap<u16, LoggedPosition>;
+
+/// A group's replication position, with the id of its cluster; 0 if the node was standalone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoggedPosition {
+    pub(crate) cluster: u64,
+    pub(crate) state: Standing,
+}
+
+impl LoggedPosition {
+    /// The position, if it belongs to this cluster.
+    pub(crate) fn within(&self, cluster: &Cluster) -> Option<Standing> {
+        (self.cluster == cluster.id as u64).then_some(self.state)
+    }
+
+    pub(crate) fn is_of_cluster(&self) -> bool {
+        self.cluster != 0
+    }
+
+    /// Resets the position, which forces a full resynchronisation.
+    pub(crate) fn invalidate(&mut self) {
+        self.state = Standing::default();
+    }
+
+    /// Appends a metadata record: group 2 │ mixed 1 │ cluster 8 │ position 8.
+    pub(crate) fn push(&self, group: u16, records: &mut Vec<u8>) {
+        let Self { cluster, state: Standing { position, is_mixed } } = *self;
+        let mut metadata = [0; 19];
+        metadata[..2].copy_from_slice(&group.to_le_bytes());
+        metadata[2] = u8::from(is_mixed);
+        metadata[3..11].copy_from_slice(&cluster.to_le_bytes());
+        metadata[11..].copy_from_slice(&position.0.to_le_bytes());
+        aof::push_metadata(&metadata, records);
+    }
+
+    /// Decodes a group and its position. `None` if the record is from a later version.
+    pub(crate) fn read(metadata: &[u8]) -> Option<(u16, Self)> {
+        let (group, rest) = metadata.split_first_chunk()?;
+        let (&[mixed], rest) = rest.split_first_chunk()?;
+        let (cluster, rest) = rest.split_first_chunk()?;
+        let position = Version(u64::from_le_bytes(rest.try_into().ok()?));
+        let (group, cluster) = (u16::from_le_bytes(*group), u64::from_le_bytes(*cluster));
+        let state = Standing { position, is_mixed: mixed != 0 };
+        (usize::from(group) < GROUP_COUNT).then_some((group, Self { cluster, state }))
+    }
+}
+
+/// Records that these groups no longer belong to a cluster.
+pub(crate) fn push_standalone(positions: &LoggedPositions, records: &mut Vec<u8>) {
+    let standalone = LoggedPosition { cluster: 0, state: Standing::default() };
+    positions.keys().for_each(|group| standalone.push(*group, records));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn position_records_round_trip() {
+        let state = Standing { position: Version::new(3, 99), is_mixed: true };
+        let (logged, mut records) = (LoggedPosition { cluster: 7, state }, Vec::new());
+        logged.push(511, &mut records);
+        let found = std::cell::RefCell::new(Vec::new());
+        let effects = aof::effects(&records, |metadata| {
+            found.borrow_mut().push(LoggedPosition::read(metadata))
+        });
+        assert_eq!(effects.count(), 0);
+        assert_eq!(found.into_inner(), [Some((511, logged))]);
+        assert_eq!(LoggedPosition::read(b"something else"), None);
+    }
+}

@@ -1,0 +1,588 @@
+//! The message batch: all requests, replies and messages that one shard sends to another in a turn.
+//!
+//! One batch per turn and receiver amortises the cost of crossing cores. The receiver returns empty
+//! batches along with its own, so their buffers are reused. Entries are processed in insertion
+//! order.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use velodrome_config::Consistency;
+use velodrome_data::{ItemTransfer, ZeroCopyValue};
+use velodrome_engine::LargeRequest;
+use velodrome_net::ConnId;
+use velodrome_protocol::command::{Keys, Spec};
+use velodrome_protocol::resp::{Args, Proto};
+use velodrome_ring::replication::Promise;
+
+use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
+use crate::mail::argument_buffer::{ArgumentBuffer, ArgumentRange};
+use crate::mail::key_filter::KeyFilter;
+use crate::mail::listener_kind::ListenerKind;
+use crate::mail::replication::{GroupMessage, Slice};
+use crate::mail::routes::Routes;
+use crate::pubsub::Publication;
+use crate::tracking::blocking::BlockRequest;
+use crate::tracking::{Invalidation, SharedBytes};
+
+/// Placeholder slot of a request without a key. No decision may depend on it.
+pub(crate) const NO_SLOT: u16 = 0;
+
+/// Identifies a transaction within the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct TransactionId {
+    /// The coordinating shard.
+    pub(crate) shard: u16,
+    /// The index in the coordinator's table.
+    pub(crate) table_index: u32,
+    /// Distinguishes the transactions that have used this index.
+    pub(crate) serial: u32,
+}
+
+/// The slots that a command or transaction touches on one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SlotSet {
+    /// One slot: a command on one key.
+    One(u16),
+    /// Several slots, ascending and without duplicates.
+    Many(Vec<u16>),
+    /// Every slot of the shard: FLUSHALL, DBSIZE and KEYS inside a transaction.
+    All,
+    /// These slots, plus those that a script locks while it runs. Never sent to another node.
+    Growing(Vec<u16>),
+}
+
+impl SlotSet {
+    /// The slots of these keys.
+    pub(crate) fn of(keys: Keys<'_>) -> Self {
+        let mut slots: Vec<u16> = keys.iter().map(|(key, _)| velodrome_ring::slot(key)).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        Self::Many(slots)
+    }
+
+    /// The explicitly listed slots; empty for `All`.
+    pub(crate) fn listed(&self) -> &[u16] {
+        match self {
+            Self::One(slot) => std::slice::from_ref(slot),
+            Self::Many(slots) | Self::Growing(slots) => slots,
+            Self::All => &[],
+        }
+    }
+}
+
+/// Tells the requesting shard where a reply belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ticket {
+    /// An entry in a connection's reply queue.
+    Reply { conn: ConnId, reply_index: u32 },
+    /// One partial result of a command that was split across shards.
+    TransactionPart { transaction: TransactionId, part: u32 },
+    /// `count` partial results of an MGET, one per value. Never sent to another node.
+    #[serde(skip)]
+    Values { transaction: TransactionId, first: u32, count: u16 },
+}
+
+impl Ticket {
+    /// The transaction that awaits the reply, and the indices of the partial results that it fills.
+    pub(crate) fn parts(self) -> Option<(TransactionId, Range<u32>)> {
+        let (transaction, first, count) = match self {
+            Self::Reply { .. } => return None,
+            Self::TransactionPart { transaction, part } => (transaction, part, 1),
+            Self::Values { transaction, first, count } => (transaction, first, count),
+        };
+        Some((transaction, first..first.saturating_add(count.into())))
+    }
+}
+
+/// The client state that another shard needs to execute the client's command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Caller {
+    /// The client's id, unique within the node.
+    pub(crate) client: u64,
+    pub(crate) proto: Proto,
+    pub(crate) db: u8,
+    /// CLIENT NO-TOUCH: reads do not update the recency of keys.
+    pub(crate) no_touch: bool,
+    /// CLIENT CONSISTENCY: how many replicas must confirm a read or write. If unset, writes use the
+    /// node's setting and reads are served by the primary without contacting replicas.
+    pub(crate) consistency: Option<Consistency>,
+    /// The part of the keyspace that KEYS, SCAN, DBSIZE and similar commands cover.
+    pub(crate) scope: Scope,
+    /// CLIENT COST: measure the execution time of the client's commands.
+    pub(crate) reports_cost: bool,
+    /// CLIENT TRACKING: send the client invalidations for keys that it has read.
+    pub(crate) tracks: bool,
+    /// NOLOOP: no invalidations for the client's own writes.
+    pub(crate) no_loop: bool,
+}
+
+impl Caller {
+    /// The client's id, if it has enabled CLIENT COST.
+    pub(crate) fn cost_client(&self) -> Option<u64> {
+        self.reports_cost.then_some(self.client)
+    }
+}
+
+/// How much of the keyspace a client sees. Cluster clients query each node, or each core,
+/// themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Scope {
+    /// All nodes.
+    #[default]
+    Cluster,
+    /// The node that the client is connected to.
+    Node,
+    /// The shard that the client is connected to.
+    Core,
+}
+
+/// A command to run on the receiving shard.
+///
+/// Only the receiving shard decodes the arguments, so forwarding a GET takes 613 instructions
+/// instead of 978.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) ticket: Ticket,
+    pub(crate) caller: Caller,
+    /// The slot of its key; unused for a command on the whole shard.
+    pub(crate) slot: u16,
+    pub(crate) args: ArgumentRange,
+}
+
+/// The operations that one transaction executes on one shard.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct TransactionBatch {
+    /// If the transaction writes on several shards: how many shards' records the append-only log
+    /// must commit atomically.
+    pub(crate) aof_shards: u16,
+    pub(crate) args: ArgumentBuffer,
+    pub(crate) ops: Vec<BatchOp>,
+}
+
+impl TransactionBatch {
+    /// Replaces an operation that reads several values by one operation per value.
+    pub(crate) fn split_values(&mut self, at: usize) {
+        let whole = self.ops[at].request;
+        let Some((transaction, parts)) = whole.ticket.parts() else { return };
+        let argv = ArgumentBuffer::of(self.args.get(whole.args));
+        let argv = argv.all();
+        let singles = parts.zip(argv.slice(1).iter()).map(|(first, key)| {
+            let ticket = Ticket::Values { transaction, first, count: 1 };
+            let args = self.args.push([argv.get(0), key].into_iter());
+            let request = Request { ticket, args, slot: velodrome_ring::slot(key), ..whole };
+            BatchOp { request, kind: OpKind::Run }
+        });
+        self.ops.splice(at..=at, singles);
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BatchOp {
+    pub(crate) request: Request,
+    pub(crate) kind: OpKind,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum OpKind {
+    /// Run the arguments as a command.
+    Run,
+    /// Read the item of the key, which is the only argument, without removing it.
+    Fetch,
+    /// Store an item under the key. The second argument is the originating command.
+    Put(ItemTransfer),
+    /// Delete the key, whose item has been stored under another key.
+    Remove,
+    /// Fail unless the shard is the primary of exactly these groups, in these epochs.
+    CheckPrimary(Vec<(u16, u32)>),
+}
+
+impl OpKind {
+    /// Whether the operation executes a command.
+    pub(crate) fn is_command(&self) -> bool {
+        matches!(self, Self::Run)
+    }
+}
+
+/// Requests the slot locks that a transaction needs on one shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LockRequest {
+    pub(crate) transaction: TransactionId,
+    pub(crate) slots: SlotSet,
+    /// The client whose watched keys must be unchanged.
+    pub(crate) watcher: Option<u64>,
+    /// Operations to run as soon as the locks are granted, if this is the last shard to be locked.
+    /// The locks are released afterwards unless `keep_locks` is set.
+    pub(crate) batch: Option<TransactionBatch>,
+    /// Keep the locks after the batch, because another round follows.
+    pub(crate) keep_locks: bool,
+    /// Narrows the locks to the keys of a large multi-key command. Never sent to another node.
+    #[serde(skip)]
+    pub(crate) filter: Option<Arc<KeyFilter>>,
+}
+
+/// A portion of the item quota in transit between two shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Quota {
+    pub(crate) items: u64,
+    /// How often the node's limit had changed when this portion was taken. A portion from an older
+    /// generation must be rescaled.
+    pub(crate) generation: u32,
+}
+
+/// Everything other than forwarded requests and their replies: transactions, replication, pub/sub,
+/// client tracking and control.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// Requests slot locks, optionally with a batch to run.
+    Lock(LockRequest),
+    /// Reply to [`Message::Lock`]: the locks are held. If `watch_ok` is false, a watched key has
+    /// changed, no lock is held and nothing was run.
+    Locked { transaction: TransactionId, watch_ok: bool },
+    /// Reply to [`Message::Lock`]: the receiver's lock wait queue is full.
+    LockQueueFull { transaction: TransactionId },
+    /// Runs a batch under locks that are already held, then releases them unless `keep_locks` is
+    /// set.
+    Run { transaction: TransactionId, batch: TransactionBatch, keep_locks: bool },
+    /// The item that a transaction has fetched; `None` if the key does not exist.
+    Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
+    /// Releases the locks that the transaction holds or waits for. `aof_shards` is the value from
+    /// its batches, or 0 if it has not run.
+    Unlock { transaction: TransactionId, aof_shards: u16 },
+    /// Removes all keys that a client watches.
+    Unwatch { watcher: u64 },
+    /// Replication traffic, by group.
+    Replication(Vec<GroupMessage>),
+    /// The sender is running out of memory for its replicas of the receiver's groups and lacks
+    /// `bytes`. 0 ends the shortage.
+    MemoryShortage { bytes: u64 },
+    /// A pub/sub message. `count` is set if the sender is counting receivers.
+    Publish {
+        publication: Publication,
+        #[serde(skip)]
+        count: Option<u32>,
+    },
+    /// Client-side caching invalidations for clients of the receiving shard.
+    Invalidate(Vec<Invalidation>),
+    /// A tracking client has disconnected.
+    StopTracking { client: u64 },
+    /// The prefixes that clients of the sending shard track in broadcast mode.
+    TrackPrefixes(Vec<SharedBytes>),
+    /// The sending node's clock. It precedes any expiry time on the link.
+    Clock { now_ms: u64 },
+    /// A primary requests a read lease from a shard that replicates its groups.
+    LeaseRequest { requested_ms: u64 },
+    /// Reply to [`Message::LeaseRequest`].
+    LeaseGrant(Promise),
+    /// A client is blocked on keys of the receiving shard.
+    Block(BlockRequest),
+    /// The client is no longer blocked.
+    Unblock { client: u64 },
+    /// A key that the client is blocked on may be ready.
+    KeyReady { conn: ConnId, client: u64, key: SharedBytes },
+    /// Part of a large collection, sent ahead of the replication message that writes it.
+    Slice(Slice),
+    // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
+    // The variants below never leave the node. Skipped variants must come last, because serde
+    // numbers the others differently when serialising and deserialising.
+    /// Output for clients that run MONITOR.
+    #[serde(skip)]
+    Monitor(String),
+    /// Reply to [`Message::Publish`]: the number of subscribers that received it.
+    #[serde(skip)]
+    Published { number: u32, receivers: u32 },
+    /// An invalidation that client `from` redirects to client `to`. A `key` of `None` invalidates
+    /// all keys.
+    #[serde(skip)]
+    RedirectInvalidation { from: u64, to: u64, key: Option<Arc<[u8]>> },
+    /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
+    #[serde(skip)]
+    RedirectBroken { from: u64, to: u64 },
+    /// An accepted socket that the receiving shard will serve.
+    #[serde(skip)]
+    Adopt { socket: OwnedFd, listener: ListenerKind },
+    /// Slots have moved between shards.
+    #[serde(skip)]
+    #[cfg_attr(not(test), expect(dead_code, reason = "the simulation moves slots under load"))]
+    Routes(Arc<Routes>),
+    /// A batch from a remote shard that arrived on one of the sender's links but is addressed to
+    /// the receiver.
+    #[serde(skip)]
+    Remote { from: u16, batch: Box<MessageBatch> },
+    /// The remote shards at these addresses have become unreachable.
+    #[serde(skip)]
+    NodeLost(Range<u16>),
+    /// Requests part of the receiver's item quota.
+    #[serde(skip)]
+    QuotaRequest(Quota),
+    /// Transfers part of the sender's item quota.
+    #[serde(skip)]
+    QuotaGrant(Quota),
+    /// Wakes a shard that may be able to give memory to the sender.
+    #[serde(skip)]
+    MemoryRequest,
+}
+
+/// A client request that is forwarded to the shard that owns its key.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ForwardedRequest {
+    /// The command's entry in the command table, as looked up by the sender. `None` if a newer
+    /// release sent a command that this one lacks.
+    #[serde(skip)]
+    pub(crate) spec: Option<&'static Spec>,
+    /// The entry reserved for its reply in the connection's reply queue.
+    pub(crate) reply_index: u32,
+    pub(crate) args: ArgumentRange,
+    /// The slot of its key; unused for a command on the whole shard.
+    #[serde(skip)]
+    pub(crate) slot: u16,
+    /// For a local shard: the value may be so large that memory must be freed before it is written.
+    /// For a remote shard: the request is sent in chunks.
+    #[serde(skip)]
+    pub(crate) is_large: bool,
+}
+
+impl Request {
+    /// A template that [`Request::reuse_for`] fills in for each request of the run.
+    pub(crate) fn for_run(run: &RequestRun) -> Self {
+        let ticket = Ticket::Reply { conn: run.conn, reply_index: 0 };
+        Self { ticket, caller: run.caller, slot: 0, args: ArgumentRange::default() }
+    }
+
+    #[inline]
+    pub(crate) fn reuse_for(&mut self, conn: ConnId, request: &ForwardedRequest) {
+        self.ticket = Ticket::Reply { conn, reply_index: request.reply_index };
+        (self.slot, self.args) = (request.slot, request.args);
+    }
+}
+
+/// Marks the next `count` requests of a batch as belonging to one connection.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct RequestRun {
+    pub(crate) conn: ConnId,
+    pub(crate) caller: Caller,
+    pub(crate) count: u32,
+}
+
+/// Requests of one connection that execute together, and their indices in the batch.
+pub(crate) type TakenRun = (RequestRun, Range<usize>);
+
+/// Locates the reply to a forwarded request.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplySpan {
+    pub(crate) reply_index: u32,
+    /// End offset of the reply in the batch's `reply_bytes`.
+    pub(crate) end: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum BatchEntry {
+    /// The next elements of the batch's `requests`, all from one connection.
+    Requests(RequestRun),
+    /// The next `count` elements of the batch's `reply_spans`, all for one connection.
+    Replies { conn: ConnId, count: u32 },
+    /// A reply to a transaction, or one with a large value. It ends at offset `end` of
+    /// `reply_bytes`.
+    SingleReply { ticket: Ticket, end: u32, tail: Option<ZeroCopyValue> },
+    /// Boxed, because messages are large and comparatively rare.
+    Message(Box<Message>),
+}
+
+impl BatchEntry {
+    /// Whether the entry only rebalances quota or memory.
+    pub(crate) fn is_quota(&self) -> bool {
+        let BatchEntry::Message(message) = self else { return false };
+        matches!(
+            **message,
+            Message::QuotaRequest(_) | Message::QuotaGrant(_) | Message::MemoryRequest
+        )
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct MessageBatch {
+    /// The arguments of the requests.
+    pub(crate) args: ArgumentBuffer,
+    /// The encoded replies, back to back.
+    #[serde(with = "serde_bytes")]
+    pub(crate) reply_bytes: Vec<u8>,
+    /// How many bytes of `reply_bytes` have been processed.
+    #[serde(skip)]
+    pub(crate) reply_bytes_taken: usize,
+    pub(crate) entries: VecDeque<BatchEntry>,
+    /// Requests and replies are stored outside `entries`, so that each cache line that crosses
+    /// cores carries two requests or eight replies.
+    pub(crate) requests: Vec<ForwardedRequest>,
+    /// The receive buffers of large requests, moved here to avoid copying their values. Each is
+    /// paired with its index in `requests`, in ascending order.
+    #[serde(skip)]
+    attached: VecDeque<(usize, LargeRequest)>,
+    pub(crate) reply_spans: Vec<ReplySpan>,
+    /// Empty batches being returned to the receiver. Without them, a shard that sends more than it
+    /// receives would run out.
+    #[serde(skip)]
+    pub(crate) recycled: Vec<MessageBatch>,
+    /// How many elements of `requests` have been taken.
+    #[serde(skip)]
+    requests_taken: usize,
+    /// When the requests were queued. Not sent to other nodes, whose clocks differ.
+    #[serde(skip)]
+    pub(crate) queued_ns: u64,
+    #[serde(skip)]
+    replies_taken: usize,
+}
+
+impl MessageBatch {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn push_request(&mut self, conn: ConnId, caller: Caller, request: ForwardedRequest) {
+        self.requests.push(request);
+        match self.entries.back_mut() {
+            Some(BatchEntry::Requests(it)) if it.conn == conn && it.caller == caller => {
+                it.count += 1
+            }
+            _ => {
+                self.entries.push_back(BatchEntry::Requests(RequestRun { conn, caller, count: 1 }))
+            }
+        }
+    }
+
+    /// Attaches the buffer that contains the arguments of the next request. Returns `None` if they
+    /// are not all within it.
+    pub(crate) fn attach(&mut self, args: Args<'_>, buffer: LargeRequest) -> Option<ArgumentRange> {
+        let range = self.args.push_within(args, buffer.as_bytes())?;
+        self.attached.push_back((self.requests.len(), buffer));
+        Some(range)
+    }
+
+    /// The attached buffer of a request, if it has one.
+    #[inline]
+    pub(crate) fn attached(&self, at: usize) -> Option<&LargeRequest> {
+        let find = || self.attached.iter().find(|it| it.0 == at).map(|it| &it.1);
+        if self.requests[at].is_large { find() } else { None }
+    }
+
+    /// The arguments of the request at index `at`.
+    #[inline]
+    pub(crate) fn args_of(&self, at: usize) -> Args<'_> {
+        let range = self.requests[at].args;
+        match self.attached(at) {
+            Some(buffer) => self.args.get_within(range, buffer.as_bytes()),
+            None => self.args.get(range),
+        }
+    }
+
+    /// Removes the attached buffer of a request that has been taken.
+    pub(crate) fn take_attached(&mut self) -> Option<LargeRequest> {
+        let is_taken = |it: &mut (usize, LargeRequest)| it.0 < self.requests_taken;
+        self.attached.pop_front_if(is_taken).map(|it| it.1)
+    }
+
+    /// Adds a reply that consists of the bytes appended to `reply_bytes` since the previous one.
+    #[inline]
+    pub(crate) fn push_reply(&mut self, ticket: Ticket, tail: Option<ZeroCopyValue>) {
+        let end = self.reply_bytes.len() as u32;
+        let Ticket::Reply { conn: to, reply_index } = ticket else {
+            return self.entries.push_back(BatchEntry::SingleReply { ticket, end, tail });
+        };
+        if tail.is_some() {
+            return self.entries.push_back(BatchEntry::SingleReply { ticket, end, tail });
+        }
+        self.reply_spans.push(ReplySpan { reply_index, end });
+        match self.entries.back_mut() {
+            Some(BatchEntry::Replies { conn, count }) if *conn == to => *count += 1,
+            _ => self.entries.push_back(BatchEntry::Replies { conn: to, count: 1 }),
+        }
+    }
+
+    /// The arguments of the next request, if it is large.
+    pub(crate) fn next_large(&self) -> Option<Args<'_>> {
+        self.requests[self.requests_taken].is_large.then(|| self.args_of(self.requests_taken))
+    }
+
+    /// Takes up to `count_max` of the next requests and adds them to `taken`, grouped by
+    /// connection. A large request is taken only if it is the first.
+    pub(crate) fn take_requests(&mut self, count_max: usize, taken: &mut Vec<TakenRun>) {
+        let first = self.requests_taken;
+        while self.requests_taken - first < count_max
+            && let Some(BatchEntry::Requests(run)) = self.entries.front_mut()
+        {
+            let start = self.requests_taken;
+            let count = (run.count as usize).min(first + count_max - start);
+            let offered = self.requests[start..start + count].iter().enumerate();
+            let is_large = |(at, it): (usize, &ForwardedRequest)| it.is_large && start + at > first;
+            let end =
+                offered.clone().find(|it| is_large(*it)).map_or(start + count, |it| start + it.0);
+            if end == start {
+                break;
+            }
+            taken.push((*run, start..end));
+            self.requests_taken = end;
+            run.count -= (end - start) as u32;
+            if run.count > 0 {
+                break;
+            }
+            self.entries.pop_front();
+        }
+    }
+
+    /// Undoes `take_requests` for the requests from index `first` on.
+    #[cold]
+    pub(crate) fn put_back(&mut self, taken: &[TakenRun], first: usize) {
+        for (run, range) in taken.iter().rev().filter(|(_, range)| range.end > first) {
+            let count = (range.end - range.start.max(first)) as u32;
+            self.entries.push_front(BatchEntry::Requests(RequestRun { count, ..*run }));
+        }
+        self.requests_taken = first;
+    }
+
+    /// Takes the next `count` replies and returns their indices.
+    pub(crate) fn take_replies(&mut self, count: u32) -> Range<usize> {
+        let start = self.replies_taken;
+        self.replies_taken += count as usize;
+        start..self.replies_taken
+    }
+
+    /// The reply index and the bytes of a reply that was taken.
+    #[inline]
+    pub(crate) fn reply(&mut self, at: usize) -> (u32, &[u8]) {
+        let ReplySpan { reply_index, end } = self.reply_spans[at];
+        (reply_index, self.next_reply(end))
+    }
+
+    /// Consumes the bytes of the next reply, which ends at offset `end`.
+    #[inline]
+    pub(crate) fn next_reply(&mut self, end: u32) -> &[u8] {
+        let start = std::mem::replace(&mut self.reply_bytes_taken, end as usize);
+        &self.reply_bytes[start..self.reply_bytes_taken]
+    }
+
+    /// Removes everything except replies.
+    pub(crate) fn retain_replies(&mut self) {
+        self.entries.retain(|entry| {
+            matches!(entry, BatchEntry::Replies { .. } | BatchEntry::SingleReply { .. })
+        });
+        self.requests.clear();
+        self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
+    }
+
+    /// Empties the batch for reuse.
+    pub(crate) fn clear(&mut self) {
+        self.args.clear(BATCH_CAPACITY_KEPT_BYTES);
+        self.reply_bytes.clear();
+        self.reply_bytes.shrink_to(BATCH_CAPACITY_KEPT_BYTES);
+        self.requests.clear();
+        self.requests.shrink_to(BATCH_CAPACITY_KEPT_BYTES / size_of::<ForwardedRequest>());
+        self.reply_spans.clear();
+        self.reply_spans.shrink_to(BATCH_CAPACITY_KEPT_BYTES / size_of::<ReplySpan>());
+        (self.reply_bytes_taken, self.requests_taken, self.replies_taken) = (0, 0, 0);
+        self.entries.clear();
+    }
+}

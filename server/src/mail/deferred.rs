@@ -1,0 +1,90 @@
+//! Replies that are deferred until the write has reached the append-only log or enough replicas.
+
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+use velodrome_data::ZeroCopyValue;
+use velodrome_protocol::resp::Proto;
+use velodrome_ring::replication::Outcome;
+
+use crate::mail::batch::Ticket;
+
+/// The deferred replies of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredReplies {
+    /// Indexed by reply id.
+    entries: Vec<Option<DeferredReply>>,
+    /// Free ids, reused in FIFO order so that ids mostly ascend.
+    free: VecDeque<u32>,
+    local_count: usize,
+}
+
+/// A reply and the acknowledgements that it waits for.
+#[derive(Debug)]
+pub(crate) struct DeferredReply {
+    /// Address of the requesting shard.
+    pub(crate) to: u16,
+    pub(crate) ticket: Ticket,
+    pub(crate) proto: Proto,
+    pub(crate) bytes: SmallVec<[u8; 16]>,
+    pub(crate) tail: Option<ZeroCopyValue>,
+    /// Outstanding acknowledgements: one per group, plus one for the append-only log.
+    pub(crate) pending_acks: u32,
+    /// At least one acknowledgement will never arrive.
+    pub(crate) uncertain: bool,
+    /// The error that replaces the reply if the outcome is uncertain.
+    pub(crate) uncertain_error: &'static str,
+    /// For WAIT: the reply is the number of replicas that are in sync.
+    pub(crate) counts_replicas: bool,
+    /// This is the complete reply to a client of this shard.
+    pub(crate) is_local: bool,
+}
+
+impl DeferredReplies {
+    /// The number of replies for this shard's own clients. They do not count as work outstanding on
+    /// other shards.
+    pub(crate) fn local_count(&self) -> usize {
+        self.local_count
+    }
+
+    /// Defers a reply and returns its id.
+    #[inline]
+    pub(crate) fn defer(&mut self, reply: DeferredReply) -> u64 {
+        self.local_count += usize::from(reply.is_local);
+        let index = self.free.pop_front().unwrap_or_else(|| {
+            self.entries.push(None);
+            self.entries.len() as u32 - 1
+        });
+        self.entries[index as usize] = Some(reply);
+        u64::from(index)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut DeferredReply> {
+        self.entries.get_mut(id as usize)?.as_mut()
+    }
+
+    /// Records one acknowledgement, or its failure. Returns the reply once none is outstanding.
+    #[inline]
+    pub(crate) fn acknowledge(&mut self, id: u64, outcome: Outcome) -> Option<DeferredReply> {
+        let reply = self.get_mut(id)?;
+        reply.pending_acks -= 1;
+        reply.uncertain |= outcome == Outcome::Uncertain;
+        if reply.pending_acks > 0 {
+            return None;
+        }
+        let reply = self.entries[id as usize].take()?;
+        self.local_count -= usize::from(reply.is_local);
+        self.free.push_back(id as u32);
+        if self.free.len() == self.entries.len() {
+            // Restart at index 0: the first entries are the most likely to be in the CPU cache.
+            self.free.clear();
+            self.entries.clear();
+        }
+        Some(reply)
+    }
+
+    /// The ids of all deferred replies.
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        (0..).zip(&self.entries).filter(|(_, index)| index.is_some()).map(|(at, _)| at).collect()
+    }
+}

@@ -1,0 +1,234 @@
+//! Wire encoding of message batches for shards on other nodes.
+//!
+//! The sender may run another release, and its bytes may be corrupt. A batch is therefore validated
+//! as a whole on arrival and then handled like one from a local shard. A command that this release
+//! lacks does not invalidate the batch: it gets an error reply when it is executed.
+
+use postcard::ser_flavors::Flavor;
+use velodrome_engine::DATABASES_MAX;
+use velodrome_protocol::command::{Route, Spec};
+use velodrome_protocol::resp::Args;
+
+use crate::mail::batch::{
+    BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
+};
+use crate::mail::replication::Change;
+use crate::tracking::Invalidation;
+
+/// The low bits of a client id. The bits above them are 0 for local clients and contain the
+/// sender's address for remote ones.
+const CLIENT_BITS: u32 = 48;
+
+impl MessageBatch {
+    /// Appends the encoded batch to `out`.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        postcard::serialize_with_flavor(self, AppendTo(out))
+            .expect("remote batches contain no process-local data");
+    }
+
+    /// Decodes a batch that the remote shard at address `from` sent to local shard `to`. Returns
+    /// `None` if it is malformed.
+    pub(crate) fn read(bytes: &[u8], from: u16, to: u16) -> Option<Self> {
+        let mut batch: Self = postcard::from_bytes(bytes).ok()?;
+        batch.validate(from, to).then_some(batch)
+    }
+
+    /// Checks every invariant that the receiver relies on, and restores the fields that are not
+    /// transmitted. Returns whether the batch is valid.
+    fn validate(&mut self, from: u16, to: u16) -> bool {
+        let (mut requests, mut replies, mut last_end) = (0, 0, 0);
+        let mut valid = self.args.is_valid();
+        for entry in &mut self.entries {
+            let start = last_end;
+            let mut advance_to = |end: u32| {
+                let ordered = last_end <= end && end as usize <= self.reply_bytes.len();
+                last_end = end;
+                ordered
+            };
+            valid = valid
+                && match entry {
+                    BatchEntry::Requests(run) => {
+                        requests += run.count as usize;
+                        run.count > 0 && validate_caller(&mut run.caller, from)
+                    }
+                    BatchEntry::Replies { count, .. } => {
+                        let spans = self.reply_spans.iter().skip(replies).take(*count as usize);
+                        replies += *count as usize;
+                        spans.map(|span| span.end).all(&mut advance_to)
+                    }
+                    BatchEntry::SingleReply { end, tail, .. } => {
+                        let after = tail.as_ref().map_or(0, |tail| u32::from(tail.trailing_len));
+                        advance_to(*end) && end.abs_diff(start) >= after
+                    }
+                    BatchEntry::Message(message) => validate_message(message, from, to),
+                };
+        }
+        let counted = requests == self.requests.len() && replies == self.reply_spans.len();
+        let args = &self.args;
+        valid
+            && counted
+            && self.requests.iter_mut().all(|request| {
+                let Some(args) = args.try_get(request.args) else { return false };
+                request.spec = Spec::of(args).ok();
+                request.slot = request.spec.and_then(|spec| slot_of(spec, args)).unwrap_or(NO_SLOT);
+                true
+            })
+    }
+}
+
+impl MessageBatch {
+    /// Removes and returns the sender's clock reading, if the batch starts with one.
+    pub(crate) fn take_clock(&mut self) -> Option<u64> {
+        let Some(BatchEntry::Message(message)) = self.entries.front() else { return None };
+        let Message::Clock { now_ms } = **message else { return None };
+        self.entries.pop_front();
+        Some(now_ms)
+    }
+
+    /// All replicated changes in the batch.
+    pub(crate) fn changes_mut(&mut self) -> impl Iterator<Item = &mut Change> {
+        let groups = self.entries.iter_mut().filter_map(|entry| match entry {
+            BatchEntry::Message(message) => match &mut **message {
+                Message::Replication(messages) => Some(messages),
+                _ => None,
+            },
+            _ => None,
+        });
+        groups.flatten().flat_map(|(_, message)| message.changes_mut())
+    }
+
+    /// Translates all expiry times to the clock of a node that is `offset_ms` ahead.
+    pub(crate) fn shift_expiry_times(&mut self, offset_ms: i64) {
+        self.changes_mut().for_each(|change| change.shift_expiry(offset_ms));
+        for entry in &mut self.entries {
+            let BatchEntry::Message(message) = entry else { continue };
+            match &mut **message {
+                Message::Fetched { item: Some(carried), .. } => carried.shift_expiry(offset_ms),
+                Message::Lock(LockRequest { batch: Some(batch), .. })
+                | Message::Run { batch, .. } => {
+                    for op in &mut batch.ops {
+                        if let OpKind::Put(carried) = &mut op.kind {
+                            carried.shift_expiry(offset_ms);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Shard addresses are local to a node, so transaction and client ids are rewritten to the
+/// receiver's addresses. Returns whether the message is valid.
+fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
+    match message {
+        Message::Lock(enter) => {
+            enter.transaction.shard = from;
+            enter.watcher = enter.watcher.map(|watcher| remote_client_id(watcher, from));
+            enter.batch.as_mut().is_none_or(|batch| validate_transaction_batch(batch, from))
+        }
+        Message::Run { transaction, batch, .. } => {
+            transaction.shard = from;
+            validate_transaction_batch(batch, from)
+        }
+        Message::Unlock { transaction, .. } => {
+            transaction.shard = from;
+            true
+        }
+        Message::Unwatch { watcher } => {
+            *watcher = remote_client_id(*watcher, from);
+            true
+        }
+        Message::StopTracking { client } => {
+            *client = remote_client_id(*client, from);
+            true
+        }
+        Message::Invalidate(all) => {
+            for stale in all {
+                if let Invalidation::Read { client: id, .. }
+                | Invalidation::Prefixed { by: id, .. } = stale
+                {
+                    *id &= (1 << CLIENT_BITS) - 1;
+                }
+            }
+            true
+        }
+        Message::Locked { transaction, .. }
+        | Message::LockQueueFull { transaction }
+        | Message::Fetched { transaction, .. } => {
+            transaction.shard = to;
+            true
+        }
+        Message::Replication(messages) => messages.iter().all(|(_, message)| message.is_sound()),
+        _ => true,
+    }
+}
+
+fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
+    let TransactionBatch { args, ops: pieces, .. } = batch;
+    args.is_valid()
+        && pieces.iter_mut().all(|op| {
+            let Some(args) = args.try_get(op.request.args) else { return false };
+            let slot = match op.kind {
+                OpKind::Run => Spec::of(args).ok().and_then(|spec| slot_of(spec, args)),
+                OpKind::Fetch | OpKind::Put(_) | OpKind::Remove => {
+                    Some(velodrome_ring::slot(args.get(0)))
+                }
+                OpKind::CheckPrimary(_) => None,
+            };
+            op.request.slot = slot.unwrap_or(NO_SLOT);
+            validate_caller(&mut op.request.caller, from)
+        })
+}
+
+/// The slot by which the sender routed a request. `None` if it has no key or invalid arguments.
+#[inline]
+fn slot_of(spec: &Spec, args: Args<'_>) -> Option<u16> {
+    if let Some(key) = spec.only_key(args) {
+        return Some(velodrome_ring::slot(key));
+    }
+    match spec.decode(args).ok()?.route() {
+        Route::Key(key) => Some(velodrome_ring::slot(key)),
+        Route::Keys(keys) => Some(velodrome_ring::slot(keys.key(0))),
+        Route::Slot(slot) => Some(slot),
+        Route::Connection | Route::AllShards | Route::Transaction => None,
+    }
+}
+
+fn validate_caller(caller: &mut Caller, from: u16) -> bool {
+    caller.client = remote_client_id(caller.client, from);
+    usize::from(caller.db) < DATABASES_MAX
+}
+
+/// Maps the id of a remote client into a range that cannot collide with local ids.
+fn remote_client_id(client: u64, from: u16) -> u64 {
+    client & ((1 << CLIENT_BITS) - 1) | u64::from(from) << CLIENT_BITS
+}
+
+/// Whether the id belongs to a client of this node.
+pub(crate) fn is_local_client(client: u64) -> bool {
+    client >> CLIENT_BITS == 0
+}
+
+/// A postcard flavour that appends whole slices to an existing buffer.
+struct AppendTo<'a>(&'a mut Vec<u8>);
+
+impl Flavor for AppendTo<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(data);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+        self.0.push(data);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}

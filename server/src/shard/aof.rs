@@ -1,0 +1,154 @@
+//! What this shard writes to the append-only log: its changes and its replication positions.
+
+use velodrome_ring::replication::Member;
+
+use crate::durability::aof::{Backpressure, MultiShardTransaction};
+use crate::durability::handover::AofHandle;
+use crate::durability::positions::LoggedPosition;
+use crate::durability::records::Records;
+use crate::limits::{
+    ACKS_WAITING_MAX, AOF_TRANSACTION_WAIT_MS_MAX, AOF_TRANSACTION_WAIT_TURNS, FRAME_BYTES_TARGET,
+};
+use crate::mail::batch::TransactionId;
+use crate::mail::replication::GroupMessage;
+use crate::shard::Shard;
+
+impl Shard {
+    /// CONFIG SET appendonly: enables or disables the append-only log.
+    pub(crate) fn turn_log(&mut self, is_on: bool) {
+        let Some(aof) = self.node_state.aof.clone() else { return };
+        if is_on == self.aof.is_some() {
+            return;
+        }
+        aof.set_on(is_on);
+        if is_on {
+            aof.record_enabled();
+            let consumers = self.engine.effects_mut();
+            (consumers.records, consumers.aof_records) = (true, Some(Records::default()));
+            self.aof = Some(AofHandle::new(aof, self.id));
+            return self.replication.mark_positions_unlogged();
+        }
+        self.hand_over();
+        let consumers = self.engine.effects_mut();
+        (consumers.records, consumers.aof_records) = (consumers.replicates, None);
+        self.aof = None;
+    }
+
+    /// Determines whether writes may run in this turn.
+    pub(crate) fn keep_pace(&mut self, now_ns: u64) {
+        let is_last =
+            self.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
+        let pace = match &self.aof {
+            _ if is_last => Backpressure::Delay,
+            Some(handle) => handle.aof.backpressure(now_ns),
+            None => Backpressure::Admit,
+        };
+        if std::mem::replace(&mut self.aof_backpressure, pace) == Backpressure::Delay
+            && pace != Backpressure::Delay
+        {
+            self.resume_held();
+        }
+    }
+
+    /// Sends a replica's acknowledgement to its primary once the changes are durable.
+    pub(crate) fn confirm_when_durable(&mut self, to: Member, mail: GroupMessage) {
+        let buffer = self.logged_buffers();
+        match &self.aof {
+            // If too many are queued, drop it: the primary retransmits.
+            Some(handle) if handle.aof.durable(self.id) < buffer => {
+                let confirmations = &mut self.awaiting_fsync.acks;
+                if confirmations.len() < ACKS_WAITING_MAX {
+                    confirmations.push_back((buffer, to, mail));
+                }
+            }
+            _ => self.send_copies(to, mail.0, mail.1),
+        }
+    }
+
+    /// Marks the end of a transaction that changed several shards, so that the append-only log
+    /// writes all its changes atomically.
+    pub(crate) fn share_changes(&mut self, transaction: TransactionId, shards: u16) {
+        if shards > 0 {
+            self.awaiting_fsync.transactions.push(MultiShardTransaction { transaction, shards });
+        }
+    }
+
+    /// Hands the turn's changes to the append-only log. While a transaction is in progress this is
+    /// briefly delayed, so that its changes stay together.
+    pub(crate) fn log_changes(&mut self) {
+        let bytes = self.engine.effects().aof_records.as_ref().map_or(0, Records::len);
+        let (in_transaction, now_ms) = (self.transactions.is_amid(), self.ctx.now_ms);
+        let Some(handle) = &mut self.aof else {
+            self.hand_over();
+            return;
+        };
+        handle.turns_waited = if in_transaction { handle.turns_waited + 1 } else { 0 };
+        // A few turns may take long if the machine is busy.
+        let waits = in_transaction
+            && (1..FRAME_BYTES_TARGET).contains(&bytes)
+            && (now_ms
+                <= *handle.waits_since_ms.get_or_insert(now_ms) + AOF_TRANSACTION_WAIT_MS_MAX
+                || handle.turns_waited <= AOF_TRANSACTION_WAIT_TURNS);
+        if !waits {
+            self.hand_over();
+        }
+    }
+
+    /// The number of buffers that contain all of this shard's changes, including the current one.
+    pub(crate) fn logged_buffers(&self) -> u64 {
+        let has_more =
+            self.engine.effects().aof_records.as_ref().is_some_and(|records| !records.is_empty());
+        self.aof.as_ref().map_or(0, |handle| handle.handed + u64::from(has_more))
+    }
+
+    /// Returns whether the append-only log has accepted all changes.
+    pub(crate) fn hand_over(&mut self) -> bool {
+        if self.engine.effects().is_replaying {
+            return true;
+        }
+        if self.replication.is_enabled() && self.aof.is_some() {
+            // The replication positions must cover all changes that go into the same buffer.
+            self.follow();
+            self.log_standings();
+        }
+        let (mut empty, shares) = (Records::default(), &mut self.awaiting_fsync.transactions);
+        let records = self.engine.effects_mut().aof_records.as_mut().unwrap_or(&mut empty);
+        if records.is_empty() && shares.is_empty() {
+            return true;
+        }
+        let Some(aof) = &self.node_state.aof else { return true };
+        let len = records.len();
+        let taken = aof.hand_over(self.id, records, shares);
+        if let Some(handle) = self.aof.as_mut().filter(|_| taken) {
+            self.snapshot_cursor.owed_bytes += len as i64;
+            handle.handed += 1;
+            (handle.counted_bytes, handle.waits_since_ms) = (0, None);
+        }
+        taken
+    }
+
+    fn push_standing(&self, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
+        let Some(cluster) = &self.routes.cluster else { return };
+        let mut position = self.replication.replication_position(group);
+        position.is_mixed |= is_mixed;
+        LoggedPosition { cluster: cluster.id as u64, state: position }.push(group, records);
+    }
+
+    /// Appends the replication positions that have changed to the pending records.
+    pub(crate) fn log_standings(&mut self) {
+        let Some(mut records) = self.engine.effects_mut().aof_records.take() else { return };
+        while let Some(group) = self.replication.unlogged_positions.take() {
+            self.push_standing(group, false, records.bytes_mut());
+        }
+        self.engine.effects_mut().aof_records = Some(records);
+    }
+
+    /// Appends all replication positions to a snapshot whose last items have been written.
+    pub(crate) fn save_standings(&self, records: &mut Vec<u8>) {
+        // Without an append-only log to replay after it, a snapshot is not point-in-time.
+        let is_mixed = self.aof.is_none();
+        for group in self.replication.groups() {
+            self.push_standing(group, is_mixed, records);
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! How shards request memory from each other and donate it (see `memory_pool.rs`).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use velodrome_engine::limits::MEMORY_BYTES_MIN;
+use velodrome_engine::{EvictionEstimate, Limits, Policy};
+use velodrome_metrics::gauges::Snapshot;
+
+use crate::limits::{
+    BACKGROUND_STEPS_PER_TURN_MAX, MEMORY_REQUEST_MS_MAX, MEMORY_WAIT_MS_MAX, TICK_MS,
+};
+use crate::mail::batch::Message;
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::shard::memory_pool::{PoolHandle, UnassignedBytes};
+
+/// A shard requests this many steps at once, because it evicts its own items until they arrive. The
+/// surplus becomes spare.
+const REQUEST_STEPS: u64 = 16;
+
+/// A donor promises at most this many steps, so that several can contribute.
+const PROMISED_STEPS_MAX: u64 = 4;
+
+/// The margin for busy collections is their size divided by this, within bounds. It must cover what
+/// one turn can write.
+const MARGIN_SHARE: u64 = 4;
+const MARGIN_BYTES_MIN: u64 = 2 << 20;
+const MARGIN_BYTES_MAX: u64 = 16 << 20;
+
+/// The estimate that a shard requests its margin with. It outranks any item on another shard except
+/// a busy collection.
+const BUSY: EvictionEstimate = EvictionEstimate { idle_ms: 1, ..EvictionEstimate::BEST };
+
+/// A shard's state as a requester and as a donor of memory.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryRequests {
+    /// It had little free memory after the last turn.
+    is_short: bool,
+    request: Option<MemoryRequest>,
+    /// No new request before this time, because the last one got nothing.
+    backoff_until_ms: u64,
+    /// The requesting shard, and the bytes promised to it.
+    promised: Option<(u16, u64)>,
+    /// The value of what this shard would evict next, and when that was estimated.
+    eviction_estimate: Option<EvictionEstimate>,
+    estimated_ms: u64,
+    waiting: Option<WaitingWrite>,
+    /// Until this time, free memory is reserved for a waiting write.
+    reserved_until_ms: u64,
+    /// The part of its limit that the shard keeps for busy collections and their margin.
+    busy_limit_bytes: u64,
+    /// Since when the margin has been incomplete without any memory arriving.
+    lacks_margin_since_ms: Option<u64>,
+    /// Whether it is counted in `Pool::donors`.
+    is_donor: bool,
+}
+
+impl MemoryRequests {
+    /// Whether a write is waiting for memory from other shards.
+    pub(crate) fn has_waiting_write(&self) -> bool {
+        self.waiting.is_some()
+    }
+}
+
+/// A shard's outstanding request for memory.
+#[derive(Debug)]
+struct MemoryRequest {
+    bytes_left: u64,
+    since_ms: u64,
+    /// A write is waiting, or is about to, so donors give regardless of the value of their items.
+    is_urgent: bool,
+}
+
+/// A write that waits because its value is larger than the shard's quota.
+#[derive(Clone, Copy, Debug)]
+struct WaitingWrite {
+    len: usize,
+    /// When the shard last received memory.
+    since_ms: u64,
+    /// When the write was last retried. Its client may have disconnected.
+    tried_ms: u64,
+}
+
+impl Shard {
+    /// Connects the shard to the memory pool and releases the memory that it does not need.
+    pub(crate) fn join_memory(&mut self) {
+        let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+        let even_bytes = memory_bytes / self.node_state.shard_count() as u64;
+        let pool = Arc::clone(&self.node_state.memory_pool);
+        self.engine.effects_mut().memory = PoolHandle::new(pool, even_bytes);
+        self.spare_memory();
+    }
+
+    /// Releases memory that this shard does not need, and frees some for a requesting shard.
+    /// Returns whether that shard may want more in the next turn.
+    pub(crate) fn share_memory(&mut self, wire: &impl Wire) -> bool {
+        if self.node_state.shard_count() == 1 {
+            return false;
+        }
+        let mut helps = false;
+        let requester = self.engine.effects().memory.pool.requester();
+        if requester != Some(self.id) && self.memory_requests.request.take().is_some() {
+            // Another shard has replaced this one's request, which had got nothing for a while.
+            self.memory_requests.backoff_until_ms = self.ctx.now_ms + TICK_MS;
+        }
+        match requester {
+            None => self.memory_requests.promised = None,
+            Some(requester) if requester == self.id => self.take_given(),
+            Some(requester) => helps = self.help(requester, wire),
+        }
+        if self.ctx.now_ms >= self.memory_requests.reserved_until_ms {
+            self.spare_memory();
+        }
+        self.memory_requests.is_short = self.engine.is_low_on_memory();
+        self.count_as_donor();
+        helps || self.budget.is_paused()
+    }
+
+    /// Publishes whether this shard could free memory for other shards' busy collections.
+    fn count_as_donor(&mut self) {
+        let memory = &self.engine.effects().memory;
+        let kept_bytes = memory.min_bytes().max(self.memory_requests.busy_limit_bytes);
+        let is_donor = self.engine.limits().memory_bytes_max >= kept_bytes + memory.step_bytes()
+            && self.engine.can_evict_any();
+        match (std::mem::replace(&mut self.memory_requests.is_donor, is_donor), is_donor) {
+            (false, true) => _ = memory.pool.donors.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = memory.pool.donors.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+    }
+
+    #[inline]
+    fn spare_memory(&mut self) {
+        let step_bytes = self.engine.effects().memory.step_bytes();
+        let kept_bytes = (self.engine.accounted_bytes() + 2 * step_bytes).max(MEMORY_BYTES_MIN);
+        let kept_bytes = kept_bytes.max(self.memory_requests.busy_limit_bytes);
+        let more_bytes = self.engine.limits().memory_bytes_max.saturating_sub(kept_bytes);
+        if more_bytes >= step_bytes && self.node_state.shard_count() > 1 {
+            self.give_memory(more_bytes, |memory| &memory.pool.spare);
+        }
+    }
+
+    /// Lowers this shard's limit by `bytes` of free memory. Returns false if the node's limit has
+    /// changed.
+    #[cold]
+    fn give_memory(&mut self, bytes: u64, to: impl Fn(&PoolHandle) -> &UnassignedBytes) -> bool {
+        let before = *self.engine.limits();
+        let memory_bytes_max = before.memory_bytes_max - bytes;
+        if self.engine.set_limits(Limits { memory_bytes_max, ..before }).is_err() {
+            return false;
+        }
+        let memory = &self.engine.effects().memory;
+        let is_given = to(memory).add(memory.generation, bytes);
+        if !is_given {
+            // This shard will receive the new limit shortly.
+            self.engine.set_limits(before).expect("the previous limits were valid");
+        }
+        is_given
+    }
+
+    fn gain_memory(&mut self, bytes: u64) {
+        let mut limits = *self.engine.limits();
+        limits.memory_bytes_max += bytes;
+        if self.engine.set_limits(limits).is_err() {
+            // The engine cannot address more memory.
+            self.engine.effects().memory.give(bytes);
+        }
+    }
+
+    /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
+    #[inline]
+    pub(crate) fn call_if_short(&mut self) {
+        let needed_bytes = self.engine.limit_for_busy(self.ctx.now_ms);
+        if needed_bytes.is_some() || self.memory_requests.busy_limit_bytes > 0 {
+            self.keep_margin(needed_bytes);
+        }
+        if self.memory_requests.is_short && self.budget.is_busy() {
+            self.call_for_some();
+        }
+    }
+
+    /// Requests the missing part of the margin for busy collections, and pauses requests if much is
+    /// missing.
+    #[inline(never)]
+    fn keep_margin(&mut self, needed_bytes: Option<u64>) {
+        let can_call = self.node_state.shard_count() > 1
+            && self.engine.policy() != Policy::NoEviction
+            && !self.node_state.is_loading();
+        let margin_of =
+            |bytes: u64| (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+        let (needed_bytes, margin_bytes) =
+            needed_bytes.filter(|_| can_call).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
+        // Keep more than the margin, so that requests are less frequent.
+        self.memory_requests.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
+        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+        let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
+        let shortfall_bytes = (needed_bytes + margin_bytes).saturating_sub(available_bytes);
+        let has_donors =
+            memory.pool.donors.load(Ordering::Relaxed) > u32::from(self.memory_requests.is_donor);
+        let mut waits = false;
+        if shortfall_bytes > 0 && has_donors {
+            let since_ms = *self.memory_requests.lacks_margin_since_ms.get_or_insert(now_ms);
+            let within_timeout = now_ms < since_ms + MEMORY_WAIT_MS_MAX;
+            let is_requesting =
+                self.memory_requests.request.as_ref().is_some_and(|call| call.is_urgent);
+            if !is_requesting && (within_timeout || now_ms >= self.memory_requests.backoff_until_ms)
+            {
+                self.call(shortfall_bytes + margin_bytes / 2, BUSY, true);
+            }
+            waits = within_timeout && shortfall_bytes > margin_bytes / 4;
+        } else {
+            self.memory_requests.lacks_margin_since_ms = None;
+        }
+        self.budget.set_paused(waits);
+        self.engine.defer_eviction(waits);
+    }
+
+    #[cold]
+    fn call_for_some(&mut self) {
+        let memory = &self.engine.effects().memory;
+        let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
+        let waits = self.memory_requests.request.is_some()
+            || self.ctx.now_ms < self.memory_requests.backoff_until_ms
+            || self.node_state.is_loading();
+        if waits || has_spare {
+            return;
+        }
+        // A shard that cannot evict anything would have to reject writes.
+        let outlook = self.outlook().unwrap_or(EvictionEstimate::BEST);
+        self.call(REQUEST_STEPS * step_bytes, outlook, false);
+    }
+
+    /// Requests memory, unless another shard is already requesting.
+    fn call(&mut self, bytes: u64, outlook: EvictionEstimate, is_urgent: bool) {
+        let (id, since_ms) = (self.id, self.ctx.now_ms);
+        if self.engine.effects().memory.pool.begin_request(id, bytes, outlook, since_ms) {
+            self.memory_requests.request =
+                Some(MemoryRequest { bytes_left: bytes, since_ms, is_urgent });
+            // Wake the other shards, which sleep if they have no clients.
+            let other_shards =
+                (0..self.node_state.shard_count() as u16).filter(|shard| *shard != id);
+            other_shards.for_each(|shard| self.send(shard, Message::MemoryRequest));
+        }
+    }
+
+    /// Takes the memory granted to this shard. The request ends when it is satisfied or the grants
+    /// stop.
+    fn take_given(&mut self) {
+        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+        let bytes = memory.pool.granted.take(memory.generation, u64::MAX);
+        let mut call = self.memory_requests.request.take();
+        if let Some(call) = call.as_mut().filter(|_| bytes > 0) {
+            call.bytes_left = call.bytes_left.saturating_sub(bytes);
+            call.since_ms = now_ms;
+            memory.pool.since_ms.store(now_ms, Ordering::Relaxed);
+            self.memory_requests.waiting.iter_mut().for_each(|waiting| waiting.since_ms = now_ms);
+        }
+        let is_active = |call: &MemoryRequest| {
+            call.bytes_left > 0 && now_ms < call.since_ms + MEMORY_REQUEST_MS_MAX
+        };
+        if !call.as_ref().is_some_and(is_active) {
+            memory.pool.end_request(self.id);
+            if call.take().is_some_and(|call| call.bytes_left > 0) {
+                self.memory_requests.backoff_until_ms = now_ms + TICK_MS;
+            }
+        }
+        self.memory_requests.request = call;
+        if bytes > 0 {
+            self.memory_requests.lacks_margin_since_ms = None;
+            self.gain_memory(bytes);
+        }
+    }
+
+    /// Frees memory for a requesting shard if the items here are less valuable than its own.
+    /// Returns whether they are and it still needs memory.
+    #[cold]
+    fn help(&mut self, requester: u16, wire: &impl Wire) -> bool {
+        let memory = &self.engine.effects().memory;
+        let (step_bytes, mut least_bytes) = (memory.step_bytes(), memory.min_bytes());
+        // Busy collections are evicted only for a write that would otherwise be rejected.
+        if memory.pool.estimate() != EvictionEstimate::BEST {
+            least_bytes = least_bytes.max(self.memory_requests.busy_limit_bytes);
+        }
+        let givable_bytes = self.engine.limits().memory_bytes_max.saturating_sub(least_bytes);
+        let promised = self.memory_requests.promised.take().filter(|(to, _)| *to == requester);
+        let mut bytes = promised.map_or(0, |(_, bytes)| bytes);
+        if bytes == 0 && givable_bytes > 0 && self.yields(step_bytes) {
+            let pool = &self.engine.effects().memory.pool;
+            bytes = pool.promise(requester, (PROMISED_STEPS_MAX * step_bytes).min(givable_bytes));
+        }
+        let wanted = bytes.min(givable_bytes);
+        if wanted == 0 {
+            return false;
+        }
+        self.budget.begin_maintenance(wire.now_ns());
+        let mut free = 0;
+        for _ in 0..BACKGROUND_STEPS_PER_TURN_MAX {
+            free = self.engine.free_for_other_shards(wanted, self.ctx.now_ms, 1);
+            self.budget.check_time(wire.now_ns());
+            if free == wanted || self.budget.slice_expired() {
+                break;
+            }
+        }
+        if free > 0 && self.give_memory(free, |memory| &memory.pool.granted) {
+            bytes -= free;
+        }
+        self.memory_requests.promised = (bytes > 0).then_some((requester, bytes));
+        true
+    }
+
+    /// Whether this shard has a step of free memory, or would evict items less valuable than the
+    /// requester's.
+    fn yields(&mut self, step_bytes: u64) -> bool {
+        let requester_estimate = self.engine.effects().memory.pool.estimate();
+        self.engine.free_for_other_shards(step_bytes, self.ctx.now_ms, 0) == step_bytes
+            || self.outlook().is_some_and(|own| own.is_clearly_below(&requester_estimate))
+    }
+
+    /// The value of what this shard would evict next, recomputed at most ten times a second.
+    fn outlook(&mut self) -> Option<EvictionEstimate> {
+        let now_ms = self.ctx.now_ms;
+        if now_ms >= self.memory_requests.estimated_ms + TICK_MS {
+            self.memory_requests.estimated_ms = now_ms;
+            self.memory_requests.eviction_estimate = self.engine.eviction_estimate(now_ms);
+        }
+        self.memory_requests.eviction_estimate
+    }
+
+    /// Whether a write must wait for other shards to free memory, because its value is larger than
+    /// this shard's quota.
+    pub(crate) fn awaits_room(&mut self, value_len: usize) -> bool {
+        let shortfall_bytes = self.engine.shortfall_for(value_len);
+        if shortfall_bytes == 0 || self.node_state.shard_count() == 1 {
+            self.memory_requests.waiting.take_if(|waiting| waiting.len == value_len);
+            return false;
+        }
+        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+        let spare_bytes = memory.pool.spare.take(memory.generation, shortfall_bytes);
+        if spare_bytes > 0 {
+            self.gain_memory(spare_bytes);
+        }
+        // On a busy machine, turns may be far apart.
+        let waiting =
+            self.memory_requests.waiting.filter(|it| now_ms < it.tried_ms + MEMORY_WAIT_MS_MAX);
+        let since_ms = waiting.map_or(now_ms, |waiting| waiting.since_ms);
+        let shortfall_bytes = shortfall_bytes - spare_bytes;
+        if shortfall_bytes == 0
+            || now_ms >= since_ms + MEMORY_WAIT_MS_MAX
+            || !self.siblings_have(shortfall_bytes)
+        {
+            self.memory_requests.waiting = None;
+            return false;
+        }
+        self.memory_requests.waiting =
+            Some(WaitingWrite { len: value_len, since_ms, tried_ms: now_ms });
+        let is_requesting =
+            self.memory_requests.request.as_ref().is_some_and(|call| call.is_urgent);
+        if !is_requesting {
+            self.call(shortfall_bytes, EvictionEstimate::BEST, true);
+        }
+        true
+    }
+
+    /// Reserves the free memory for a write that is waiting for more.
+    pub(crate) fn keep_memory(&mut self) {
+        self.memory_requests.reserved_until_ms = self.ctx.now_ms + MEMORY_REQUEST_MS_MAX;
+    }
+
+    /// Whether the other shards could free this much, judging by their published metrics.
+    fn siblings_have(&self, bytes: u64) -> bool {
+        let (policy, least) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
+        let could_free = |it: Snapshot| {
+            let evictable: u64 = match policy {
+                Policy::NoEviction => 0,
+                _ if policy.can_reject_writes() => it.expires.iter().sum(),
+                _ => it.keys.iter().sum(),
+            };
+            let stored = it.accounted_bytes as f64 * evictable as f64 / it.items.max(1) as f64;
+            let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + stored as u64;
+            free.min(it.quota_bytes.saturating_sub(least))
+        };
+        let other_shards =
+            (0..self.node_state.shard_count()).filter(|at| *at != usize::from(self.id));
+        other_shards.map(|at| could_free(self.node_state.gauges[at].snapshot())).sum::<u64>()
+            >= bytes
+    }
+}

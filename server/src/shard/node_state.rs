@@ -1,0 +1,397 @@
+//! Node-wide state: identity, addresses, and the metrics that the shards publish.
+//!
+//! It is shared by all threads. Apart from the counters it rarely changes, and ordinary requests do
+//! not need it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crossbeam_utils::CachePadded;
+use velodrome_access::users::LatestUsers;
+use velodrome_config::Config;
+use velodrome_control::scripts::ScriptStore;
+use velodrome_control::status;
+use velodrome_metrics::gauges::Gauges;
+use velodrome_monitoring::sample::Reading;
+use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, flags};
+use velodrome_ring::cluster::{Cluster, NodeInfo};
+use velodrome_ring::planner::is_settled;
+use velodrome_ring::replication::Member;
+use velodrome_ring::{GROUP_COUNT, NodeId};
+use velodrome_tls::Certificates;
+
+use crate::durability::aof::Aof;
+use crate::durability::snapshot::{SnapshotHost, Snapshots};
+use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
+use crate::shard::memory_pool::Pool;
+use crate::shard::scripts::ScriptSources;
+
+/// State shared by all threads of a node.
+pub(crate) struct NodeState {
+    /// 40 hexadecimal digits, random at each start.
+    pub(crate) run_id: String,
+    /// 40 hexadecimal digits, derived from `--node-id` or random.
+    pub(crate) node_id: String,
+    /// The node's identity on the ring, and its name.
+    pub(crate) node: NodeId,
+    pub(crate) name: String,
+    /// Start time in milliseconds since the Unix epoch.
+    pub(crate) started_ms: u64,
+    /// The single-node cluster that a standalone node reports; built on first use.
+    standalone: OnceLock<Arc<Cluster>>,
+    cluster: Mutex<ClusterView>,
+    /// The latest metrics of each other node, and whether the HTTP thread has yet to take them.
+    peer_metrics: Mutex<BTreeMap<NodeId, (Vec<u8>, bool)>>,
+    /// Some nodes are unreachable, and too few remain to commit a failover.
+    is_quorum_lost: AtomicBool,
+    /// Why the cluster rejected this node, which then shuts down.
+    pub(crate) join_error: OnceLock<String>,
+    /// The peers of a cluster that this standalone node was invited to. It restarts to join them.
+    pub(crate) invitation: Mutex<Option<String>>,
+    /// All of this node's replicas have been in sync at some point since it started.
+    has_synced: AtomicBool,
+    /// The port for Redis clients; 0 if there is none.
+    pub(crate) resp_port: u16,
+    /// The I/O backend in use and, if it is a fallback, the reason. Set by the first shard to
+    /// start.
+    driver: OnceLock<(&'static str, String)>,
+    /// The CPU of each shard, if they are pinned and poll the network card; otherwise empty.
+    pub(crate) polling_cpus: Vec<usize>,
+    pub(crate) executable: String,
+    pub(crate) config_file: String,
+    pub(crate) machine_memory_bytes: u64,
+    /// The memory available to the node: the machine's, or the container's limit.
+    pub(crate) usable_memory_bytes: u64,
+    /// The maximum number of memory mappings for the process.
+    pub(crate) mappings_max: usize,
+    /// The append-only log, which may be disabled. `None` without a data directory.
+    pub(crate) aof: Option<Arc<Aof>>,
+    pub(crate) loading: Loading,
+    /// `None` without persistence.
+    pub(crate) snapshots: Option<Arc<Snapshots>>,
+    pub(crate) users: Arc<LatestUsers>,
+    /// Functions and loaded scripts.
+    pub(crate) script_store: Arc<ScriptStore>,
+    /// The scripts that clients have sent.
+    pub(crate) scripts: ScriptSources,
+    /// The certificates presented to TLS clients.
+    pub(crate) certificates: Arc<Certificates>,
+    /// The node's memory limit for data, in bytes; CONFIG SET changes it.
+    pub(crate) memory_bytes_max: AtomicU64,
+    pub(crate) memory_pool: Arc<Pool>,
+    /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
+    config: Mutex<Arc<Config>>,
+    /// Indexed by shard.
+    pub(crate) gauges: Vec<CachePadded<Gauges>>,
+    /// Open connections, incremented by the accepting shard at handover.
+    pub(crate) connections: PerShard,
+    /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
+    /// that they have not processed yet.
+    pub(crate) cross_shard_bytes: PerShard,
+    /// MONITOR clients, per shard and in total.
+    pub(crate) monitors: PerShard,
+    monitors_total: AtomicU32,
+    /// MONITOR output in transit to each shard.
+    pub(crate) monitor_bytes: PerShard,
+    /// Clients with subscriptions.
+    pub(crate) subscribers: PerShard,
+    client_ids: AtomicU64,
+    slow_ids: AtomicU64,
+    /// In a cluster, the time spent executing requests, by the group of their first key.
+    pub(crate) group_ns: Box<[AtomicU64]>,
+}
+
+impl NodeState {
+    /// The state of a node that started at `started_ms`, with all other fields empty.
+    pub(crate) fn new(shards: usize, started_ms: u64) -> Self {
+        Self {
+            run_id: String::new(),
+            node_id: String::new(),
+            node: NodeId::default(),
+            name: String::new(),
+            started_ms,
+            standalone: OnceLock::new(),
+            join_error: OnceLock::new(),
+            invitation: Mutex::default(),
+            cluster: Mutex::default(),
+            peer_metrics: Mutex::default(),
+            is_quorum_lost: AtomicBool::new(false),
+            has_synced: AtomicBool::new(false),
+            resp_port: 0,
+            driver: OnceLock::new(),
+            polling_cpus: Vec::new(),
+            executable: String::new(),
+            config_file: String::new(),
+            machine_memory_bytes: 0,
+            usable_memory_bytes: u64::MAX,
+            mappings_max: MAPPINGS_DEFAULT,
+            aof: None,
+            loading: Loading::default(),
+            snapshots: None,
+            users: Arc::default(),
+            script_store: Arc::default(),
+            scripts: ScriptSources::default(),
+            certificates: Arc::default(),
+            memory_bytes_max: AtomicU64::new(0),
+            memory_pool: Arc::default(),
+            config: Mutex::default(),
+            gauges: (0..shards).map(|_| CachePadded::default()).collect(),
+            connections: PerShard::new(shards),
+            cross_shard_bytes: PerShard::new(shards),
+            monitors: PerShard::new(shards),
+            monitors_total: AtomicU32::new(0),
+            monitor_bytes: PerShard::new(shards),
+            subscribers: PerShard::new(shards),
+            client_ids: AtomicU64::new(1),
+            slow_ids: AtomicU64::new(0),
+            group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
+        }
+    }
+
+    /// Records the I/O backend. All shards use the same one.
+    pub(crate) fn set_driver(&self, name: &'static str, fallback_reason: &str) {
+        self.driver.get_or_init(|| (name, fallback_reason.to_owned()));
+    }
+
+    /// The I/O backend in use and the reason for a fallback; both are empty until a shard has
+    /// started.
+    pub(crate) fn driver(&self) -> (&str, &str) {
+        self.driver.get().map_or(("", ""), |(name, reason)| (name, reason))
+    }
+
+    /// The single-node cluster that this node reports while it is standalone.
+    pub(crate) fn standalone(&self, config: &Config) -> &Arc<Cluster> {
+        self.standalone.get_or_init(|| {
+            let announced = config.announce.as_ref();
+            let shards = self.shard_count();
+            Arc::new(Cluster::alone(NodeInfo {
+                name: self.name.clone(),
+                member: Member { node: self.node, incarnation: 0 },
+                peer_address: String::new(),
+                client_host: announced.map_or("127.0.0.1".into(), |address| address.host.clone()),
+                resp_port: announced
+                    .and_then(|address| address.port)
+                    .unwrap_or(config.client_port()),
+                cluster_port: self.resp_port,
+                cluster_tls_port: config.tls_port,
+                memcached_port: config.memcached_port,
+                http_port: config.announced_http_port(),
+                core_ports: config.core_ports(shards),
+                cores: shards as u16,
+                is_durable: false,
+                zone: config.zone.clone(),
+            }))
+        })
+    }
+
+    /// The limit on all connection buffers, given a limit of `memory_bytes` for data.
+    pub(crate) fn client_memory_bytes_max(&self, config: &Config, memory_bytes: u64) -> u64 {
+        config.client_memory_bytes_max(memory_bytes, self.usable_memory_bytes)
+    }
+
+    /// The current configuration.
+    pub(crate) fn config(&self) -> Arc<Config> {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_config(&self, config: &Config) {
+        let mut current = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        // Every shard calls this with the same change; only the first applies it.
+        if current.requirepass != config.requirepass {
+            self.users.set_password(config.requirepass.as_deref());
+        }
+        *current = Arc::new(config.clone());
+    }
+
+    /// The cluster as reported to clients and operators. Unreachable nodes appear as down, even if
+    /// there is no quorum to commit that.
+    pub(crate) fn cluster(&self, config: &Config) -> Arc<Cluster> {
+        let reported = self.cluster_view().reported.clone();
+        reported.unwrap_or_else(|| self.standalone(config).clone())
+    }
+
+    /// Whether the node has joined a cluster. False while it is still waiting for peers.
+    pub(crate) fn is_member(&self) -> bool {
+        self.cluster_view().committed.is_some()
+    }
+
+    /// Stores the metrics that another node has sent, for as long as it is a member.
+    pub(crate) fn record_peer_metrics(&self, node: NodeId, report: Vec<u8>) {
+        let Some(cluster) = self.cluster_view().reported.clone() else { return };
+        let mut peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        peer_metrics.insert(node, (report, true));
+        peer_metrics.retain(|node, _| cluster.nodes.contains_key(node));
+    }
+
+    /// Takes the metrics that have arrived since the last call.
+    pub(crate) fn take_peer_metrics(&self) -> BTreeMap<NodeId, Vec<u8>> {
+        let mut peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = peer_metrics.iter_mut();
+        all.filter_map(|(node, (it, is_new))| std::mem::take(is_new).then(|| (*node, it.clone())))
+            .collect()
+    }
+
+    /// The latest metrics of another node.
+    pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<Vec<u8>> {
+        let peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        peer_metrics.get(&node).map(|(report, _)| report.clone())
+    }
+
+    fn cluster_view(&self) -> MutexGuard<'_, ClusterView> {
+        self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the node has loaded its data, joined its cluster and synchronised its replicas. It
+    /// stays ready during later rebalancing.
+    pub(crate) fn is_ready(&self, config: &Config) -> bool {
+        !self.is_loading() && (!config.is_clustered() || self.has_synced.load(Ordering::Relaxed))
+    }
+
+    /// Whether a shard has not loaded its data yet.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.in_progress.load(Ordering::Acquire)
+    }
+
+    /// Stores a new cluster state from the control thread. `me` is this node.
+    pub(crate) fn set_cluster(&self, cluster: &Arc<Cluster>, me: Member) {
+        if !self.has_synced.load(Ordering::Relaxed) && is_settled(cluster, me) {
+            self.has_synced.store(true, Ordering::Relaxed);
+        }
+        let mut view = self.cluster_view();
+        view.committed = Some(cluster.clone());
+        view.refresh();
+    }
+
+    /// Records the nodes that are unreachable while there is no quorum to mark them down.
+    pub(crate) fn set_unreachable(&self, unreachable: BTreeSet<NodeId>) {
+        self.is_quorum_lost.store(!unreachable.is_empty(), Ordering::Relaxed);
+        let mut view = self.cluster_view();
+        if view.unreachable != unreachable {
+            view.unreachable = unreachable;
+            view.refresh();
+        }
+    }
+
+    /// How long a request may wait for a key that has no reachable primary.
+    pub(crate) fn retry_timeout_ms(&self) -> u64 {
+        if self.is_quorum_lost.load(Ordering::Relaxed) {
+            NO_QUORUM_WAIT_MS_MAX
+        } else {
+            RETRY_WAIT_MS_MAX
+        }
+    }
+
+    /// The metrics that the shards have published.
+    pub(crate) fn read_metrics(&self, at_ms: u64) -> Reading {
+        Reading::take(&self.gauges, self.memory_bytes_max.load(Ordering::Relaxed), at_ms)
+    }
+
+    pub(crate) fn shard_count(&self) -> usize {
+        self.gauges.len()
+    }
+
+    /// Counts a client of this shard that has started MONITOR.
+    pub(crate) fn add_monitor(&self, shard: u16) {
+        self.monitors.add(shard, 1);
+        self.monitors_total.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a client of this shard that has left MONITOR.
+    pub(crate) fn remove_monitor(&self, shard: u16) {
+        self.monitors.sub(shard, 1);
+        self.monitors_total.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Whether any client of the node runs MONITOR.
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.monitors_total.load(Ordering::Relaxed) > 0
+    }
+
+    /// Allocates the next slow log entry id. Ids increase across all shards.
+    pub(crate) fn next_slow_id(&self) -> u64 {
+        self.slow_ids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The number of slow log entries ever recorded.
+    pub(crate) fn slow_ids(&self) -> u64 {
+        self.slow_ids.load(Ordering::Relaxed)
+    }
+
+    /// Allocates the next client id. Ids increase, and encode the client's shard.
+    pub(crate) fn next_client_id(&self, shard: u16) -> u64 {
+        let number = self.client_ids.fetch_add(1, Ordering::Relaxed);
+        number * self.shard_count() as u64 + u64::from(shard)
+    }
+
+    /// The shard of the client with this id.
+    pub(crate) fn shard_of_client(&self, id: u64) -> u16 {
+        (id % self.shard_count() as u64) as u16
+    }
+
+    /// Whether this id may have been assigned to a client.
+    pub(crate) fn may_have_client(&self, id: u64) -> bool {
+        id / (self.shard_count() as u64) < self.client_ids.load(Ordering::Relaxed)
+    }
+}
+
+/// Progress of loading the data at startup.
+#[derive(Debug, Default)]
+pub(crate) struct Loading {
+    /// Clients must wait while this is set.
+    pub(crate) in_progress: AtomicBool,
+    /// Bytes read so far.
+    pub(crate) bytes: AtomicU64,
+}
+
+impl SnapshotHost for NodeState {
+    fn config(&self) -> Arc<Config> {
+        Self::config(self)
+    }
+
+    fn changes(&self) -> u64 {
+        let mut calls = vec![0; SPEC_COUNT];
+        self.gauges.iter().for_each(|gauges| gauges.calls.add_to(&mut calls));
+        let writes = COMMANDS.iter().filter(|spec| spec.flags.contains(flags::WRITE));
+        writes.map(|spec| calls[usize::from(spec.id)]).sum()
+    }
+}
+
+/// The control thread's view of the cluster; empty on a standalone node.
+#[derive(Default)]
+struct ClusterView {
+    committed: Option<Arc<Cluster>>,
+    unreachable: BTreeSet<NodeId>,
+    /// `committed` with the `unreachable` nodes marked as down.
+    reported: Option<Arc<Cluster>>,
+}
+
+impl ClusterView {
+    fn refresh(&mut self) {
+        self.reported = self
+            .committed
+            .as_ref()
+            .map(|committed| status::with_unreachable(committed, &self.unreachable));
+    }
+}
+
+/// One atomic counter per shard, which any thread may update.
+pub(crate) struct PerShard(Vec<CachePadded<AtomicUsize>>);
+
+impl PerShard {
+    fn new(shards: usize) -> Self {
+        Self((0..shards).map(|_| CachePadded::default()).collect())
+    }
+
+    pub(crate) fn add(&self, shard: u16, number: usize) {
+        self.0[usize::from(shard)].fetch_add(number, Ordering::Relaxed);
+    }
+
+    pub(crate) fn sub(&self, shard: u16, number: usize) {
+        self.0[usize::from(shard)].fetch_sub(number, Ordering::Relaxed);
+    }
+
+    pub(crate) fn of(&self, shard: u16) -> usize {
+        self.0[usize::from(shard)].load(Ordering::Relaxed)
+    }
+}

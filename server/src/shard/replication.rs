@@ -1,0 +1,496 @@
+//! Replication of the groups that this shard shares with other nodes.
+//!
+//! Every change that this shard makes as a primary is sent to the replicas, and the reply is
+//! deferred until enough of them have acknowledged it. Changes from other primaries are applied
+//! here.
+//!
+//! ```text
+//!   request ─► run ─► effects ─► Replica ─► message batches to the replicas
+//!                └──► reply, deferred until the Replica has its quorum ─► client
+//! ```
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+use velodrome_collections::{Builder, Kind};
+use velodrome_control::ControlRequest;
+use velodrome_engine::{EngineError, Key};
+use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
+use velodrome_ring::replication::{
+    Action, BEAT_MS, Level, Member, Message as ReplicationMessage, Outcome, QUIET_BEAT_MS, Refusal,
+    Replica, Version, Weight,
+};
+
+use crate::cluster::replication::Replication;
+use crate::cluster::uncommitted::RecordedChange;
+use crate::durability::aof::Backpressure;
+use crate::limits::{COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX};
+use crate::mail::batch::{BatchEntry, Message};
+use crate::mail::replication::{Change, GroupMessage, Slice};
+use crate::shard::{Engine, Shard};
+
+/// The number of rounds over which the heartbeats of all idle groups are spread.
+const IDLE_HEARTBEAT_ROUNDS: u64 = 4;
+
+fn slots_of(group: u16) -> Range<u16> {
+    let first = group * SLOTS_PER_GROUP as u16;
+    first..first + SLOTS_PER_GROUP as u16
+}
+
+impl Shard {
+    /// Takes on the replicas that the cluster state assigns to this shard.
+    pub(crate) fn adopt_copies(&mut self, cluster: &Cluster, me: Member) {
+        if self.replication.me != Some(me) {
+            // A state that contains this incarnation is newer than any that an earlier incarnation
+            // promised to obey.
+            if !cluster.is_member(me) {
+                return;
+            }
+            self.begin_anew(me, cluster);
+        }
+        let mut leases = std::mem::take(&mut self.replication.leases);
+        for (group, state) in (0..).zip(&cluster.groups) {
+            let entry = &mut self.replication.replicas[usize::from(group)];
+            if entry.is_none() && state.core(me.node) == Some(self.id) {
+                *entry = Some(Replica::new(me));
+                self.engine.set_replica(slots_of(group), true, self.ctx.now_ms);
+            }
+            self.step(group, |replica, _, actions| {
+                replica.configure(&state.configuration, &leases, actions);
+            });
+            if state.core(me.node) != Some(self.id)
+                && self.replication.replicas[usize::from(group)].take().is_some()
+            {
+                self.clear_group(group);
+                self.replication.unlogged_positions.add(group);
+            }
+        }
+        leases.configure(cluster.groups.iter().map(|it| u64::from(it.configuration.epoch)).sum());
+        self.replication.leases = leases;
+    }
+
+    /// Starts a new incarnation. This shard's data and promises are void, except for what was
+    /// recovered from the append-only log.
+    fn begin_anew(&mut self, me: Member, cluster: &Cluster) {
+        self.answer_decided();
+        for id in self.deferred_replies.ids() {
+            while self.deferred_replies.get_mut(id).is_some() {
+                self.confirmed(id, Outcome::Uncertain);
+            }
+        }
+        self.replication.me = Some(me);
+        self.replication.read_leases.revoke_all();
+        self.records_changes = true;
+        let consumers = self.engine.effects_mut();
+        (consumers.records, consumers.replicates) = (true, true);
+        let recovered = std::mem::take(&mut self.replication.recovered);
+        self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
+        for (group, state) in (0..).zip(&cluster.groups) {
+            let replication_position =
+                recovered.get(&group).and_then(|logged| logged.within(cluster));
+            match replication_position.filter(|_| state.core(me.node) == Some(self.id)) {
+                Some(replication_position) => {
+                    let replica = Replica::returned(me, replication_position);
+                    self.replication.replicas[usize::from(group)] = Some(replica);
+                }
+                None => self.clear_group(group),
+            }
+            if core_in_order(group, self.node_state.shard_count() as u16) == self.id {
+                self.replication.unlogged_positions.add(group);
+            }
+        }
+    }
+
+    /// Runs `act` on a group's replica and executes the resulting actions, now and at the end of
+    /// the turn.
+    pub(crate) fn step(
+        &mut self,
+        group: u16,
+        act: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
+    ) {
+        if self.act(group, act) {
+            self.replication.changed.add(group);
+        }
+    }
+
+    /// Returns whether this shard has the group.
+    fn act(
+        &mut self,
+        group: u16,
+        act: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
+    ) -> bool {
+        let Some(Some(replica)) = self.replication.replicas.get_mut(usize::from(group)) else {
+            return false;
+        };
+        let (was_primary, replication_position) = (replica.is_primary(), replica.standing());
+        let mut actions = std::mem::take(&mut self.replication.actions);
+        act(replica, self.ctx.now_ms, &mut actions);
+        let is_primary = replica.is_primary();
+        if replica.standing() != replication_position {
+            self.replication.unlogged_positions.add(group);
+        }
+        for action in actions.drain(..) {
+            // A range that fails halfway has removed data that the replica had acknowledged.
+            let is_range = matches!(action, Action::Replace { .. });
+            if let Err(refused) = self.carry_out(group, action) {
+                self.rewind(
+                    group,
+                    if is_range { Version::default() } else { replication_position.position },
+                );
+                tracing::error!(group, %refused, "a replicated write failed: the group resynchronises");
+                break;
+            }
+        }
+        self.replication.actions = actions;
+        if is_primary != was_primary {
+            self.engine.set_replica(slots_of(group), !is_primary, self.ctx.now_ms);
+            if is_primary {
+                self.engine.bump_versions(slots_of(group), self.ctx.now_ms);
+                self.replication.promoted_ms = self.ctx.now_ms;
+                self.replication.newly_promoted.push(group);
+            } else {
+                // Roll back uncommitted transactions, which the other replicas will never receive.
+                self.engine.effects_mut().applying_group = Some(group);
+                for undo in self.replication.uncommitted.abort_group(group) {
+                    undo.put_back(
+                        &mut self.engine,
+                        |slot| group_of(slot) == group,
+                        self.ctx.now_ms,
+                    );
+                }
+                self.engine.effects_mut().applying_group = None;
+            }
+        }
+        true
+    }
+
+    fn rewind(&mut self, group: u16, position: Version) {
+        self.replication.replicas[usize::from(group)].iter_mut().for_each(|it| it.rewind(position));
+        self.replication.unlogged_positions.add(group);
+    }
+
+    /// Executes an action of a group's replica. Only storing a primary's changes can fail.
+    fn carry_out(&mut self, group: u16, action: Action<Change>) -> Result<(), EngineError> {
+        let now_ms = self.ctx.now_ms;
+        match action {
+            // The primary relies on an acknowledgement, so it must wait for the fsync.
+            Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
+                self.confirm_when_durable(to, (group, message));
+            }
+            Action::Send(to, message) => self.send_copies(to, group, message),
+            Action::SendRange { to, epoch, seq, after } => {
+                let mut items = Vec::new();
+                let mut scratch = Vec::new();
+                let until = self.engine.export_range(
+                    slots_of(group),
+                    after,
+                    RANGE_BYTES_MAX,
+                    now_ms,
+                    &mut |key, item| {
+                        let change = Change::of(&item.written(key), &mut scratch);
+                        items.push((Default::default(), change));
+                    },
+                );
+                self.send_copies(
+                    to,
+                    group,
+                    ReplicationMessage::Range { epoch, seq, after, until, items },
+                );
+            }
+            Action::Apply(_, change) => {
+                for effect in change.effects() {
+                    self.repeat(group, |engine| engine.apply(&effect, now_ms))?;
+                }
+            }
+            Action::Replace { after, until, items } => self.repeat(group, |engine| {
+                let items = items.iter().flat_map(|(_, change)| change.effects());
+                engine.replace_range(slots_of(group), after, until, items, now_ms)
+            })?,
+            Action::Clear => self.clear_group(group),
+            Action::Answer(id, outcome) => self.replication.outcomes.push((id, outcome)),
+            Action::Propose(command) => match self.control_requests.last_mut() {
+                Some(ControlRequest::Propose(commands)) => commands.push((group, command)),
+                _ => self.control_requests.push(ControlRequest::Propose(vec![(group, command)])),
+            },
+        }
+        Ok(())
+    }
+
+    fn clear_group(&mut self, group: u16) {
+        self.engine.effects_mut().applying_group = Some(group);
+        slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
+        self.engine.effects_mut().applying_group = None;
+        self.count_changes();
+    }
+
+    /// Applies a change from a group's primary. Its effects go only to the append-only log. The
+    /// message was already admitted (`replica_memory.rs`), so it may exceed this shard's limits if
+    /// eviction does not free enough.
+    fn repeat(
+        &mut self,
+        group: u16,
+        change: impl Fn(&mut Engine) -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        self.engine.effects_mut().applying_group = Some(group);
+        let result = change(&mut self.engine).or_else(|_| self.engine.without_limits(change));
+        self.engine.effects_mut().applying_group = None;
+        self.count_changes();
+        result
+    }
+
+    pub(crate) fn send_copies(
+        &mut self,
+        to: Member,
+        group: u16,
+        message: ReplicationMessage<Change>,
+    ) {
+        let Some(address) = self.routes.replica_address(group, to) else { return };
+        // A message that cannot be sent now is retransmitted later.
+        if !self.reaches(address) {
+            return;
+        }
+        let items = &mut self.mail.outbox[usize::from(address)].entries;
+        if let Some(BatchEntry::Message(boxed)) = items.back_mut()
+            && let Message::Replication(messages) = &mut **boxed
+        {
+            return messages.push((group, message));
+        }
+        let mut messages = Vec::with_capacity(1 + self.replication.changed.len());
+        messages.push((group, message));
+        items.push_back(BatchEntry::Message(Box::new(Message::Replication(messages))));
+    }
+
+    /// Handles replication messages from another node.
+    pub(crate) fn receive_copies(&mut self, address: u16, messages: Vec<GroupMessage>) {
+        let Some(from) = self.routes.peer(address).map(|peer| peer.member) else { return };
+        let has_replicated =
+            messages.iter().any(|(_, it)| !matches!(it, ReplicationMessage::Ack { .. }));
+        let mut messages = messages.into_iter();
+        while !messages.as_slice().is_empty() {
+            let count = self.prefetch_changes(messages.as_slice());
+            for (group, message) in messages.by_ref().take(count) {
+                self.receive_message((address, from), group, message);
+            }
+        }
+        if has_replicated {
+            self.report_shortage(address);
+        }
+    }
+
+    /// Prefetches the keys changed by the first messages, and returns how many messages that
+    /// covers.
+    fn prefetch_changes(&self, messages: &[GroupMessage]) -> usize {
+        let (mut keys, mut count) = (SmallVec::<[Key<'_>; COMMANDS_PER_BATCH_MAX]>::new(), 0);
+        while keys.len() < COMMANDS_PER_BATCH_MAX / 2
+            && let Some((_, message)) = messages.get(count)
+        {
+            let effects = message.changes().flat_map(Change::effects);
+            let hashed =
+                effects.filter_map(|it| Some(self.engine.hasher().key(it.db, it.slot, it.key()?)));
+            keys.extend(hashed.take(COMMANDS_PER_BATCH_MAX / 2));
+            count += 1;
+        }
+        self.engine.prefetch(keys.iter());
+        count
+    }
+
+    fn receive_message(
+        &mut self,
+        (address, from): (u16, Member),
+        group: u16,
+        mut message: ReplicationMessage<Change>,
+    ) {
+        let arriving = &mut self.replication.partial_collections;
+        let mut slices = |id| arriving.remove(&(address, id));
+        let mut is_complete = true;
+        message.changes_mut().for_each(|change| is_complete &= change.attach_slices(&mut slices));
+        // Drop the message if its slices are missing or the disk is behind. It will be
+        // retransmitted.
+        if !is_complete || self.aof_backpressure != Backpressure::Admit && message.has_changes() {
+            return;
+        }
+        let mut has_to_send = false;
+        let is_admitted = self.admits_replication(group, &message);
+        let has_group = self.act(group, |replica, now_ms, actions| {
+            match is_admitted {
+                true => replica.receive(now_ms, from, message, actions),
+                false => replica.decline(now_ms, from, message, actions),
+            }
+            has_to_send = replica.has_to_send();
+        });
+        if has_to_send {
+            self.replication.changed.add(group);
+        }
+        if has_group {
+            self.settle_reads_of(group, &[]);
+        }
+    }
+
+    /// Buffers pages of a collection that a later message from another node will write.
+    pub(crate) fn take_slice(&mut self, from: u16, slice: &Slice) {
+        let Some(kind) = Kind::of(slice.tag) else { return };
+        let seed = self.engine.collection_seed();
+        let arriving = self.replication.partial_collections.entry((from, slice.number));
+        let pages = arriving.or_insert_with(|| Builder::new(kind, seed));
+        pages.push(slice.in_index, &slice.rows);
+    }
+
+    /// Handles a new link to another node.
+    pub(crate) fn copies_reconnected(&mut self, to: Member) {
+        self.copies_heard(to);
+        self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
+        (0..self.replication.replicas.len() as u16)
+            .for_each(|group| self.replication.active.add(group));
+    }
+
+    /// Records that another node is alive.
+    pub(crate) fn copies_heard(&mut self, from: Member) {
+        let now_ms = self.ctx.now_ms;
+        match self.replication.alive.iter_mut().find(|(member, _)| *member == from) {
+            Some((_, last_seen_ms)) => *last_seen_ms = now_ms,
+            None => self.replication.alive.push((from, now_ms)),
+        }
+    }
+
+    /// Passes node liveness on to a group, because an idle group receives no messages of its own.
+    pub(crate) fn hear_copies(&mut self, group: u16) {
+        let Replication { replicas, alive, .. } = &mut self.replication;
+        if let Some(replica) = &mut replicas[usize::from(group)] {
+            alive.iter().for_each(|(member, last_seen_ms)| replica.heard(*last_seen_ms, *member));
+        }
+    }
+
+    /// A reachable shard that has a replica of a slot. Local shards are preferred.
+    pub(crate) fn copy_of(&self, slot: u16) -> Option<u16> {
+        let cluster = self.routes.cluster.as_ref()?;
+        let addresses = cluster.holders(group_of(slot)).filter_map(|replica| {
+            let core = cluster.group(slot).core(replica.node)?;
+            if Some(replica) == self.replication.me {
+                return Some(core);
+            }
+            self.routes
+                .replica_address(group_of(slot), replica)
+                .filter(|address| self.reaches(*address))
+        });
+        addresses.min()
+    }
+
+    /// Passes the latest changes to the replication state machines.
+    pub(crate) fn follow(&mut self) {
+        let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
+        self.replication.uncommitted.keep_order(&mut changes);
+        self.replication.effects += changes.len() as u64;
+        if changes.len() > 1 && !self.engine.effects().has_older_nodes {
+            self.follow_together(&mut changes);
+        }
+        for (slot, change, is_requested) in changes.drain(..) {
+            self.replicate_change(group_of(slot), change, is_requested);
+        }
+        self.engine.effects_mut().recorded = changes;
+    }
+
+    /// Replicates what one request changed in each group as one compound change.
+    fn follow_together(&mut self, changes: &mut Vec<RecordedChange>) {
+        changes.sort_by_key(|(slot, ..)| group_of(*slot));
+        for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
+            let group = group_of(changes[0].0);
+            let is_requested = changes.iter().any(|(.., is_requested)| *is_requested);
+            let all = || changes.iter().map(|(_, change, _)| change);
+            let bytes: usize = all().map(Weight::bytes).sum();
+            if changes.len() > 1 && bytes <= COMPOUND_CHANGE_BYTES_MAX {
+                self.replicate_change(group, Change::compound(all()), is_requested);
+            } else {
+                all().for_each(|it| self.replicate_change(group, it.clone(), is_requested));
+            }
+        }
+        changes.clear();
+    }
+
+    fn replicate_change(&mut self, group: u16, change: Change, is_requested: bool) {
+        if !is_requested || !self.replication.changed.contains(group.into()) {
+            // From now on the replicas owe an acknowledgement, so a live link no longer proves that
+            // they are healthy.
+            self.hear_copies(group);
+        }
+        self.replication.read_leases.confirmed_until_ms[usize::from(group)] = 0;
+        self.step(group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
+    }
+
+    /// Whether a group that this shard was promoted for has just become writable.
+    fn have_copies_joined(&mut self) -> bool {
+        let (before, now_ms) = (self.replication.newly_promoted.len(), self.ctx.now_ms);
+        let Replication { newly_promoted: taken_over, replicas, .. } = &mut self.replication;
+        taken_over.retain(|group| {
+            let replica = replicas[usize::from(*group)].as_ref();
+            replica.is_some_and(|it| it.prepare(now_ms, Level::Quorum) == Err(Refusal::NoQuorum))
+        });
+        self.replication.newly_promoted.len() < before
+    }
+
+    /// Sends the turn's changes to the replicas, and releases the replies that they have
+    /// acknowledged.
+    pub(crate) fn replicate(&mut self) {
+        if !self.replication.is_enabled() {
+            return;
+        }
+        self.follow();
+        self.renew_reads();
+        self.end_shortage();
+        if !self.replication.should_coalesce() {
+            self.mark_beats();
+            self.end_turn_of_groups();
+        }
+        self.answer_decided();
+        let serve_again = self.have_copies_joined()
+            | std::mem::take(&mut self.replication.read_leases.have_resumed);
+        if serve_again && !self.forwarding.is_empty() {
+            self.retry_detours();
+        }
+    }
+
+    /// Marks the groups that may be due to send a heartbeat.
+    fn mark_beats(&mut self) {
+        if self.ctx.now_ms >= self.replication.heartbeat_ms + BEAT_MS {
+            self.replication.heartbeat_ms = self.ctx.now_ms;
+            while let Some(group) = self.replication.active.take() {
+                self.replication.changed.add(group);
+            }
+            if !self.forwarding.is_empty() {
+                // A migration that timed out no longer blocks requests.
+                self.retry_detours();
+            }
+        }
+        // Batched, so that idle nodes seldom wake each other.
+        if self.ctx.now_ms >= self.replication.idle_ms + QUIET_BEAT_MS / IDLE_HEARTBEAT_ROUNDS {
+            self.replication.idle_ms = self.ctx.now_ms;
+            for _ in 0..GROUP_COUNT / IDLE_HEARTBEAT_ROUNDS as usize {
+                self.replication.changed.add(self.replication.next_idle);
+                self.replication.next_idle = (self.replication.next_idle + 1) % GROUP_COUNT as u16;
+            }
+        }
+    }
+
+    fn end_turn_of_groups(&mut self) {
+        let mut actions = std::mem::take(&mut self.replication.actions);
+        while let Some(group) = self.replication.changed.take() {
+            let Some(replica) = &mut self.replication.replicas[usize::from(group)] else {
+                continue;
+            };
+            if replica.is_beat_due(self.ctx.now_ms) {
+                // After a heartbeat, the replicas owe an acknowledgement.
+                for (member, last_seen_ms) in &self.replication.alive {
+                    replica.heard(*last_seen_ms, *member);
+                }
+            }
+            replica.end_turn(self.ctx.now_ms, &mut actions);
+            if !replica.is_quiet() {
+                self.replication.active.add(group);
+            }
+            self.settle_reads_of(group, &actions);
+            for action in actions.drain(..) {
+                self.carry_out(group, action).expect("the end of a turn stores nothing");
+            }
+        }
+        self.replication.actions = actions;
+    }
+}
