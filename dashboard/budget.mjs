@@ -1,4 +1,4 @@
-// Fails the build when the page grows past its budget. Sizes are of gzip, which is what travels.
+// Fails the build when the bundle exceeds its size budget. Sizes are gzipped, as the node serves them.
 import { readdirSync, readFileSync } from "node:fs";
 import { gzipSync } from "node:zlib";
 

@@ -1,7 +1,7 @@
 import react from "@vitejs/plugin-react";
 import { defineConfig } from "vite";
 
-// Every path outside /ui/ belongs to the node's API. `npm run dev` passes it on to a running node.
+// Every path outside /ui/ belongs to the node's API. `npm run dev` proxies it to a running node.
 const node = process.env.VELODROME_URL ?? "http://127.0.0.1:8080";
 
 export default defineConfig({
@@ -10,9 +10,9 @@ export default defineConfig({
   server: { proxy: { "^/(?!ui/)": { target: node, changeOrigin: true } } },
   build: {
     target: "es2023",
-    // lightningcss would otherwise rewrite light-dark() into something longer that follows no theme switch.
+    // Otherwise lightningcss expands light-dark() into a longer form that ignores the theme switch.
     cssTarget: "esnext",
-    // The content security policy allows no data: URL but for images.
+    // The content security policy allows data: URLs only for images.
     assetsInlineLimit: 0,
     modulePreload: { polyfill: false },
   },

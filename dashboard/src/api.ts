@@ -1,11 +1,11 @@
-// What the node's HTTP routes send and take. Units are in the names. The types come from the node's own
-// description of its API: `npm run types` writes them anew.
+// Request and response types of the node's HTTP API. Field names carry their units. `npm run types` regenerates
+// api.gen.ts from the node's OpenAPI document.
 import type { components } from "./api.gen.ts";
 
 type Schemas = components["schemas"];
 
 export type Latency = Schemas["Latency"];
-export type Cores = Schemas["Cores"];
+export type ShardMetrics = Schemas["Cores"];
 export type Sample = Schemas["Sample"];
 export type Minute = Schemas["Minute"];
 export type Addresses = Schemas["Addresses"];
@@ -22,7 +22,7 @@ export type Reply =
   | { type: "boolean"; value: boolean }
   | { type: "list" | "set"; items: Reply[] }
   | { type: "map"; entries: [Reply, Reply][] };
-export type RanOn = Schemas["Run"];
+export type ShardTiming = Schemas["Run"];
 export type CommandResult = Omit<Schemas["Answer"], "reply"> & { reply: Reply };
 export type CommandHelp = Schemas["Description"];
 
@@ -30,16 +30,16 @@ export type KeyList = Schemas["Listing"];
 export type Folder = Schemas["Folder"];
 export type KeyTree = Schemas["Tree"];
 export type KeysDeleted = Schemas["Deleted"];
-export type KeyAbout = Schemas["About"];
+export type KeyInfo = Schemas["About"];
 export type HotKeys = Schemas["HotKeys"];
 export type BigKeys = Schemas["BigKeys"];
 
 export type Segment = Schemas["Segment"];
 export type MemoryMap = Schemas["MemoryMap"];
 
-export type Sizes = Schemas["Sizes"];
+export type SizingReport = Schemas["Sizes"];
 export type SizePoint = Schemas["SizePoint"];
-export type PrefixWorth = Schemas["PrefixWorth"];
+export type PrefixStats = Schemas["PrefixWorth"];
 
 export type Client = Schemas["Client"];
 export type SlowEntry = Schemas["SlowCommand"];
@@ -47,10 +47,10 @@ export type Setting = Schemas["Setting"];
 
 export type ClusterNode = Schemas["NodeState"];
 export type Topology = Schemas["Topology"];
-export type Overview = Schemas["Overview"];
-export type NodeNow = Schemas["NodeNow"];
-export type Place = Schemas["Copy"];
-export type Located = Schemas["Located"];
+export type ClusterOverview = Schemas["Overview"];
+export type NodeSummary = Schemas["NodeNow"];
+
+export type KeyLocation = Schemas["Located"];
 export type NodeStats = Schemas["NodeFigures"];
 export type ClusterStats = Schemas["ClusterTotals"];
 

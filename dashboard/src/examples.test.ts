@@ -3,22 +3,22 @@ import type { Addresses } from "./api";
 import { examples } from "./examples";
 
 const plain: Addresses = { port: 7000, tls: false, needsCertificate: false, memcachedPort: 0 };
-const codes = (node: Partial<Addresses>, page = "http://cache.example:8080") =>
+const snippets = (node: Partial<Addresses>, page = "http://cache.example:8080") =>
   examples({ ...plain, ...node }, new URL(page)).map(({ code }) => code);
 
-test("clients are sent to the host of the page, unless the node announces one", () => {
-  expect(codes({}).join()).toContain('"redis://cache.example:7000"');
-  expect(codes({ host: "other.example" }).join()).toContain('"redis://other.example:7000"');
-  expect(codes({}, "http://[::1]:8080").join()).toMatch(/-h ::1 .*"redis:\/\/\[::1\]:7000"/s);
+test("examples use the page's host unless the node announces one", () => {
+  expect(snippets({}).join()).toContain('"redis://cache.example:7000"');
+  expect(snippets({ host: "other.example" }).join()).toContain('"redis://other.example:7000"');
+  expect(snippets({}, "http://[::1]:8080").join()).toMatch(/-h ::1 .*"redis:\/\/\[::1\]:7000"/s);
 });
 
-test("every example logs in if it has to, and none otherwise", () => {
-  for (const code of codes({ user: "default", memcachedPort: 1 })) expect(code).toContain("PASSWORD");
-  expect(codes({ memcachedPort: 1 }).join()).not.toContain("PASSWORD");
-  expect(codes({ user: "a@b", tls: true }).join()).toContain("rediss://a%40b:PASSWORD@");
+test("examples authenticate only when the node requires it", () => {
+  for (const code of snippets({ user: "default", memcachedPort: 1 })) expect(code).toContain("PASSWORD");
+  expect(snippets({ memcachedPort: 1 }).join()).not.toContain("PASSWORD");
+  expect(snippets({ user: "a@b", tls: true }).join()).toContain("rediss://a%40b:PASSWORD@");
 });
 
-test("ports that are turned off get no example", () => {
-  expect(codes({ port: 0 })).toHaveLength(1);
-  expect(codes({ port: 0, unixSocket: "/run/a b" })[0]).toBe("redis-cli -s '/run/a b' SET greeting hello");
+test("disabled ports get no example", () => {
+  expect(snippets({ port: 0 })).toHaveLength(1);
+  expect(snippets({ port: 0, unixSocket: "/run/a b" })[0]).toBe("redis-cli -s '/run/a b' SET greeting hello");
 });

@@ -1,4 +1,4 @@
-// The first lines of a program for each common client: connect to this node, and set a key.
+// A snippet for each common client that connects to this node and sets a key.
 import type { Addresses } from "./api";
 
 export type Example = { client: string; code: string };
@@ -7,36 +7,37 @@ type Page = Pick<URL, "hostname" | "origin">;
 export const PASSWORD = "PASSWORD";
 
 const quoted = JSON.stringify;
-const shellWord = (text: string) => (/^[\w@:./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
-const words = (...parts: (string | false | null | undefined)[]) => parts.filter(Boolean).join(" ");
+const shellQuote = (text: string) =>
+  /^[\w@:./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+const joinArgs = (...parts: (string | false | null | undefined)[]) => parts.filter(Boolean).join(" ");
 
-/** Unless the node announces a host, the one that has reached it is the best guess. */
+/** The announced host, or else the host that the browser used to reach the node. */
 const hostOf = (node: Addresses, page: Page) => (node.host ?? page.hostname).replace(/^\[|\]$/g, "");
 const addressOf = (host: string, port: number) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
 export function redisCli(node: Addresses, page: Page): string {
   const { port, tls, user } = node;
-  return words(
+  return joinArgs(
     "redis-cli",
-    port ? `-h ${hostOf(node, page)} -p ${port}` : `-s ${shellWord(node.unixSocket ?? "")}`,
+    port ? `-h ${hostOf(node, page)} -p ${port}` : `-s ${shellQuote(node.unixSocket ?? "")}`,
     tls && "--tls",
     tls && node.needsCertificate && "--cert client.crt --key client.key",
-    user && user !== "default" && `--user ${shellWord(user)}`,
+    user && user !== "default" && `--user ${shellQuote(user)}`,
     user && `--pass ${PASSWORD}`,
   );
 }
 
-/** Only for the protocols that the node serves. */
+/** Snippets for the protocols that are enabled on the node. */
 export function examples(node: Addresses, page: Page): Example[] {
   const { port, user, memcachedPort } = node;
   const host = hostOf(node, page);
   const token = user === "default" ? PASSWORD : `${user}:${PASSWORD}`;
-  const curl = words(
-    `curl -X PUT ${shellWord(`${page.origin}/cache/greeting`)}`,
-    user && `-H ${shellWord(`Authorization: Bearer ${token}`)}`,
+  const curl = joinArgs(
+    `curl -X PUT ${shellQuote(`${page.origin}/cache/greeting`)}`,
+    user && `-H ${shellQuote(`Authorization: Bearer ${token}`)}`,
     `-H 'Content-Type: application/json' -d '{"value": "hello"}'`,
   );
-  // Only the binary protocol has a proper login.
+  // Only the binary protocol supports SASL authentication.
   const memcached = `import bmemcached
 cache = bmemcached.Client(${quoted(addressOf(host, memcachedPort))}${user ? `, ${quoted(user)}, "${PASSWORD}"` : ""})
 cache.set("greeting", "hello")`;
@@ -49,9 +50,9 @@ cache.set("greeting", "hello")`;
 }
 
 function libraries({ port, tls, user }: Addresses, host: string): Record<string, string> {
-  const login = user ? `${encodeURIComponent(user)}:${PASSWORD}@` : "";
+  const credentials = user ? `${encodeURIComponent(user)}:${PASSWORD}@` : "";
   const address = addressOf(host, port);
-  const url = quoted(`${tls ? "rediss" : "redis"}://${login}${address}`);
+  const url = quoted(`${tls ? "rediss" : "redis"}://${credentials}${address}`);
   const options = [address, tls && "ssl=true", user && `user=${user},password=${PASSWORD}`].filter(Boolean);
   return {
     "Python: redis-py": `import redis

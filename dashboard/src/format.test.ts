@@ -1,10 +1,10 @@
 import { expect, test } from "vitest";
-import { bytes, count, micros, percent, rate, shortened, span, spanMs } from "./format";
+import { bytes, count, duration, micros, parseDuration, percent, rate, trimZeros } from "./format";
 
-/** With plain spaces, so that the expectations can be read. */
+/** Replaces narrow no-break spaces, to keep the expected values readable. */
 const plain = (text: string) => text.replaceAll("\u202f", " ");
 
-test("numbers keep three digits and take the next unit in time", () => {
+test("numbers keep three significant digits and switch units before rounding overflows", () => {
   expect([0, 7, 999, 1000, 12_345, 999_499, 999_500, 1e9].map((n) => plain(count(n)))).toEqual([
     "0",
     "7",
@@ -31,27 +31,33 @@ test("numbers keep three digits and take the next unit in time", () => {
   ]);
 });
 
-test("an axis has no idle zeros", () => {
-  expect([plain(shortened(count(50_000))), plain(shortened(count(1_250_000))), shortened("100")]).toEqual([
+test("axis labels drop trailing zeros", () => {
+  expect([plain(trimZeros(count(50_000))), plain(trimZeros(count(1_250_000))), trimZeros("100")]).toEqual([
     "50 k",
     "1.25 M",
     "100",
   ]);
 });
 
-test("almost all is not all", () => {
+test("a ratio below 1 is never rounded to 100 %", () => {
   expect([0, 0.985, 0.9997, 1].map((n) => plain(percent(n)))).toEqual(["0 %", "98.5 %", "99.9 %", "100 %"]);
 });
 
-test("spans of time are written with two units and read back", () => {
-  expect([0, 340, 90_000, 273_600_000].map((ms) => plain(span(ms)))).toEqual([
+test("durations are formatted with two units, and parsed", () => {
+  expect([0, 340, 90_000, 273_600_000].map((ms) => plain(duration(ms)))).toEqual([
     "0 ms",
     "340 ms",
     "1 min 30 s",
     "3 d 4 h",
   ]);
-  expect(["90", "90 s", "1.5h", "1 d 4 h", "250ms"].map(spanMs)).toEqual([
+  expect(["90", "90 s", "1.5h", "1 d 4 h", "250ms"].map(parseDuration)).toEqual([
     90_000, 90_000, 5_400_000, 100_800_000, 250,
   ]);
-  expect(["", "soon", "5 parsecs", "-3", "3 h later"].map(spanMs)).toEqual([null, null, null, null, null]);
+  expect(["", "soon", "5 parsecs", "-3", "3 h later"].map(parseDuration)).toEqual([
+    null,
+    null,
+    null,
+    null,
+    null,
+  ]);
 });

@@ -1,24 +1,24 @@
-// Seconds and minutes of the past, as charts need them.
+// Converts the node's per-second and per-minute metric history into chart data.
 import type { Minute, Sample } from "./api";
 
-/** The node keeps this many samples, one a second. So does the page. */
+/** One sample per second; matches the node's retention. */
 const SAMPLES_MAX = 900;
-/** A late sample is not a gap yet: timers are late now and then. */
-const LATE_MS_MAX = 2500;
+/** Timer jitter that is tolerated before a late sample counts as a gap. */
+const JITTER_MS_MAX = 2500;
 
-/** A second, or the peaks of a `minute`. It ends at `atMs`. */
+/** A one-second sample, or the peak values of a `minute`. The interval ends at `atMs`. */
 export type Point = Sample & { minute?: Minute };
 
 export const lengthMs = ({ minute }: Point) => (minute?.seconds ?? 1) * 1000;
 
-/** Whether nothing is missing between two points. */
-export const follows = (point: Point, beforeMs: number) =>
-  point.atMs - beforeMs <= (point.minute ? 60_000 : 1000) + LATE_MS_MAX;
+/** Whether `point` follows the previous timestamp without a gap. */
+export const isContiguous = (point: Point, previousMs: number) =>
+  point.atMs - previousMs <= (point.minute ? 60_000 : 1000) + JITTER_MS_MAX;
 
-export const hitShare = ({ hits, misses }: { hits: number; misses: number }) =>
+export const hitRatio = ({ hits, misses }: { hits: number; misses: number }) =>
   hits + misses ? hits / (hits + misses) : null;
 
-/** Joins two runs of samples in order of time, each second once. */
+/** Merges two sample series, sorted and deduplicated by timestamp. */
 export function merge(old: Sample[], fresh: Sample[]): Sample[] {
   const byTime = new Map<number, Sample>();
   for (const sample of old) byTime.set(sample.atMs, sample);
@@ -26,37 +26,40 @@ export function merge(old: Sample[], fresh: Sample[]): Sample[] {
   return [...byTime.values()].sort((a, b) => a.atMs - b.atMs).slice(-SAMPLES_MAX);
 }
 
-/** Minutes as far as the seconds do not reach back, then seconds. */
+/** Per-minute points for the period before the oldest per-second sample, then the per-second samples. */
 export function timeline(minutes: Minute[], seconds: Sample[]): Point[] {
   const firstMs = seconds[0]?.atMs ?? Infinity;
   const early = minutes
     .map((minute) => ({ ...minute.peak, minute }))
-    .filter((point) => point.atMs - lengthMs(point) < firstMs - LATE_MS_MAX);
+    .filter((point) => point.atMs - lengthMs(point) < firstMs - JITTER_MS_MAX);
   const endMs = early.at(-1)?.atMs ?? 0;
   return [...early, ...seconds.filter(({ atMs }) => atMs > endMs)];
 }
 
-/** The point that a moment belongs to, if one was measured then. */
+/** The point whose interval contains `atS`, if any. */
 export function pointAt(points: Point[], atS: number): Point | undefined {
   const point = points.find(({ atMs }) => atMs >= Math.floor(atS) * 1000);
-  return point && follows(point, atS * 1000) ? point : undefined;
+  return point && isContiguous(point, atS * 1000) ? point : undefined;
 }
 
-/** Points as columns for a chart: times in seconds, then one column for each picked value. Gaps become nulls. */
-export function columns(points: Point[], picks: ((point: Point) => number | null)[]): (number | null)[][] {
-  const result: (number | null)[][] = [[], ...picks.map(() => [])];
+/** Chart columns: timestamps in seconds, then one column per selector. Gaps become nulls. */
+export function columns(
+  points: Point[],
+  selectors: ((point: Point) => number | null)[],
+): (number | null)[][] {
+  const result: (number | null)[][] = [[], ...selectors.map(() => [])];
   let lastMs = Number.POSITIVE_INFINITY;
   for (const point of points) {
-    if (!follows(point, lastMs)) {
+    if (!isContiguous(point, lastMs)) {
       result[0].push(lastMs / 1000 + 1);
       for (const column of result.slice(1)) column.push(null);
     }
     lastMs = point.atMs;
-    // A minute is drawn as a step, so that it shows even without neighbours.
+    // A minute is drawn as a horizontal step, so that an isolated one is visible.
     for (const atMs of point.minute ? [point.atMs - lengthMs(point) + 999, point.atMs] : [point.atMs]) {
       result[0].push(atMs / 1000);
-      picks.forEach((pick, i) => {
-        result[i + 1].push(pick(point));
+      selectors.forEach((select, i) => {
+        result[i + 1].push(select(point));
       });
     }
   }

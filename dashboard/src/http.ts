@@ -1,7 +1,7 @@
 import type { ProblemBody } from "./api";
 
-/** An answer that is not a success, or no answer at all (`status` 0). */
-export class Problem extends Error {
+/** An HTTP error response, or a network failure (`status` 0). */
+export class HttpError extends Error {
   readonly status: number;
 
   constructor(status: number, text: string) {
@@ -10,21 +10,21 @@ export class Problem extends Error {
   }
 }
 
-/** Sends a request to the node. Throws a `Problem` whose message can be shown as it is. */
+/** Sends a request to the node. Throws an `HttpError` whose message is fit for display. */
 export async function request(method: string, path: string, init: RequestInit = {}): Promise<Response> {
   let response: Response;
   try {
     response = await fetch(path, { ...init, method });
   } catch (error) {
     if (init.signal?.aborted) throw error;
-    throw new Problem(0, "The node does not answer.");
+    throw new HttpError(0, "The node is not responding.");
   }
   if (response.ok) return response;
   const body: ProblemBody = await response.json().catch(() => ({}));
-  let text = body.detail ?? body.error ?? body.title ?? `The node answered ${response.status}.`;
+  let text = body.detail ?? body.error ?? body.title ?? `The node returned HTTP ${response.status}.`;
   const retryAfterS = response.headers.get("Retry-After");
   if (response.status === 429 && retryAfterS) text += ` Try again in ${retryAfterS} s.`;
-  throw new Problem(response.status, text);
+  throw new HttpError(response.status, text);
 }
 
 export async function get<T>(path: string, signal?: AbortSignal): Promise<T> {
@@ -48,6 +48,6 @@ export async function send<T>(
   return (text ? JSON.parse(text) : undefined) as T;
 }
 
-export function problemText(error: unknown): string {
+export function errorMessage(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }

@@ -4,22 +4,22 @@ import { merge } from "./history";
 import { get } from "./http";
 
 const RETRY_MS = 2000;
-/** A machine that is switched off closes no connection. Only its silence tells. */
-const SILENCE_MS_MAX = 5000;
+/** A host that loses power does not close its connections, so only a timeout detects it. */
+const STREAM_TIMEOUT_MS = 5000;
 
-/** Whose figures: those of the node that serves the page, or the totals of all nodes. */
+/** Metrics of the node that serves the page, or cluster-wide totals. */
 export type Scope = "node" | "cluster";
 
 type Live = Record<Scope, Sample[]> & {
   state: "connecting" | "live" | "lost";
-  /** The node does not answer at all. One that only refuses the stream is not gone. */
-  gone: boolean;
+  /** The node does not respond at all. False if it only rejects the event stream. */
+  unreachable: boolean;
   alerts: Alert[];
 };
 
 export const useLive = create<Live>(() => ({
   state: "connecting",
-  gone: false,
+  unreachable: false,
   node: [],
   cluster: [],
   alerts: [],
@@ -30,8 +30,8 @@ export function useLatest(): Sample | undefined {
 }
 
 /**
- * Keeps one event stream open while the tab is visible. Browsers allow six connections to a host, so hidden tabs
- * must not hold one.
+ * Keeps one event stream open while the tab is visible. Browsers allow six connections per host, so hidden tabs
+ * close theirs.
  */
 export function startLive(): void {
   let source: EventSource | null = null;
@@ -42,28 +42,28 @@ export function startLive(): void {
     source?.close();
     source = null;
   };
-  const lose = async () => {
+  const onStreamLost = async () => {
     close();
     useLive.setState({ state: "lost" });
     timer = window.setTimeout(open, RETRY_MS);
-    const gone = await isGone();
-    useLive.setState(({ state }) => ({ gone: gone && state === "lost" }));
+    const unreachable = await isUnreachable();
+    useLive.setState(({ state }) => ({ unreachable: unreachable && state === "lost" }));
   };
-  const watch = () => {
+  const resetTimeout = () => {
     clearTimeout(timer);
-    timer = window.setTimeout(lose, SILENCE_MS_MAX);
+    timer = window.setTimeout(onStreamLost, STREAM_TIMEOUT_MS);
   };
   const open = () => {
     close();
-    watch();
+    resetTimeout();
     const stream = new EventSource("/live");
     source = stream;
     stream.onopen = () => {
-      useLive.setState({ state: "live", gone: false });
-      follow(stream);
+      useLive.setState({ state: "live", unreachable: false });
+      subscribe(stream);
     };
-    stream.onerror = lose;
-    stream.addEventListener("sample", watch);
+    stream.onerror = onStreamLost;
+    stream.addEventListener("sample", resetTimeout);
     stream.addEventListener("alerts", (event) => {
       useLive.setState({ alerts: JSON.parse(event.data) });
     });
@@ -73,21 +73,21 @@ export function startLive(): void {
   if (!document.hidden) open();
 }
 
-/** Reads what was missed, then adds the stream's samples. In this order, a page is drawn only once. */
-function follow(stream: EventSource): void {
+/** Backfills the history before appending streamed samples, so that the page is laid out only once. */
+function subscribe(stream: EventSource): void {
   for (const scope of ["node", "cluster"] as const) {
     const add = (samples: Sample[]) => useLive.setState((live) => ({ [scope]: merge(live[scope], samples) }));
-    const past = get<{ samples: Sample[] }>(`/history?cluster=${scope === "cluster"}`)
+    const backfill = get<{ samples: Sample[] }>(`/history?cluster=${scope === "cluster"}`)
       .catch(() => ({ samples: [] }))
       .then(({ samples }) => add(samples));
     stream.addEventListener(scope === "node" ? "sample" : "cluster", (event) => {
-      past.then(() => add([JSON.parse(event.data)]));
+      backfill.then(() => add([JSON.parse(event.data)]));
     });
   }
 }
 
-/** A proxy answers 502 or more for a node that it cannot reach. */
-async function isGone(): Promise<boolean> {
-  const answer = await fetch("/node", { signal: AbortSignal.timeout(SILENCE_MS_MAX) }).catch(() => null);
-  return !answer || answer.status >= 502;
+/** A proxy returns 502 or above when it cannot reach the node. */
+async function isUnreachable(): Promise<boolean> {
+  const response = await fetch("/node", { signal: AbortSignal.timeout(STREAM_TIMEOUT_MS) }).catch(() => null);
+  return !response || response.status >= 502;
 }

@@ -1,16 +1,16 @@
-// The stretch of time that a page shows, and the moment in it that its figures are of.
+// The time range that a page shows, and the selected time within it.
 import { useEffect, useMemo } from "react";
 import { create } from "zustand";
 import type { Minute } from "./api";
 import { type Point, pointAt, timeline } from "./history";
 import { type Scope, useLive } from "./live";
 import { useResources } from "./resource";
-import { readTime, useView, type View, writeTime } from "./view";
+import { formatTimestamp, parseTimestamp, useView, type View } from "./view";
 
-/** The lengths to choose from, in minutes. */
-export const LENGTHS = [1, 5, 15, 60, 360, 1440];
-/** Longer ranges are drawn by the minute. */
-const BY_SECOND_MAX = 15;
+/** The selectable range lengths, in minutes. */
+export const RANGE_MINUTES = [1, 5, 15, 60, 360, 1440];
+/** Longer ranges use per-minute resolution. */
+const PER_SECOND_MINUTES_MAX = 15;
 
 export type Range = {
   minutes: number;
@@ -18,85 +18,85 @@ export type Range = {
   fromS: number;
   toS: number;
   points: Point[];
-  /** The moment that the address keeps. The range stands still then. */
-  keptS: number | null;
-  /** The moment under the pointer, or else the kept one; null is now. */
+  /** The time pinned in the URL. While it is set, the range does not advance. */
+  pinnedS: number | null;
+  /** The hovered time, or else the pinned time; null means live. */
   atS: number | null;
-  /** What was measured then. */
+  /** The data point at `atS`. */
   at: Point | undefined;
 };
 
-/** The moment that somebody points at, in seconds. */
+/** The hovered time, in seconds. */
 const useCursor = create<{ atS: number | null }>(() => ({ atS: null }));
-const point = (atS: number | null) => useCursor.setState({ atS });
+const setCursor = (atS: number | null) => useCursor.setState({ atS });
 
-/** The chosen range. As long as nobody chose, it is the shortest that shows all seconds there are. */
+/** The selected range. Defaults to the shortest one that covers all per-second samples. */
 export function useRange(scope: Scope): Range {
   const [view] = useView();
   const seconds = useLive((live) => live[scope]);
-  const keptS = readTime(view.at);
-  const atS = useCursor((cursor) => cursor.atS) ?? keptS;
-  useEffect(() => () => point(null), []);
+  const pinnedS = parseTimestamp(view.at);
+  const atS = useCursor((cursor) => cursor.atS) ?? pinnedS;
+  useEffect(() => () => setCursor(null), []);
 
   const nowS = (seconds.at(-1)?.atMs ?? Date.now()) / 1000;
   const firstS = (seconds[0]?.atMs ?? 0) / 1000;
   const minutes =
-    LENGTHS.find((length) => length === Number(view.last)) ??
+    RANGE_MINUTES.find((length) => length === Number(view.last)) ??
     [1, 5].find((length) => nowS - firstS <= length * 60) ??
-    BY_SECOND_MAX;
-  const toS = keptS === null ? nowS : (readTime(view.to) ?? Math.min(nowS, keptS + minutes * 30));
+    PER_SECOND_MINUTES_MAX;
+  const toS = pinnedS === null ? nowS : (parseTimestamp(view.to) ?? Math.min(nowS, pinnedS + minutes * 30));
   const fromS = toS - minutes * 60;
 
-  const byMinute = minutes > BY_SECOND_MAX;
+  const byMinute = minutes > PER_SECOND_MINUTES_MAX;
   const paths = byMinute || fromS < firstS - 5 ? [`/history/day?cluster=${scope === "cluster"}`] : [];
   const day = useResources<{ minutes: Minute[] }>(paths, 20_000).at(0)?.data?.minutes;
-  // Only new samples draw the charts again, not each move of the pointer.
+  // Memoised so that pointer moves do not redraw the charts.
   const points = useMemo(() => {
     const all = timeline(day ?? [], byMinute ? [] : seconds);
     return all.filter(({ atMs, minute }) => atMs / 1000 >= fromS && atMs / 1000 < toS + (minute ? 60 : 1));
   }, [day, byMinute, seconds, fromS, toS]);
   const at = atS === null ? seconds.at(-1) : (pointAt(points, atS) ?? pointAt(seconds, atS));
-  return { minutes, byMinute, fromS, toS, points, keptS, atS, at };
+  return { minutes, byMinute, fromS, toS, points, pinnedS, atS, at };
 }
 
-/** The view that shows this range and a moment in it, whenever it is opened. */
-export function keeping({ minutes, toS }: Range, atS: number): View {
-  return { last: String(minutes), at: writeTime(atS), to: writeTime(toS) };
+/** The URL state for a permanent link to this range, pinned at `atS`. */
+export function pinnedView({ minutes, toS }: Range, atS: number): View {
+  return { last: String(minutes), at: formatTimestamp(atS), to: formatTimestamp(toS) };
 }
 
-export const NOW: View = { at: undefined, to: undefined };
+export const LIVE: View = { at: undefined, to: undefined };
 
 /**
- * Handlers for an element with charts. The pointer and the arrow keys choose a moment; a click or Enter keeps it.
- * `plot` selects the part of the element that spans the range, if that is not all of it.
+ * Event handlers for an element that contains charts. The pointer and the arrow keys move the cursor; a click or
+ * Enter pins it. `plot` is a CSS selector for the plot area, if that is not the whole element.
  */
-export function usePointing(range: Range, plot?: string) {
+export function useChartCursor(range: Range, plot?: string) {
   const [, setView] = useView();
   const { byMinute, fromS, toS } = range;
-  const under = ({ currentTarget, clientX }: React.MouseEvent) => {
+  const timeAtPointer = ({ currentTarget, clientX }: React.MouseEvent) => {
     const box = ((plot && currentTarget.querySelector(plot)) || currentTarget).getBoundingClientRect();
-    const share = (clientX - box.left) / box.width;
-    return share < 0 || share > 1 ? null : fromS + share * (toS - fromS);
+    const fraction = (clientX - box.left) / box.width;
+    return fraction < 0 || fraction > 1 ? null : fromS + fraction * (toS - fromS);
   };
   const show = (view: View) => {
     setView(view);
-    point(null);
+    setCursor(null);
   };
   return {
-    onPointerMove: (event: React.PointerEvent) => point(under(event)),
-    onPointerLeave: () => point(null),
-    onBlur: () => point(null),
+    onPointerMove: (event: React.PointerEvent) => setCursor(timeAtPointer(event)),
+    onPointerLeave: () => setCursor(null),
+    onBlur: () => setCursor(null),
     onClick: (event: React.MouseEvent) => {
-      const atS = under(event);
-      if (atS !== null) show(keeping(range, atS));
+      const atS = timeAtPointer(event);
+      if (atS !== null) show(pinnedView(range, atS));
     },
     onKeyDown: (event: React.KeyboardEvent) => {
       const atS = range.atS ?? toS;
       const stepS = (byMinute ? 60 : 1) * (event.shiftKey ? 10 : 1);
-      if (event.key === "ArrowLeft") point(Math.max(fromS, atS - stepS));
-      else if (event.key === "ArrowRight") point(atS + stepS >= toS ? null : atS + stepS);
-      else if (event.key === "Enter") show(keeping(range, atS));
-      else if (event.key === "Escape") show(NOW);
+      if (event.key === "ArrowLeft") setCursor(Math.max(fromS, atS - stepS));
+      else if (event.key === "ArrowRight") setCursor(atS + stepS >= toS ? null : atS + stepS);
+      else if (event.key === "Enter") show(pinnedView(range, atS));
+      else if (event.key === "Escape") show(LIVE);
       else return;
       event.preventDefault();
     },

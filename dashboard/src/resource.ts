@@ -1,91 +1,91 @@
 import { useEffect } from "react";
 import { create } from "zustand";
 import { useShallow } from "zustand/react/shallow";
-import { get, Problem } from "./http";
+import { get, HttpError } from "./http";
 
-/** What is known of one GET route. An error leaves the data of the last success in place. */
-export type Resource<T> = { data?: T; error?: Problem; readMs: number };
+/** The cached state of one GET route. An error keeps the data of the last successful response. */
+export type Resource<T> = { data?: T; error?: HttpError; fetchedMs: number };
 
-const UNREAD: Resource<never> = { readMs: 0 };
+const NOT_LOADED: Resource<never> = { fetchedMs: 0 };
 const CACHED_MAX = 200;
-/** Refreshing takes at most this share of the node's time, so a slow answer is asked for less often. */
-const BUSY_SHARE_MAX = 0.05;
+/** Polling uses at most this fraction of the node's time, so slow routes are polled less often. */
+const DUTY_CYCLE_MAX = 0.05;
 
 const cache = create<Record<string, Resource<unknown>>>(() => ({}));
 
-/** How often each path was read, to tell late answers. */
-const turns = new Map<string, number>();
+/** The latest request number per path, used to discard stale responses. */
+const latestRequestIds = new Map<string, number>();
 
-/** Reads `path` now. Resolves when the answer is in the cache, whatever it is. */
+/** Fetches `path` now. Resolves once the response or the error is cached. */
 export async function refresh(path: string): Promise<void> {
-  const turn = (turns.get(path) ?? 0) + 1;
-  turns.set(path, turn);
-  let after: Resource<unknown>;
+  const requestId = (latestRequestIds.get(path) ?? 0) + 1;
+  latestRequestIds.set(path, requestId);
+  let result: Resource<unknown>;
   try {
-    after = { data: await get(path), readMs: Date.now() };
+    result = { data: await get(path), fetchedMs: Date.now() };
   } catch (error) {
-    const problem = error instanceof Problem ? error : new Problem(0, String(error));
-    after = { data: cache.getState()[path]?.data, error: problem, readMs: Date.now() };
+    const failure = error instanceof HttpError ? error : new HttpError(0, String(error));
+    result = { data: cache.getState()[path]?.data, error: failure, fetchedMs: Date.now() };
   }
-  if (turns.get(path) !== turn) return;
-  turns.delete(path);
+  if (latestRequestIds.get(path) !== requestId) return;
+  latestRequestIds.delete(path);
   const entries = Object.entries(cache.getState()).filter(([other]) => other !== path);
-  entries.push([path, after]);
+  entries.push([path, result]);
   cache.setState(Object.fromEntries(entries.slice(-CACHED_MAX)), true);
 }
 
-/** Reads all that was read before `path` and its sub-paths again, for example after a change. */
-export async function refreshAll(start: string): Promise<void> {
+/** Refetches every cached path that starts with `prefix`, for example after a write. */
+export async function refreshAll(prefix: string): Promise<void> {
   await Promise.all(
     Object.keys(cache.getState())
-      .filter((path) => path.startsWith(start))
+      .filter((path) => path.startsWith(prefix))
       .map(refresh),
   );
 }
 
-type Following = { components: number; timer: number };
-const following = new Map<string, Following>();
+type Subscription = { subscribers: number; timer: number };
+const subscriptions = new Map<string, Subscription>();
 
 /**
- * Reads `path` every `everyMs` while a component shows it and the tab is visible; 0 reads it once. However many
- * components follow a path, it is read for all of them together.
+ * Polls `path` every `everyMs` while it has subscribers and the tab is visible; 0 fetches it once. All subscribers
+ * of a path share one poll.
  */
-function follow(path: string, everyMs: number): () => void {
-  const entry = following.get(path) ?? { components: 0, timer: 0 };
-  following.set(path, entry);
-  entry.components += 1;
+function subscribe(path: string, everyMs: number): () => void {
+  const entry = subscriptions.get(path) ?? { subscribers: 0, timer: 0 };
+  subscriptions.set(path, entry);
+  entry.subscribers += 1;
 
-  const turn = async () => {
+  const poll = async () => {
     const startMs = performance.now();
     if (!document.hidden) await refresh(path);
     const tookMs = performance.now() - startMs;
-    if (entry.components > 0 && everyMs > 0)
-      entry.timer = window.setTimeout(turn, Math.max(everyMs, tookMs / BUSY_SHARE_MAX));
+    if (entry.subscribers > 0 && everyMs > 0)
+      entry.timer = window.setTimeout(poll, Math.max(everyMs, tookMs / DUTY_CYCLE_MAX));
   };
-  if (entry.components === 1) {
-    const { data, error, readMs } = cache.getState()[path] ?? UNREAD;
-    const restMs = everyMs - (Date.now() - readMs);
-    if (data === undefined || error || (everyMs > 0 && restMs <= 0)) turn();
-    else if (everyMs > 0) entry.timer = window.setTimeout(turn, restMs);
+  if (entry.subscribers === 1) {
+    const { data, error, fetchedMs } = cache.getState()[path] ?? NOT_LOADED;
+    const remainingMs = everyMs - (Date.now() - fetchedMs);
+    if (data === undefined || error || (everyMs > 0 && remainingMs <= 0)) poll();
+    else if (everyMs > 0) entry.timer = window.setTimeout(poll, remainingMs);
   }
   return () => {
-    entry.components -= 1;
-    if (entry.components > 0) return;
+    entry.subscribers -= 1;
+    if (entry.subscribers > 0) return;
     clearTimeout(entry.timer);
-    following.delete(path);
+    subscriptions.delete(path);
   };
 }
 
-/** What is known of several paths, kept up to date. */
+/** The cached state of several paths, kept current by polling. */
 export function useResources<T>(paths: string[], everyMs: number): Resource<T>[] {
   const joined = paths.join("\n");
   useEffect(() => {
-    const stops = joined ? joined.split("\n").map((path) => follow(path, everyMs)) : [];
+    const unsubscribers = joined ? joined.split("\n").map((path) => subscribe(path, everyMs)) : [];
     return () => {
-      for (const stop of stops) stop();
+      for (const unsubscribe of unsubscribers) unsubscribe();
     };
   }, [joined, everyMs]);
-  return cache(useShallow((all) => paths.map((path) => (all[path] ?? UNREAD) as Resource<T>)));
+  return cache(useShallow((all) => paths.map((path) => (all[path] ?? NOT_LOADED) as Resource<T>)));
 }
 
 export function useResource<T>(path: string, everyMs: number): Resource<T> {

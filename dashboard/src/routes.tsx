@@ -1,28 +1,28 @@
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent } from "@tanstack/react-router";
-import { problemText } from "./http";
-import { Dashboard } from "./pages/Dashboard";
+import { errorMessage } from "./http";
+import { Overview } from "./pages/Overview";
 import { Shell } from "./shell/Shell";
 import { searchOf, type View } from "./view";
 
 const root = createRootRoute({
   component: Shell,
   validateSearch: (search: Record<string, unknown>) => search as View,
-  notFoundComponent: () => <p className="dim">There is no such page.</p>,
+  notFoundComponent: () => <p className="dim">Page not found.</p>,
 });
 
 const page = <Path extends string>(path: Path, load: () => Promise<{ default: () => React.ReactNode }>) =>
   createRoute({ getParentRoute: () => root, path, component: lazyRouteComponent(load) });
 
 const tree = root.addChildren([
-  createRoute({ getParentRoute: () => root, path: "/", component: Dashboard }),
-  page("/cores", () => import("./pages/Cores")),
+  createRoute({ getParentRoute: () => root, path: "/", component: Overview }),
+  page("/cores", () => import("./pages/Shards")),
   page("/keys", () => import("./pages/Keys")),
   page("/cluster", () => import("./pages/Cluster")),
-  page("/test", () => import("./pages/Test")),
+  page("/test", () => import("./pages/Console")),
   page("/clients", () => import("./pages/Clients")),
   page("/slow-log", () => import("./pages/SlowLog")),
   page("/configuration", () => import("./pages/Configuration")),
-  page("/sizes", () => import("./pages/Sizes")),
+  page("/sizes", () => import("./pages/Sizing")),
 ]);
 
 export const router = createRouter({
@@ -31,10 +31,10 @@ export const router = createRouter({
   defaultPreload: "intent",
   defaultErrorComponent: ({ error }) => (
     <p className="bad">
-      This page has failed: {problemText(error)}. The others still work; reload to try again.
+      This page failed to render: {errorMessage(error)}. Other pages still work; reload to try again.
     </p>
   ),
-  // Plain strings both ways: the router's own parser would turn the key 1e3 into 1000.
+  // Keep parameters as strings: the router's default parser would turn the key 1e3 into 1000.
   parseSearch: (text) => Object.fromEntries(new URLSearchParams(text)),
   stringifySearch: searchOf,
 });

@@ -2,31 +2,31 @@ import { create } from "zustand";
 
 export type Theme = "system" | "light" | "dark";
 const NEXT: Record<Theme, Theme> = { system: "light", light: "dark", dark: "system" };
-const STORED = "velodrome-theme";
+const STORAGE_KEY = "velodrome-theme";
 const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
 
-const stored = localStorage.getItem(STORED);
-const first: Theme = stored === "light" || stored === "dark" ? stored : "system";
+const stored = localStorage.getItem(STORAGE_KEY);
+const initial: Theme = stored === "light" || stored === "dark" ? stored : "system";
 
-/** `dark` is what the page shows now, whoever decided it. Canvases are drawn again when it changes. */
-export const useTheme = create<{ theme: Theme; dark: boolean }>(() => ({ theme: first, dark: false }));
+/** `dark` is the effective scheme, from the user's choice or the system. Canvases redraw when it changes. */
+export const useTheme = create<{ theme: Theme; dark: boolean }>(() => ({ theme: initial, dark: false }));
 
 function apply(theme: Theme): void {
   document.documentElement.style.colorScheme = theme === "system" ? "light dark" : theme;
   useTheme.setState({ theme, dark: theme === "system" ? systemIsDark.matches : theme === "dark" });
 }
 
-apply(first);
+apply(initial);
 systemIsDark.addEventListener("change", () => apply(useTheme.getState().theme));
 
 export function switchTheme(): void {
   const theme = NEXT[useTheme.getState().theme];
-  localStorage.setItem(STORED, theme);
+  localStorage.setItem(STORAGE_KEY, theme);
   apply(theme);
 }
 
-/** The present value of a colour of base.css, for canvases, which know no variables. */
-export function ink(name: string): string {
+/** Resolves a colour variable of base.css, because canvases do not support CSS variables. */
+export function themeColour(name: string): string {
   const probe = document.createElement("i");
   probe.style.color = `var(--${name})`;
   document.body.append(probe);

@@ -1,17 +1,17 @@
 import { useNavigate, useSearch } from "@tanstack/react-router";
 import { useCallback } from "react";
 
-/** The part of a page's state that its URL keeps, so that a link or a reload shows the same. All pages share it. */
+/** Page state stored in the URL, so that links and reloads restore it. Shared by all pages. */
 export type View = {
   /** Minutes of history shown. */
   last?: string;
-  /** The moment that the figures are of, such as `2026-12-24T03:00:00Z`. Without it they are live. */
+  /** The pinned time, such as `2026-12-24T03:00:00Z`. If absent, metrics are live. */
   at?: string;
-  /** Where the charts end then. Without it the moment is in their middle. */
+  /** The end of the pinned range. If absent, the range is centred on `at`. */
   to?: string;
   metric?: string;
   tab?: string;
-  /** Column that a table is sorted by, with `-` in front for the largest first. */
+  /** The sort column, prefixed with `-` for descending order. */
   sort?: string;
   filter?: string;
   pattern?: string;
@@ -21,24 +21,24 @@ export type View = {
   db?: string;
 };
 
-/** A route as it answers for a database. */
+/** Adds the `db` parameter to a route. */
 export function inDatabase(path: string, db: string | undefined): string {
   if (!db || db === "0") return path;
   return `${path}${path.includes("?") ? "&" : "?"}db=${encodeURIComponent(db)}`;
 }
 
-/** The part of a view that links to other charts take along. */
+/** The time parameters, which links to other charts preserve. */
 export const timeOf = ({ last, at, to }: View): View => ({ last, at, to });
 
-export const writeTime = (atS: number) => new Date(atS * 1000).toISOString().replace(/\.\d+/, "");
+export const formatTimestamp = (atS: number) => new Date(atS * 1000).toISOString().replace(/\.\d+/, "");
 
-/** Seconds since 1970, or null if the text is no time. */
-export function readTime(text = ""): number | null {
+/** Unix time in seconds, or null if the text is not a valid timestamp. */
+export function parseTimestamp(text = ""): number | null {
   const ms = Date.parse(text);
   return ms >= 0 && ms < Date.UTC(3000) ? ms / 1000 : null;
 }
 
-/** A view as the end of an address. */
+/** A view as a query string. */
 export function searchOf(view: View): string {
   const text = new URLSearchParams(
     Object.entries(view).filter(([, value]) => value !== undefined),
@@ -50,15 +50,15 @@ export function useView(): [View, (change: View) => void] {
   const view: View = useSearch({ strict: false });
   const navigate = useNavigate();
   const change = useCallback(
-    (part: View) => {
+    (patch: View) => {
       const next = (old: View) => {
-        const entries = Object.entries({ ...old, ...part }).filter(([, value]) => value);
+        const entries = Object.entries({ ...old, ...patch }).filter(([, value]) => value);
         return Object.fromEntries(entries);
       };
       navigate({
         to: ".",
         search: next as never,
-        replace: !("key" in part || "tab" in part),
+        replace: !("key" in patch || "tab" in patch),
         resetScroll: false,
       });
     },

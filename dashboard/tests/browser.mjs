@@ -1,4 +1,4 @@
-// What the checks in this folder share: a browser, a node, and a tally.
+// The shared harness of the browser tests: Chromium, the node's URL, and the pass and fail counts.
 import { chromium } from "playwright-core";
 
 export const base = process.argv[2]?.replace(/\/$/, "");
@@ -8,26 +8,26 @@ if (!base) {
 }
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
-  // Chromium's own sandbox does not start for root, which CI is.
+  // Chromium's sandbox does not start as root, and CI runs as root.
   args: ["--no-sandbox"],
 });
 let passed = 0;
 let failed = 0;
 
-/** Runs one check in a browser of its own. Anything the page complains about fails it, unless it is `expected`. */
-export async function check(name, use, { expected, ...options } = {}) {
+/** Runs one test in its own browser context. Page and console errors fail it unless they match `expected`. */
+export async function check(name, body, { expected, ...options } = {}) {
   const context = await browser.newContext(options);
   context.setDefaultTimeout(30_000);
-  const complaints = [];
+  const errors = [];
   try {
     if (process.env.VELODROME_API_KEY)
       await context.request.post(`${base}/session`, { data: { key: process.env.VELODROME_API_KEY } });
-    await noteUses(context);
+    await recordUsedControls(context);
     const page = await context.newPage();
-    page.on("pageerror", (error) => complaints.push(error.message));
-    page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
-    await use(page);
-    const unexpected = complaints.filter((text) => !expected?.test(text));
+    page.on("pageerror", (error) => errors.push(error.message));
+    page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+    await body(page);
+    const unexpected = errors.filter((text) => !expected?.test(text));
     if (unexpected.length > 0) throw new Error(unexpected.join("\n"));
     passed += 1;
     console.log(`ok    ${name}`);
@@ -39,31 +39,33 @@ export async function check(name, use, { expected, ...options } = {}) {
   }
 }
 
-/** Every button, field and link that a check has used, as `page control`. */
+/** Every control that a test has used, as `page tag label`. */
 export const used = new Set();
 
-/** Names the controls of a page so that those of each row of a table count as one. */
-const NAME = `(element) => {
+/** Identifies a control. Unlabelled controls in the rows of a table or list count as one. */
+const CONTROL_ID = `(element) => {
   const own = element.getAttribute("aria-label") ?? element.labels?.[0]?.textContent;
   const label = own ?? (element.closest("li, td") ? "one-of-many" : element.textContent);
   return location.pathname + " " + element.tagName.toLowerCase() + " " + label.trim().split(/[ …]/)[0];
 }`;
 
-async function noteUses(context) {
-  await context.exposeBinding("noteUse", (_, control) => used.add(control));
+async function recordUsedControls(context) {
+  await context.exposeBinding("recordUse", (_, control) => used.add(control));
   await context.addInitScript(`{
-    const name = ${NAME};
+    const name = ${CONTROL_ID};
     for (const kind of ["click", "input"])
       document.addEventListener(kind, ({ target }) => {
         const control = target.closest?.("button, input, select, textarea, summary");
-        if (control) noteUse(name(control));
+        if (control) recordUse(name(control));
       }, true);
   }`);
 }
 
-/** The controls that a page shows now. */
+/** The controls currently on the page. */
 export const controls = (page) =>
-  page.evaluate(`[...document.querySelectorAll("button, input, select, textarea, summary")].map(${NAME})`);
+  page.evaluate(
+    `[...document.querySelectorAll("button, input, select, textarea, summary")].map(${CONTROL_ID})`,
+  );
 
 export async function finish() {
   await browser.close();

@@ -1,10 +1,10 @@
-// Uses the dashboard of a running node as a person would, in Chromium:
+// End-to-end tests of a running node's dashboard, in Chromium:
 //
 //     npm run check -- http://127.0.0.1:8080
 //
-// Writes and deletes only keys that start with "dashboard-check:" or "test:", and the empty name in database 9 if it is
-// free. If the node asks for an API key, give one of role admin in VELODROME_API_KEY.
-// CHROMIUM names the browser, if it is not /usr/bin/chromium.
+// They write and delete only keys that start with "dashboard-check:" or "test:", and the empty key in database 9 if it
+// does not exist. If the node requires an API key, set VELODROME_API_KEY to one with the admin role. Set CHROMIUM if
+// the browser is not /usr/bin/chromium.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { connect } from "node:net";
@@ -33,10 +33,10 @@ await check("a node with a key shows charts", async (page) => {
   await see(page, "Hit ratio");
 });
 
-await check("reads give a curve of hits, by memory and by items", async (page) => {
+await check("reads produce a hit-ratio curve, by memory and by items", async (page) => {
   await command(page, "MGET", ...Array(200).fill(`${FOLDER}first`));
   await open(page, "sizes");
-  await see(page, /^today: .* hits$/);
+  await see(page, /^current: .* hits$/);
   await page.getByRole("cell", { name: FOLDER }).waitFor();
   for (const unit of ["Items", "Memory"])
     await page.getByRole("group", { name: "Size" }).getByText(unit).click();
@@ -45,8 +45,8 @@ await check("reads give a curve of hits, by memory and by items", async (page) =
 });
 
 for (const path of PAGES) {
-  const looks = ["light", "dark"].map((colorScheme) => {
-    const look = async (page) => {
+  const accessibilityChecks = ["light", "dark"].map((colorScheme) => {
+    const audit = async (page) => {
       await open(page, path);
       await page.getByText("live", { exact: true }).waitFor();
       await page.waitForFunction(() => document.querySelector("main")?.children.length > 1);
@@ -56,44 +56,44 @@ for (const path of PAGES) {
       if (serious.length > 0)
         throw new Error(serious.map((v) => `${v.id}: ${v.help}\n  ${v.nodes[0].html}`).join("\n"));
     };
-    // The page's policy would refuse axe. All other checks run under it.
-    return check(`/ui/${path} is accessible in ${colorScheme}`, look, { colorScheme, bypassCSP: true });
+    // The content security policy would block axe. The other tests run with it enforced.
+    return check(`/ui/${path} is accessible in ${colorScheme}`, audit, { colorScheme, bypassCSP: true });
   });
   const narrow = async (page) => {
     await open(page, path);
     await page.getByText("live", { exact: true }).waitFor();
-    const over = await page.evaluate(() => {
+    const overflowPx = await page.evaluate(() => {
       const main = document.querySelector("main");
       return main.scrollWidth - main.clientWidth;
     });
-    if (over > 0) throw new Error(`The page is ${over} px wider than the screen.`);
+    if (overflowPx > 0) throw new Error(`The page is ${overflowPx} px wider than the screen.`);
   };
   const phone = { viewport: { width: 400, height: 800 } };
-  await Promise.all([...looks, check(`/ui/${path} fits a phone`, narrow, phone)]);
+  await Promise.all([...accessibilityChecks, check(`/ui/${path} fits a phone`, narrow, phone)]);
 }
 
-await check("the dashboard shows live figures", async (page) => {
+await check("the overview shows live metrics", async (page) => {
   await open(page, "");
   await see(page, /^now, \d\d:\d\d:\d\d$/);
   const time = await page.getByText(/^now, /).textContent();
   await page.waitForFunction((old) => !document.body.textContent.includes(old), time);
 });
 
-await check("pages open by keyboard and the address keeps the view", async (page) => {
+await check("pages open by keyboard and the URL stores the view", async (page) => {
   await open(page, "");
   await see(page, "Latency by command");
   await page.keyboard.press("2");
-  await see(page, /How long requests waited/);
-  await page.getByRole("group", { name: "Measure" }).getByText("CPU").click();
+  await see(page, /Mean time that requests were queued/);
+  await page.getByRole("group", { name: "Metric" }).getByText("CPU").click();
   await page.waitForURL("**/ui/cores?metric=cpu");
   await page.reload();
-  await see(page, /How busy each core was/);
+  await see(page, /CPU utilisation of each shard/);
   await page.keyboard.press("g");
   await page.keyboard.press("c");
   await page.waitForURL("**/ui/cluster");
 });
 
-await check("the console runs commands and says what they cost", async (page) => {
+await check("the console runs commands and shows their timing", async (page) => {
   await open(page, "test");
   const prompt = page.locator("#prompt");
   await prompt.fill(`SET ${FOLDER}console "two words" EX 600`);
@@ -102,22 +102,22 @@ await check("the console runs commands and says what they cost", async (page) =>
   await prompt.fill(`GET ${FOLDER}console`);
   await prompt.press("Enter");
   await see(page, '"two words"');
-  await see(page, /^ran .*s$/);
+  await see(page, /^executed .*s$/);
   await prompt.press("ArrowUp");
   if ((await prompt.inputValue()) !== `GET ${FOLDER}console`)
-    throw new Error("The history does not have the last line.");
+    throw new Error("The last command is missing from the history.");
 });
 
-await check("a dangerous command asks first, and Cancel means no", async (page) => {
+await check("a dangerous command requires confirmation, and Cancel aborts it", async (page) => {
   await open(page, "test");
   await put(page, `${FOLDER}precious`, "1");
   await page.locator("#prompt").fill("FLUSHALL");
   await page.locator("#prompt").press("Enter");
-  await see(page, /removes every key of every database/);
+  await see(page, /deletes every key in every database/);
   await page.getByRole("button", { name: "Cancel" }).click();
-  await see(page, "Not run.");
+  await see(page, "Cancelled.");
   const found = await api(page, "GET", `/cache/${encodeURIComponent(`${FOLDER}precious`)}`);
-  if (!found.ok()) throw new Error("The key is gone.");
+  if (!found.ok()) throw new Error("The key was deleted.");
 });
 
 await check("a key is located", async (page) => {
@@ -138,7 +138,7 @@ if (process.env.VELODROME_API_KEY) {
     await page.getByRole("button", { name: "Log in" }).click();
     await see(page, /^now, /);
   };
-  await check("the page asks for an API key", logIn, { expected: /401/ });
+  await check("the page prompts for an API key", logIn, { expected: /401/ });
 }
 
 await import("./keys.mjs");
@@ -147,7 +147,7 @@ await check("the forms run their commands", async (page) => {
   await open(page, "test");
   await page.getByLabel("Key", { exact: true }).fill(`${FOLDER}form`);
   await page.getByLabel("Value", { exact: true }).fill("41");
-  await page.getByLabel("Expires after").fill("5 min");
+  await page.getByLabel("TTL").fill("5 min");
   const printed = page.getByRole("log");
   for (const [name, shown] of [
     ["Set", "OK"],
@@ -168,24 +168,24 @@ await check("the forms run their commands", async (page) => {
   await see(page, "PONG");
 });
 
-await check("a busy client is found, slowed down and disconnected", async (page) => {
+await check("a busy client is found, throttled and disconnected", async (page) => {
   const { respPort } = await (await api(page, "GET", "/node")).json();
   const client = connect(respPort, new URL(base).hostname);
   client.write("CLIENT SETNAME dashboard-check\r\n");
-  const asking = setInterval(() => client.resume().write(`GET ${FOLDER}hammered\r\n`), 50);
+  const traffic = setInterval(() => client.resume().write(`GET ${FOLDER}hammered\r\n`), 50);
   const ended = new Promise((resolve) => client.on("close", resolve).on("error", resolve));
   await open(page, "clients");
   await page.getByRole("searchbox").fill("dashboard-check");
   await page.getByRole("cell", { name: `${FOLDER}hammered` }).waitFor();
   await click(page, /^Inspect/);
-  await page.getByLabel("commands a second").fill("5");
-  await click(page, "Slow down");
-  await see(page, "Slowed down to 5/s");
-  await click(page, "Lift the limit");
-  await page.getByLabel("commands a second").waitFor();
+  await page.getByLabel("commands per second").fill("5");
+  await click(page, "Throttle");
+  await see(page, "Throttled to 5/s");
+  await click(page, "Remove limit");
+  await page.getByLabel("commands per second").waitFor();
   await click(page, "Disconnect");
   await ended;
-  clearInterval(asking);
+  clearInterval(traffic);
   await see(page, "No client");
 });
 
@@ -197,12 +197,12 @@ await check("slow commands are listed and cleared", async (page) => {
   await open(page, "slow-log");
   await page.getByRole("searchbox").fill(`${FOLDER}slow`);
   await see(page, `SET ${FOLDER}slow x EX 60`);
-  await click(page, "took");
-  await click(page, "Clear the log");
-  await see(page, /No command was slow/);
+  await click(page, "duration");
+  await click(page, "Reset slow log");
+  await see(page, /The slow log is empty/);
 });
 
-await check("a setting is changed, and back", async (page) => {
+await check("a setting is changed and restored", async (page) => {
   await open(page, "configuration");
   await page.getByRole("searchbox").fill("slowlog-max-len");
   const value = page.getByRole("textbox", { name: "slowlog-max-len" });
@@ -217,7 +217,7 @@ await check("a setting is changed, and back", async (page) => {
   await click(page, "Cancel");
 });
 
-await check("charts, tables, colours and help answer to clicks", async (page) => {
+await check("charts, tables, theme and help respond to clicks", async (page) => {
   await open(page, "");
   await page.locator("main summary").first().click();
   for (const minutes of [1, 15]) await page.getByText(`${minutes} min`, { exact: true }).click();
@@ -225,9 +225,9 @@ await check("charts, tables, colours and help answer to clicks", async (page) =>
   await command(page, "PING");
   await click(page, "calls");
   await click(page, "Reset");
-  await click(page, /^Colours/);
+  await click(page, /^Theme/);
   await click(page, "?");
-  await see(page, "Keyboard");
+  await see(page, "Keyboard shortcuts");
   await click(page, "Close");
   await command(page, "SET", `${FOLDER}choices`, '{"a":1}', "EX", "600");
   for (const path of [...PAGES, `keys?key=${FOLDER}choices`]) {
@@ -236,17 +236,17 @@ await check("charts, tables, colours and help answer to clicks", async (page) =>
     await page.waitForFunction(() => document.querySelector("main")?.children.length > 1);
     if (path.includes("?key=")) await see(page, "Edit");
     const choices = await page.locator("input[type=radio]").all();
-    // Of each group one is chosen already, until another one is.
+    // Two passes, because the initially checked option of a group can be clicked only after another one.
     for (const choice of [...choices, ...choices]) await choice.check({ force: true });
   }
 });
 
-await check("no button or field is left that nobody has tried", async (page) => {
-  // Headings sort all tables alike, and the frame of the page is the same everywhere.
+await check("every button and field is covered by a test", async (page) => {
+  // Column headings behave the same in all tables, and the shell's controls are the same on all pages.
   await open(page, "nothing");
   await see(page, "live");
-  const names = (await controls(page)).map((control) => control.replace(/^\S+ /, ""));
-  const forgotten = new Set();
+  const shellControls = (await controls(page)).map((control) => control.replace(/^\S+ /, ""));
+  const untested = new Set();
   await put(page, `${FOLDER}tried`, "x");
   for (const path of [...PAGES, `keys?key=${FOLDER}tried`]) {
     await open(page, path);
@@ -258,13 +258,13 @@ await check("no button or field is left that nobody has tried", async (page) => 
       const [, , name] = control.split(" ");
       if (
         !used.has(control) &&
-        !names.includes(control.replace(/^\S+ /, "")) &&
+        !shellControls.includes(control.replace(/^\S+ /, "")) &&
         !headings.some((it) => it.startsWith(name))
       )
-        forgotten.add(control);
+        untested.add(control);
     }
   }
-  if (forgotten.size > 0) throw new Error(`Nobody has tried ${[...forgotten].join(", ")}`);
+  if (untested.size > 0) throw new Error(`No test uses ${[...untested].join(", ")}`);
 });
 
 await finish();

@@ -1,26 +1,30 @@
-// The first day of a node that has a password and no keys: somebody connects, and later looks back.
+// Onboarding on an empty, password-protected node: connecting a client, then browsing the metric history.
 //
 //     VELODROME_API_KEY=PASSWORD node tests/first-day.mjs http://127.0.0.1:8080
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
 import { api, check, finish, open, see } from "./browser.mjs";
-import { LOOKS, watch } from "./looks.mjs";
+import { DISPLAYS, watchLayout } from "./layout.mjs";
 
-const inEachLook = (name, use) =>
+const onEachDisplay = (name, body) =>
   Promise.all(
-    LOOKS.map((look) =>
-      check(`${name} at ${look.name}`, async (page) => use(page, await watch(page, look)), look.options),
+    DISPLAYS.map((display) =>
+      check(
+        `${name} at ${display.name}`,
+        async (page) => body(page, await watchLayout(page, display)),
+        display.options,
+      ),
     ),
   );
 const follow = (page, name) => page.getByRole("link", { name, exact: true }).click();
 
-await inEachLook("a fresh node shows how to connect", async (page, judge) => {
+await onEachDisplay("a fresh node shows how to connect", async (page, findLayoutIssues) => {
   await open(page, "");
-  await see(page, "Clients have to log in");
-  assert.deepEqual(await judge("fresh"), []);
+  await see(page, "Clients must authenticate");
+  assert.deepEqual(await findLayoutIssues("fresh"), []);
 });
 
-await check("the examples work, and the charts take their place", async (page) => {
+await check("the examples work, and charts replace them", async (page) => {
   await open(page, "");
   const example = (name) => page.getByRole("figure", { name }).locator("pre").textContent();
   const [cli, curl, python] = await Promise.all(["redis-cli", "curl", "redis-py"].map(example));
@@ -33,27 +37,27 @@ await check("the examples work, and the charts take their place", async (page) =
   await see(page, "redis-py");
 });
 
-await check("a link keeps the moment, also among the cores", async (page) => {
+await check("a pinned time survives a reload and carries over to the Shards page", async (page) => {
   await open(page, "");
-  await follow(page, "Keep this moment");
-  const moment = await page.getByText(/^at .*\d\d:\d\d:\d\d$/).textContent();
+  await follow(page, "Pin this time");
+  const pinned = await page.getByText(/^at .*\d\d:\d\d:\d\d$/).textContent();
   await page.reload();
-  await see(page, moment);
-  await follow(page, "Cores");
-  await see(page, /How long requests waited/);
-  await see(page, moment);
-  await follow(page, "Back to now");
+  await see(page, pinned);
+  await follow(page, "Shards");
+  await see(page, /Mean time that requests were queued/);
+  await see(page, pinned);
+  await follow(page, "Back to live");
   await see(page, /^now, /);
   await page.getByRole("slider").click();
   await page.waitForURL(/at=/);
   await open(page, "?at=2001-01-01T03:00Z");
-  await see(page, /^no record of/);
+  await see(page, /^no data for/);
   await open(page, "cores?at=soon&last=-1&metric=toString");
   await see(page, /^now, /);
 });
 
-await inEachLook("a peak of the night is found", async (page, judge) => {
-  // Nobody waits for a day: the node's first minute is repeated.
+await onEachDisplay("an overnight peak is visible in the 24 h view", async (page, findLayoutIssues) => {
+  // Synthesise a day of history by repeating the node's first minute.
   const [first] = (await (await api(page, "GET", "/history/day")).json()).minutes;
   const minutes = Array.from({ length: 1440 }, (_, i) => {
     const ops = Math.round(20_000 + 10_000 * Math.sin(i / 200));
@@ -69,10 +73,10 @@ await inEachLook("a peak of the night is found", async (page, judge) => {
   await page.route("**/history/day*", (route) => route.fulfill({ json: { minutes } }));
   await open(page, `?last=1440&at=${new Date(minutes[500].peak.atMs - 20_000).toISOString()}`);
   await see(page, /^99.0.k\/s$/);
-  assert.deepEqual(await judge("day"), []);
-  await follow(page, "Cores");
+  assert.deepEqual(await findLayoutIssues("day"), []);
+  await follow(page, "Shards");
   await page.getByRole("cell", { name: /^7.00.ms$/ }).waitFor();
-  assert.deepEqual(await judge("day-of-cores"), []);
+  assert.deepEqual(await findLayoutIssues("day-shards"), []);
 });
 
 await finish();

@@ -1,11 +1,11 @@
-// The checks of the page Keys. check.mjs runs them.
+// Tests of the Keys page. check.mjs imports them.
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { createRequire } from "node:module";
 import { api, check, click, command, open, put, see } from "./browser.mjs";
 
 const FOLDER = "dashboard-check:";
 
-/** A folder or key in the tree. A mark stands before folders. */
+/** A folder or key in the tree. Folder names are preceded by a disclosure marker. */
 const treeRow = (page, name) =>
   page
     .getByRole("list", { name: "Keys by folder" })
@@ -25,29 +25,29 @@ const edit = async (page) => {
   await page.getByRole("textbox", { name: "Value" }).fill('{ "a": 3 }');
   await put(page, key, '{"theirs":true}');
   await page.getByRole("button", { name: "Save" }).click();
-  await see(page, /Somebody else changed this value/);
+  await see(page, /Another client changed this value/);
   await see(page, '"theirs": true');
-  await page.getByRole("button", { name: "Replace it with mine" }).click();
+  await page.getByRole("button", { name: "Overwrite with mine" }).click();
   await see(page, '"a": 3');
 
   await page.getByRole("button", { name: "Edit" }).click();
   await api(page, "DELETE", `/cache/${encodeURIComponent(key)}`);
   await page.getByRole("button", { name: "Save" }).click();
-  await see(page, /deleted or expired while you edited it/);
-  await page.getByRole("button", { name: "Write mine again" }).click();
+  await see(page, /deleted or expired while you were editing/);
+  await page.getByRole("button", { name: "Recreate the key" }).click();
   await see(page, '"a": 3');
 };
 // The browser reports the missing key as an error.
 await check("a value is edited, and a conflict shows both sides", edit, { expected: /404/ });
 
-await check("a key is given another time to live", async (page) => {
+await check("a key's TTL is changed and removed", async (page) => {
   const key = `${FOLDER}expiring`;
   await put(page, key, "x");
   await open(page, `keys?key=${encodeURIComponent(key)}`);
-  await page.getByLabel("New time to live").fill("5 h");
+  await page.getByLabel("New TTL").fill("5 h");
   await page.getByRole("button", { name: "Set", exact: true }).click();
   await see(page, /Expires in (5|4).h/);
-  await page.getByRole("button", { name: "Keep forever" }).click();
+  await page.getByRole("button", { name: "Remove TTL" }).click();
   await see(page, "Never expires");
 });
 
@@ -70,7 +70,7 @@ await check("a search finds more than one page of keys", async (page) => {
   await page.getByRole("searchbox").fill(`${FOLDER}many:*`);
   const rows = page.getByRole("list", { name: "Keys that match" });
   await rows.getByRole("button").first().waitFor();
-  // Reading goes on as somebody scrolls.
+  // Scrolling loads more results.
   const height = () => rows.evaluate((list) => list.parentElement.scrollTo(0, 1e9) ?? list.clientHeight);
   while ((await height()) < 1200 * 24) await page.waitForTimeout(50);
   await rows.getByRole("button").last().click();
@@ -86,7 +86,7 @@ await check("a search finds more than one page of keys", async (page) => {
   await click(page, "Close");
 });
 
-await check("the tree has the largest keys, and opens folders", async (page) => {
+await check("the tree lists the largest keys, and opens folders", async (page) => {
   const small = Array.from({ length: 1100 }, (_, i) => [`${FOLDER}tree:a${i}`, "x"]);
   await command(page, "MSET", ...small.flat(), `${FOLDER}tree:zebra`, "x".repeat(5000));
   await open(page, "keys");
@@ -96,7 +96,7 @@ await check("the tree has the largest keys, and opens folders", async (page) => 
   await row("zebra").click();
   await click(page, "Delete key…");
   await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
-  const end = page.getByText("smaller ones; search to find them");
+  const end = page.getByText("smaller entries omitted; search to find them");
   const tree = page.getByRole("list", { name: "Keys by folder" });
   while ((await end.count()) === 0) await tree.evaluate((list) => list.parentElement.scrollBy(0, 300));
   await command(page, "UNLINK", ...small.map(([name]) => name));
@@ -121,26 +121,26 @@ await check("keys of other databases can be read and changed", async (page) => {
   await run("UNLINK", `${FOLDER}third`);
 });
 
-/** Runs a command in a database. Each character of a word or reply is one byte. */
-async function runIn(page, db, ...words) {
-  const commands = [words.map((word) => btoa(word))];
+/** Runs a command in a database. Arguments and replies are binary strings. */
+async function runIn(page, db, ...args) {
+  const commands = [args.map((arg) => btoa(arg))];
   const { replies } = await (await api(page, "POST", `/commands/base64?db=${db}`, { commands })).json();
   ok(!replies[0]?.error, replies[0]?.error);
   const decoded = (reply) => reply?.map?.(decoded) ?? (typeof reply === "string" ? atob(reply) : reply);
   return decoded(replies[0]);
 }
 
-/** A check that has the folder to itself in databases 9 and 10. `run` runs a command in the first. */
-function checkAlone(name, use, options) {
-  const useAndClean = async (page) => {
+/** A test with exclusive use of the prefix in databases 9 and 10. Its `run` runs a command in database 9. */
+function checkIsolated(name, body, options) {
+  const runAndCleanUp = async (page) => {
     try {
-      await use(page, (...words) => runIn(page, 9, ...words));
+      await body(page, (...args) => runIn(page, 9, ...args));
     } finally {
       await page.goto("about:blank");
       for (const db of [9, 10]) await api(page, "POST", `/keys/delete?db=${db}`, { pattern: `${FOLDER}*` });
     }
   };
-  return check(name, useAndClean, { permissions: ["clipboard-read", "clipboard-write"], ...options });
+  return check(name, runAndCleanUp, { permissions: ["clipboard-read", "clipboard-write"], ...options });
 }
 
 const KEY = `${FOLDER}key`;
@@ -152,13 +152,13 @@ const find = (page, text) =>
   page.getByRole("region", { name: "Selected key" }).getByRole("searchbox").fill(text);
 const numbers = (length) => Array.from({ length }, (_, i) => i);
 
-/** Opens a form with a button, fills it in and saves it. Waits until it is gone, or for its `refusal`. */
-async function save(page, opener, fields, refusal) {
+/** Opens a form, fills it in and saves it. Waits for it to close, or for `expectedError`. */
+async function save(page, opener, fields, expectedError) {
   await button(page, opener).click();
   for (const [name, text] of Object.entries(fields)) await page.getByRole("textbox", { name }).fill(text);
   await click(page, "Save");
-  if (refusal) {
-    await see(page, refusal);
+  if (expectedError) {
+    await see(page, expectedError);
     await click(page, "Cancel");
   }
   await button(page, "Save").waitFor({ state: "detached" });
@@ -191,7 +191,7 @@ async function importFile(page, file, outcome) {
   await see(page, outcome);
 }
 
-await checkAlone("binary names are told apart, copied, found and deleted", async (page, run) => {
+await checkIsolated("binary key names are distinguished, copied, found and deleted", async (page, run) => {
   await run("MSET", `${FOLDER}\xff:\0`, "\xfe\r\n", `${FOLDER}\xfe:\0`, "twin");
   await visit(page, { folder: FOLDER });
   await treeRow(page, "\\\\xff:").click();
@@ -200,7 +200,7 @@ await checkAlone("binary names are told apart, copied, found and deleted", async
   await page.reload();
   equal(await copied(page, "name"), `${FOLDER}\\xff:\\x00`);
   await page.evaluate(() => {
-    // As on a page that came without TLS.
+    // Simulate an insecure context (plain HTTP).
     navigator.clipboard.writeText = undefined;
   });
   equal(await copied(page, "value"), "\\xfe\\x0d\n");
@@ -214,34 +214,34 @@ await checkAlone("binary names are told apart, copied, found and deleted", async
   deepEqual(await run("KEYS", `${FOLDER}*`), [`${FOLDER}\xff:\0`]);
 });
 
-await checkAlone(
-  "the key without a name is edited, and keeps its flags and time to live",
+await checkIsolated("editing the empty key preserves its flags and TTL", async (page, run) => {
+  equal(await run("SET", "", "nameless", "NX", "EX", 600, "FLAGS", 7), "OK");
+  await visit(page);
+  await click(page, "(empty name)");
+  await save(page, "Edit", { Value: "still" });
+  const [, ttlMs, ...rest] = await run("GETITEM", "");
+  await page.goto("about:blank");
+  await run("DEL", "");
+  deepEqual([ttlMs > 0, ...rest], [true, 7, "still"]);
+});
+
+await checkIsolated(
+  "a custom separator defines folders, whose largest keys are listed",
   async (page, run) => {
-    equal(await run("SET", "", "nameless", "NX", "EX", 600, "FLAGS", 7), "OK");
+    await run("MSET", `${KEY}//a`, "x", `${KEY}//b//deep`, "x".repeat(200), `${KEY}s`, "x".repeat(300));
     await visit(page);
-    await click(page, "(empty name)");
-    await save(page, "Edit", { Value: "still" });
-    const [, ttlMs, ...rest] = await run("GETITEM", "");
-    await page.goto("about:blank");
-    await run("DEL", "");
-    deepEqual([ttlMs > 0, ...rest], [true, 7, "still"]);
+    await page.getByLabel("Separator").fill("//");
+    await treeRow(page, `${KEY}//`).click();
+    await treeRow(page, "b//").waitFor();
+    await see(page, `Prefix ${KEY}//`);
+    await click(page, "Largest keys");
+    await button(page, `${KEY}//a`).click();
+    deepEqual(await page.locator("td button").allTextContents(), [`${KEY}//b//deep`, `${KEY}//a`]);
+    await see(page, "Never expires");
   },
 );
 
-await checkAlone("any separator makes folders, whose largest keys are listed", async (page, run) => {
-  await run("MSET", `${KEY}//a`, "x", `${KEY}//b//deep`, "x".repeat(200), `${KEY}s`, "x".repeat(300));
-  await visit(page);
-  await page.getByLabel("Separator").fill("//");
-  await treeRow(page, `${KEY}//`).click();
-  await treeRow(page, "b//").waitFor();
-  await see(page, `Below ${KEY}//`);
-  await click(page, "Largest keys");
-  await button(page, `${KEY}//a`).click();
-  deepEqual(await page.locator("td button").allTextContents(), [`${KEY}//b//deep`, `${KEY}//a`]);
-  await see(page, "Never expires");
-});
-
-await checkAlone("the fields of a hash are paged, found and edited", async (page, run) => {
+await checkIsolated("the fields of a hash are paged, found and edited", async (page, run) => {
   await run("HSET", KEY, "\xff", "\0", ...numbers(300).flatMap((i) => [`f${i}`, i]));
   await run("HEXPIRE", KEY, 600, "FIELDS", 1, "\xff");
   await visit(page, { key: KEY });
@@ -258,13 +258,13 @@ await checkAlone("the fields of a hash are paged, found and edited", async (page
   await save(page, "\\xff", { Value: "\\xfe" });
   await cell(page, "\\xfe").waitFor();
   ok((await run("HTTL", KEY, "FIELDS", 1, "\xff"))[0] > 0);
-  await save(page, "Add field…", { Field: "f1", Value: "x" }, "already there");
+  await save(page, "Add field…", { Field: "f1", Value: "x" }, "already exists");
   await save(page, "Add field…", { Field: "", Value: "new" });
   await remove(page, "\\xff");
   deepEqual(await run("HMGET", KEY, "\xff", "f1", ""), [null, "1", "new"]);
 });
 
-await checkAlone("a list is edited by index, but not after it has moved", async (page, run) => {
+await checkIsolated("a list is edited by index, unless its elements have shifted", async (page, run) => {
   await run("RPUSH", KEY, ...numbers(5000), "twin", "between", "twin");
   await visit(page, { key: KEY });
   await click(page, "Next");
@@ -272,7 +272,7 @@ await checkAlone("a list is edited by index, but not after it has moved", async 
   await click(page, "Previous");
   await button(page, "0").waitFor();
   await find(page, "last");
-  await see(page, "An index is a whole number");
+  await see(page, "The index must be an integer");
   await find(page, "-3");
   await remove(page, "5002");
   await save(page, "Add element…", { Value: "end" });
@@ -281,35 +281,38 @@ await checkAlone("a list is edited by index, but not after it has moved", async 
   equal(await copied(page, "Value"), "twin");
   await run("LPOP", KEY);
   await click(page, "Save");
-  await see(page, "Somebody else changed or removed this element");
+  await see(page, "Another client changed or removed this element");
   deepEqual(await run("LRANGE", KEY, -3, -1), ["twin", "edited", "end"]);
 });
 
-await checkAlone("the members of a set are edited, and follow what others do", async (page, run) => {
-  await run("SADD", KEY, "only");
-  await run("EXPIRE", KEY, 600);
-  await visit(page, { key: KEY });
-  await save(page, "only", { Member: "\\xff" });
-  await save(page, "Add member…", { Member: "mine" });
-  await run("SADD", KEY, "theirs");
-  await remove(page, "theirs");
-  deepEqual((await run("SMEMBERS", KEY)).sort(), ["mine", "\xff"]);
-  ok((await run("TTL", KEY)) > 0);
-});
+await checkIsolated(
+  "the members of a set are edited, and changes by other clients appear",
+  async (page, run) => {
+    await run("SADD", KEY, "only");
+    await run("EXPIRE", KEY, 600);
+    await visit(page, { key: KEY });
+    await save(page, "only", { Member: "\\xff" });
+    await save(page, "Add member…", { Member: "mine" });
+    await run("SADD", KEY, "theirs");
+    await remove(page, "theirs");
+    deepEqual((await run("SMEMBERS", KEY)).sort(), ["mine", "\xff"]);
+    ok((await run("TTL", KEY)) > 0);
+  },
+);
 
-await checkAlone("the scores of a sorted set are edited", async (page, run) => {
+await checkIsolated("the scores of a sorted set are edited", async (page, run) => {
   await run("ZADD", KEY, ...numbers(150).flatMap((i) => [i + 0.1, `m${i}`]));
   await visit(page, { key: KEY });
   await click(page, "Next");
   await remove(page, "m100");
   await find(page, "m0");
-  await save(page, "m0", { Score: "high" }, "A score is a number");
+  await save(page, "m0", { Score: "high" }, "The score must be a number");
   await save(page, "m0", { Score: "inf" });
   await save(page, "Add member…", { Member: "new", Score: "-2.5" });
   deepEqual(await run("ZMSCORE", KEY, "m100", "m0", "new"), [null, "inf", "-2.5"]);
 });
 
-await checkAlone("a stream shows its newest entries first, and takes more", async (page, run) => {
+await checkIsolated("a stream shows its newest entries first, and accepts new ones", async (page, run) => {
   await run("EVAL", "for i = 1, 150 do redis.call('XADD', KEYS[1], i, 'n', i) end", 1, KEY);
   await visit(page, { key: KEY });
   await save(page, "Add entry…", { Fields: "oops" }, "Line 1 has no");
@@ -323,52 +326,59 @@ await checkAlone("a stream shows its newest entries first, and takes more", asyn
   await see(page, "6 of 150 entries");
 });
 
-await checkAlone("keys of all types are exported, and imported into another database", async (page, run) => {
-  const all = String.fromCharCode(...numbers(256));
-  const [string, hash, list, set, zset, stream] = numbers(6).map((i) => `${FOLDER}\xff${i}`);
-  await run("MSET", ...numbers(1100).flatMap((i) => [`${FOLDER}many:${i}`, i]));
-  await run("SET", string, all, "FLAGS", 7, "EX", 600);
-  await run("HSETEX", hash, "EX", 600, "FIELDS", 1, all, all);
-  await run("RPUSH", list, all, "");
-  await run("EXPIRE", list, 600);
-  await run("SADD", set, all);
-  await run("ZADD", zset, "-inf", all);
-  await run("XADD", stream, "*", all, all);
-  await run("XGROUP", "CREATE", stream, "workers", 0);
-  await visit(page, { folder: FOLDER, key: `${FOLDER}many:7` });
-  const folder = await exported(page, "Export…", /Exported 1.106 keys\./);
-  const one = await exported(page, "Export key…", "Exported 1 key.");
-  await page.getByRole("searchbox").fill(`${FOLDER}\\xff`);
-  await see(page, "6 keys match");
-  const found = await exported(page, "Export…", "Exported 6 keys.");
+await checkIsolated(
+  "keys of all types are exported, and imported into another database",
+  async (page, run) => {
+    const all = String.fromCharCode(...numbers(256));
+    const [string, hash, list, set, zset, stream] = numbers(6).map((i) => `${FOLDER}\xff${i}`);
+    await run("MSET", ...numbers(1100).flatMap((i) => [`${FOLDER}many:${i}`, i]));
+    await run("SET", string, all, "FLAGS", 7, "EX", 600);
+    await run("HSETEX", hash, "EX", 600, "FIELDS", 1, all, all);
+    await run("RPUSH", list, all, "");
+    await run("EXPIRE", list, 600);
+    await run("SADD", set, all);
+    await run("ZADD", zset, "-inf", all);
+    await run("XADD", stream, "*", all, all);
+    await run("XGROUP", "CREATE", stream, "workers", 0);
+    await visit(page, { folder: FOLDER, key: `${FOLDER}many:7` });
+    const folder = await exported(page, "Export…", /Exported 1.106 keys\./);
+    const one = await exported(page, "Export key…", "Exported 1 key.");
+    await page.getByRole("searchbox").fill(`${FOLDER}\\xff`);
+    await see(page, "6 keys match");
+    const found = await exported(page, "Export…", "Exported 6 keys.");
 
-  const there = (...words) => runIn(page, 10, ...words);
-  await page.getByRole("searchbox").fill("");
-  await page.getByRole("combobox", { name: "Database" }).selectOption("10");
-  await click(page, "Import…");
-  await see(page, "into database 10");
-  await there("SET", set, "in the way");
-  await importFile(page, one, "Imported 1 key.");
-  await importFile(page, folder, /Imported 1.104 keys\. Skipped 2 keys/);
-  equal(await there("GET", set), "in the way");
-  await page.getByLabel("Replace keys that exist").check();
-  await importFile(page, found, "Imported 6 keys.");
-  for (const key of [string, hash, list, set, zset, stream]) {
-    equal(await there("DUMP", key), await run("DUMP", key));
-    const ttl = await there("TTL", key);
-    ok([string, list].includes(key) ? ttl > 300 && ttl <= 600 : ttl === -1, `${key} lives for ${ttl} s`);
-  }
-  equal((await there("GETITEM", string))[2], 7);
-});
+    const runInTarget = (...args) => runIn(page, 10, ...args);
+    await page.getByRole("searchbox").fill("");
+    await page.getByRole("combobox", { name: "Database" }).selectOption("10");
+    await click(page, "Import…");
+    await see(page, "into database 10");
+    await runInTarget("SET", set, "in the way");
+    await importFile(page, one, "Imported 1 key.");
+    await importFile(page, folder, /Imported 1.104 keys\. Skipped 2 keys/);
+    equal(await runInTarget("GET", set), "in the way");
+    await page.getByLabel("Overwrite existing keys").check();
+    await importFile(page, found, "Imported 6 keys.");
+    for (const key of [string, hash, list, set, zset, stream]) {
+      equal(await runInTarget("DUMP", key), await run("DUMP", key));
+      const ttl = await runInTarget("TTL", key);
+      ok([string, list].includes(key) ? ttl > 300 && ttl <= 600 : ttl === -1, `${key} has a TTL of ${ttl} s`);
+    }
+    equal((await runInTarget("GETITEM", string))[2], 7);
+  },
+);
 
-await checkAlone("an import says what is wrong with a file", async (page, run) => {
+await checkIsolated("an import reports invalid lines and failed keys", async (page, run) => {
   const file = (text) => ({ name: "keys.jsonl", mimeType: "text/plain", buffer: Buffer.from(text) });
-  const sound = `{"key":"${KEY}","value":"x"}\n`;
+  const validLine = `{"key":"${KEY}","value":"x"}\n`;
   await visit(page);
   await click(page, "Import…");
-  await importFile(page, file(`${sound.repeat(600)}{"key":`), "Line 601 is not an exported key");
+  await importFile(page, file(`${validLine.repeat(600)}{"key":`), "Line 601 is not an exported key");
   equal(await run("EXISTS", KEY), 0);
-  await importFile(page, file(`{"key":"${KEY}2","dump":"AAAA"}\n${sound}`), "Imported 1 key. 1 key failed");
+  await importFile(
+    page,
+    file(`{"key":"${KEY}2","dump":"AAAA"}\n${validLine}`),
+    "Imported 1 key. 1 key failed",
+  );
   await see(page, `${KEY}2: DUMP payload`);
 });
 
@@ -389,7 +399,7 @@ const onPhone = async (page, run) => {
     await button(page, next).click();
   }
 };
-await checkAlone("elements and their form are accessible and fit a phone", onPhone, {
+await checkIsolated("elements and their form are accessible and fit a phone", onPhone, {
   viewport: { width: 400, height: 800 },
   bypassCSP: true,
 });

@@ -1,36 +1,38 @@
-// Visits every page of the navigation and makes each of its choices, in light and dark, on a desk and on a phone:
+// Checks the layout of every page and each of its tabs, in light and dark themes, at desktop and phone widths:
 //
-//     VELODROME_SCREENSHOTS=FOLDER node tests/tour.mjs http://127.0.0.1:8080
+//     VELODROME_SCREENSHOTS=DIRECTORY node tests/tour.mjs http://127.0.0.1:8080
 //
 // It changes nothing on the node.
 import assert from "node:assert/strict";
 import { check, finish, open } from "./browser.mjs";
-import { LOOKS, watch } from "./looks.mjs";
+import { DISPLAYS, watchLayout } from "./layout.mjs";
 
 const fileName = (text) => text.toLowerCase().replace(/\W+/g, "-");
 
-async function tour(page, look) {
-  const judge = await watch(page, look);
+async function tour(page, display) {
+  const findLayoutIssues = await watchLayout(page, display);
   await open(page, "");
   const links = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
   await links.first().waitFor();
-  const flaws = [];
+  const issues = [];
   for (const [name, url] of await links.evaluateAll((all) => all.map((link) => [link.text, link.href]))) {
     await page.goto(url);
-    flaws.push(...(await judge(fileName(name))));
+    issues.push(...(await findLayoutIssues(fileName(name))));
     const choices = page.locator("main label:has([type=radio])");
     for (const text of await choices.filter({ hasNot: page.locator(":checked") }).allTextContents()) {
       const choice = choices.getByText(text, { exact: true }).first();
-      // An earlier choice may have taken it away.
+      // An earlier choice may have hidden it.
       if (!(await choice.isVisible())) continue;
       await choice.click();
-      flaws.push(...(await judge(fileName(`${name} ${text}`))));
+      issues.push(...(await findLayoutIssues(fileName(`${name} ${text}`))));
     }
   }
-  assert.deepEqual(flaws, []);
+  assert.deepEqual(issues, []);
 }
 
 await Promise.all(
-  LOOKS.map((look) => check(`every page at ${look.name}`, (page) => tour(page, look), look.options)),
+  DISPLAYS.map((display) =>
+    check(`every page at ${display.name}`, (page) => tour(page, display), display.options),
+  ),
 );
 await finish();

@@ -1,20 +1,20 @@
 import { useState } from "react";
 import type { Client } from "../api";
-import { byteRate, bytes, rate, span } from "../format";
-import { Filter, matches } from "../parts/Filter";
-import { Notice } from "../parts/Notice";
-import { Table } from "../parts/Table";
+import { Filter, matches } from "../components/Filter";
+import { Notice } from "../components/Notice";
+import { Table } from "../components/Table";
+import { byteRate, bytes, duration, rate } from "../format";
 import { useResource } from "../resource";
 import { useView } from "../view";
-import { Details, Favourites } from "./clients/Details";
+import { Details, TopList } from "./clients/Details";
 
 export default function Clients() {
   const [view] = useView();
-  const [openId, open] = useState<number>();
+  const [selectedId, select] = useState<number>();
   const { data, error } = useResource<{ clients: Client[] }>("/clients", 2000);
   const all = data?.clients;
-  const rows = all?.filter((c) => matches(view.filter, wordsOf(c)));
-  const opened = all?.find(({ id }) => id === openId);
+  const rows = all?.filter((c) => matches(view.filter, searchableText(c)));
+  const selected = all?.find(({ id }) => id === selectedId);
   return (
     <>
       <Filter shown={rows?.length ?? 0} all={all?.length} what="clients" />
@@ -24,7 +24,7 @@ export default function Clients() {
         rows={rows}
         id={({ id }) => id}
         sort="-commands"
-        empty={all?.length ? "No client matches the filter." : "No client is connected."}
+        empty={all?.length ? "No clients match the filter." : "No clients are connected."}
         columns={[
           { name: "address", value: (c) => c.address, show: (c) => <code>{c.address}</code> },
           { name: "name", value: (c) => c.name },
@@ -35,7 +35,7 @@ export default function Clients() {
             value: (c) => c.commandsPerS,
             show: (c) => (
               <>
-                {c.commandsPerSMax > 0 && <span className="warn">slowed </span>}
+                {c.commandsPerSMax > 0 && <span className="warn">throttled </span>}
                 {rate(c.commandsPerS)}
               </>
             ),
@@ -54,33 +54,35 @@ export default function Clients() {
           },
           {
             name: "mostly",
+            heading: "top command",
             value: (c) => c.topCommands[0]?.name ?? "",
-            show: (c) => <Favourites list={c.topCommands.slice(0, 1)} />,
+            show: (c) => <TopList list={c.topCommands.slice(0, 1)} />,
             minor: true,
           },
           {
             name: "hottest key",
+            heading: "top key",
             value: (c) => c.topKeys[0]?.name ?? "",
-            show: (c) => <Favourites list={c.topKeys.slice(0, 1)} />,
+            show: (c) => <TopList list={c.topKeys.slice(0, 1)} />,
             minor: true,
             wide: true,
           },
-          { name: "idle", value: (c) => c.idleMs, show: (c) => span(c.idleMs), minor: true },
+          { name: "idle", value: (c) => c.idleMs, show: (c) => duration(c.idleMs), minor: true },
           { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes), minor: true },
         ]}
-        // Rows change places every two seconds, so nothing here may harm a client.
+        // Rows are reordered every two seconds, so a misclick must be harmless: no destructive action here.
         actions={({ id, address }) => (
-          <button type="button" aria-label={`Inspect ${address}`} onClick={() => open(id)}>
+          <button type="button" aria-label={`Inspect ${address}`} onClick={() => select(id)}>
             Inspect
           </button>
         )}
       />
-      {opened && <Details client={opened} close={() => open(undefined)} />}
+      {selected && <Details client={selected} close={() => select(undefined)} />}
     </>
   );
 }
 
-function wordsOf(c: Client): string[] {
-  const favourites = [...c.topCommands, ...c.topKeys].map(({ name }) => name);
-  return [c.address, c.name, c.user, c.command, c.library, ...favourites];
+function searchableText(c: Client): string[] {
+  const topNames = [...c.topCommands, ...c.topKeys].map(({ name }) => name);
+  return [c.address, c.name, c.user, c.command, c.library, ...topNames];
 }

@@ -1,27 +1,27 @@
 import { useState } from "react";
-import type { ClusterNode, ClusterStats, Located, Topology } from "../api";
+import type { ClusterNode, ClusterStats, KeyLocation, Topology } from "../api";
+import { Action } from "../components/Action";
+import { Notice } from "../components/Notice";
+import { ReplicationStatus } from "../components/ReplicationStatus";
+import { Table } from "../components/Table";
 import { bytes, count, exact, percent, rate } from "../format";
 import { send } from "../http";
-import { Action } from "../parts/Action";
-import { Copies } from "../parts/Copies";
-import { Notice } from "../parts/Notice";
-import { Table } from "../parts/Table";
 import { refreshAll, useResource, useResources } from "../resource";
 import { confirm } from "../shell/Confirmation";
 import { downText } from "../shell/node";
 import { useView } from "../view";
 import css from "./cluster/Cluster.module.css";
-import { hueOf, type Path, Ring } from "./cluster/Ring";
+import { hueOf, type KeyRoute, Ring } from "./cluster/Ring";
 
 export default function Cluster() {
   const [view] = useView();
   const { data: topology, error } = useResource<Topology>("/cluster/topology", 2000);
   const locate = view.key ? [`/cluster/locate/${encodeURIComponent(view.key)}`] : [];
-  const [located] = useResources<Located>(locate, 2000);
-  const [pointed, setPointed] = useState<number>();
+  const [located] = useResources<KeyLocation>(locate, 2000);
+  const [hovered, setHovered] = useState<number>();
 
-  if (!topology) return error ? <Notice error={error} /> : <p className="dim">Reading the topology</p>;
-  const path = pathOf(topology, located?.data, pointed);
+  if (!topology) return error ? <Notice error={error} /> : <p className="dim">Loading topology…</p>;
+  const route = routeOf(topology, located?.data, hovered);
   return (
     <>
       <Notice error={error} stale />
@@ -29,29 +29,29 @@ export default function Cluster() {
       <div className={css.locate}>
         <LocateForm />
         <Notice error={located?.error} stale={!!located?.data} />
-        <Steps path={path} topology={topology} />
+        <RouteSteps route={route} topology={topology} />
       </div>
-      <Ring topology={topology} path={path} point={setPointed} />
+      <Ring topology={topology} route={route} onHover={setHovered} />
       <Nodes topology={topology} />
-      <Growing topology={topology} />
+      <ScaleOutHint topology={topology} />
     </>
   );
 }
 
-/** The way to a located key, or else to the slots under the pointer. */
-function pathOf(
+/** The route to the hovered group, or else to the located key. */
+function routeOf(
   topology: Topology,
-  located: Located | undefined,
-  pointed: number | undefined,
-): Path | undefined {
-  if (pointed !== undefined)
+  located: KeyLocation | undefined,
+  hovered: number | undefined,
+): KeyRoute | undefined {
+  if (hovered !== undefined)
     return {
-      firstSlot: pointed * topology.slotsPerGroup,
-      lastSlot: (pointed + 1) * topology.slotsPerGroup - 1,
-      point: (pointed + 0.5) / topology.groups,
-      node: topology.owners[pointed],
-      core: topology.coresOf[pointed],
-      copies: topology.replicas[pointed].filter((node) => node !== topology.owners[pointed]),
+      firstSlot: hovered * topology.slotsPerGroup,
+      lastSlot: (hovered + 1) * topology.slotsPerGroup - 1,
+      position: (hovered + 0.5) / topology.groups,
+      node: topology.owners[hovered],
+      shard: topology.coresOf[hovered],
+      replicas: topology.replicas[hovered].filter((node) => node !== topology.owners[hovered]),
     };
   if (!located) return undefined;
   const { primary, copies } = located;
@@ -60,40 +60,42 @@ function pathOf(
     key: located.key,
     firstSlot: located.slot,
     lastSlot: located.slot,
-    point: located.point,
+    position: located.point,
     node: indexOf(primary?.node),
-    core: primary?.core ?? 0,
-    copies: copies.filter(({ node }) => node !== primary?.node).map(({ node }) => indexOf(node)),
+    shard: primary?.core ?? 0,
+    replicas: copies.filter(({ node }) => node !== primary?.node).map(({ node }) => indexOf(node)),
   };
 }
 
-/** How many copies the keys have, and how far slots are from where they belong. */
+/** Replication health and rebalancing progress. */
 function Placement({ topology }: { topology: Topology }) {
   const { groups, slotsPerGroup, unserved, misplaced, moving, copying } = topology;
   const slots = (number: number) => `${exact(number * slotsPerGroup)} slots`;
   const down = topology.nodes.filter(({ state }) => state === "down").map(({ name }) => name);
-  const calm =
+  const isHealthy =
     misplaced + moving + copying === 0 &&
     down.length === 0 &&
     topology.copies.fewest >= topology.copies.wanted;
-  const resting = moving + copying === 0 && down.length > 0;
+  const isFailedOver = moving + copying === 0 && down.length > 0;
   return (
     <p className={css.placement}>
-      {unserved > 0 && <strong className="bad">{slots(unserved)} are not served. </strong>}
+      {unserved > 0 && <strong className="bad">{slots(unserved)} are unavailable. </strong>}
       {down.length > 0 && <strong className="bad">{downText(down)} </strong>}
-      {topology.clustered && <Copies copies={topology.copies} />}
-      {calm && (
+      {topology.clustered && <ReplicationStatus copies={topology.copies} />}
+      {isHealthy && (
         <span className="dim">
           {topology.clustered
-            ? `All ${slots(groups)} are in their place.`
-            : `This node is alone and has all ${slots(groups)}.`}
+            ? `All ${slots(groups)} are assigned and balanced.`
+            : `This standalone node serves all ${slots(groups)}.`}
         </span>
       )}
-      {resting && misplaced > unserved && `The others have taken over ${slots(misplaced - unserved)}.`}
-      {!resting && misplaced + moving + copying > 0 && (
+      {isFailedOver &&
+        misplaced > unserved &&
+        `${slots(misplaced - unserved)} have failed over to other nodes.`}
+      {!isFailedOver && misplaced + moving + copying > 0 && (
         <>
-          <progress aria-label="Slots in their place" max={groups} value={groups - misplaced} />
-          Moving {slots(moving)}, copying {slots(copying)}.
+          <progress aria-label="Rebalancing progress" max={groups} value={groups - misplaced} />
+          Rebalancing: migrating {slots(moving)}, syncing {slots(copying)}.
         </>
       )}
     </p>
@@ -113,7 +115,7 @@ function LocateForm() {
       <input
         data-search
         aria-label="Key to locate"
-        placeholder="Where is key…"
+        placeholder="Key name"
         value={text}
         onChange={(event) => setText(event.target.value)}
       />
@@ -122,18 +124,18 @@ function LocateForm() {
   );
 }
 
-/** The drawn path in words. */
-function Steps({ path, topology }: { path: Path | undefined; topology: Topology }) {
-  if (!path) return <p className="dim">Enter a key, or point at the ring.</p>;
-  const name = (node: number) => topology.nodes[node]?.name ?? "nobody";
+/** The highlighted route as text. */
+function RouteSteps({ route, topology }: { route: KeyRoute | undefined; topology: Topology }) {
+  if (!route) return <p className="dim">Enter a key, or hover over the ring.</p>;
+  const name = (node: number) => topology.nodes[node]?.name ?? "none";
   const steps = [
-    path.key !== undefined && ["key", path.key],
-    path.firstSlot === path.lastSlot
-      ? ["slot", path.firstSlot]
-      : ["slots", `${path.firstSlot}–${path.lastSlot}`],
-    ["point", path.point.toFixed(4)],
-    ["node", name(path.node)],
-    path.node >= 0 && ["core", path.core],
+    route.key !== undefined && ["key", route.key],
+    route.firstSlot === route.lastSlot
+      ? ["slot", route.firstSlot]
+      : ["slots", `${route.firstSlot}–${route.lastSlot}`],
+    ["ring position", route.position.toFixed(4)],
+    ["primary", name(route.node)],
+    route.node >= 0 && ["shard", route.shard],
   ].filter((step) => step !== false);
   return (
     <ol className={css.steps} aria-live="polite">
@@ -142,7 +144,9 @@ function Steps({ path, topology }: { path: Path | undefined; topology: Topology 
           <span className="dim">{what}</span> {value}
         </li>
       ))}
-      {path.copies.length > 0 && <li className={css.copies}>copies on {path.copies.map(name).join(", ")}</li>}
+      {route.replicas.length > 0 && (
+        <li className={css.replicas}>replicas on {route.replicas.map(name).join(", ")}</li>
+      )}
     </ol>
   );
 }
@@ -150,7 +154,7 @@ function Steps({ path, topology }: { path: Path | undefined; topology: Topology 
 type Row = ClusterNode & {
   index: number;
   ops: number;
-  hitShare: number;
+  hitRatio: number;
   items: number;
   memoryBytes: number;
 };
@@ -164,13 +168,14 @@ function Nodes({ topology }: { topology: Topology }) {
       ...node,
       index,
       ops: found?.opsPerSecond ?? -1,
-      hitShare: found && reads ? found.hits / reads : -1,
+      hitRatio: found && reads ? found.hits / reads : -1,
       items: found?.items ?? -1,
       memoryBytes: found?.memoryBytes ?? -1,
     };
   });
-  /** -1 stands for a node that did not tell. */
-  const known = (value: number, format: (value: number) => string) => (value < 0 ? "–" : format(value));
+  /** -1 means that the node reported no value. */
+  const formatOrDash = (value: number, format: (value: number) => string) =>
+    value < 0 ? "–" : format(value);
   const slots = (groups: number) => exact(groups * topology.slotsPerGroup);
   return (
     <>
@@ -180,7 +185,7 @@ function Nodes({ topology }: { topology: Topology }) {
         rows={rows}
         id={({ name }) => name}
         sort="node"
-        empty="No node is known."
+        empty="No known nodes."
         columns={[
           {
             name: "node",
@@ -194,7 +199,7 @@ function Nodes({ topology }: { topology: Topology }) {
                 ) : (
                   <a href={`${n.url}/ui/?tab=node`}>{n.name}</a>
                 )}
-                <span className="dim"> {notesOn(n, topology)}</span>
+                <span className="dim"> {badgesOf(n, topology)}</span>
               </>
             ),
           },
@@ -207,22 +212,29 @@ function Nodes({ topology }: { topology: Topology }) {
           { name: "zone", value: (n) => n.zone ?? "–", minor: true },
           {
             name: "slots",
-            hint: "Slots it answers for",
+            hint: "Slots for which this node is the primary",
             value: (n) => n.primaries,
             show: (n) => slots(n.primaries),
           },
           {
             name: "copies",
-            hint: "Slots it holds in all, and those it is still copying",
+            heading: "stored slots",
+            hint: "Slots stored as primary or replica, plus slots that are still syncing",
             value: (n) => n.copies,
             show: (n) =>
               n.state === "down" ? "–" : slots(n.copies) + (n.learning ? ` + ${slots(n.learning)}` : ""),
             minor: true,
           },
-          { name: "commands", value: (n) => n.ops, show: (n) => known(n.ops, rate), minor: true },
-          { name: "hits", value: (n) => n.hitShare, show: (n) => known(n.hitShare, percent), minor: true },
-          { name: "keys", value: (n) => n.items, show: (n) => known(n.items, count) },
-          { name: "memory", value: (n) => n.memoryBytes, show: (n) => known(n.memoryBytes, bytes) },
+          { name: "commands", value: (n) => n.ops, show: (n) => formatOrDash(n.ops, rate), minor: true },
+          {
+            name: "hits",
+            heading: "hit ratio",
+            value: (n) => n.hitRatio,
+            show: (n) => formatOrDash(n.hitRatio, percent),
+            minor: true,
+          },
+          { name: "keys", value: (n) => n.items, show: (n) => formatOrDash(n.items, count) },
+          { name: "memory", value: (n) => n.memoryBytes, show: (n) => formatOrDash(n.memoryBytes, bytes) },
         ]}
         actions={topology.clustered ? (node) => <NodeActions node={node} /> : undefined}
       />
@@ -230,54 +242,59 @@ function Nodes({ topology }: { topology: Topology }) {
   );
 }
 
-function notesOn(node: ClusterNode, topology: Topology): string {
+function badgesOf(node: ClusterNode, topology: Topology): string {
   if (!topology.clustered) return "";
-  return [node.name === topology.thisNode && "this one", node.isLeader && "leader"]
+  return [node.name === topology.thisNode && "this node", node.isLeader && "Raft leader"]
     .filter(Boolean)
     .join(", ");
 }
 
-const TASKS = {
+const OPERATIONS = {
   failover: {
     name: "Fail over",
-    text: "The other nodes take over its slots. It keeps its copies, and gets its slots back after a minute.",
+    text: "Replicas on other nodes are promoted for its slots. It stays a replica, and the slots fail back after a minute.",
   },
   leave: {
     name: "Remove",
-    text: "It hands all its slots and copies to the other nodes and leaves the cluster. Stop it once it is no longer listed.",
+    text: "Its primaries and replicas migrate to the other nodes, then it leaves the cluster. Stop it once it is no longer listed.",
   },
   stay: {
     name: "Keep",
-    text: "It stays in the cluster, and gets the slots and copies back that it has handed over.",
+    text: "Cancels the removal. The node stays in the cluster, and its primaries and replicas migrate back.",
   },
   forget: {
     name: "Forget",
-    text: "The cluster stops waiting for it and makes new copies of what it had. If it comes back, it has to join again.",
+    text: "The cluster drops the node and rebuilds its replicas on other nodes. If it comes back, it must rejoin.",
   },
 };
 
-function tasksFor(state: string): (keyof typeof TASKS)[] {
+function operationsFor(state: string): (keyof typeof OPERATIONS)[] {
   if (state === "down") return ["forget"];
   return state === "leaving" ? ["stay"] : ["failover", "leave"];
 }
 
 function NodeActions({ node }: { node: ClusterNode }) {
-  const ask = async (task: keyof typeof TASKS) => {
-    const { name, text } = TASKS[task];
+  const confirmAndRun = async (operation: keyof typeof OPERATIONS) => {
+    const { name, text } = OPERATIONS[operation];
     if (!(await confirm({ title: `${name}: node ${node.name}`, text, action: name }))) return;
-    await send("POST", `/cluster/nodes/${encodeURIComponent(node.name)}/${task}`);
+    await send("POST", `/cluster/nodes/${encodeURIComponent(node.name)}/${operation}`);
     await refreshAll("/cluster/");
   };
-  return tasksFor(node.state).map((task) => (
-    <Action key={task} needs="admin" run={() => ask(task)} label={`${TASKS[task].name} ${node.name}`}>
-      {TASKS[task].name}…
+  return operationsFor(node.state).map((operation) => (
+    <Action
+      key={operation}
+      needs="admin"
+      run={() => confirmAndRun(operation)}
+      label={`${OPERATIONS[operation].name} ${node.name}`}
+    >
+      {OPERATIONS[operation].name}…
     </Action>
   ));
 }
 
-function Growing({ topology }: { topology: Topology }) {
+function ScaleOutHint({ topology }: { topology: Topology }) {
   return (
-    <p className={css.growing}>
+    <p className={css.scaleOut}>
       {topology.clustered ? (
         <>
           To add a node, start it with the cluster's secret:{" "}
@@ -285,7 +302,7 @@ function Growing({ topology }: { topology: Topology }) {
         </>
       ) : (
         <>
-          With three nodes, every key survives the death of one. Try it on this machine:{" "}
+          A three-node cluster keeps every key when one node fails. Try one on this machine:{" "}
           <code>velodrome local</code>
         </>
       )}

@@ -1,15 +1,15 @@
 import { useState } from "react";
 import type { Setting } from "../api";
+import { Action } from "../components/Action";
+import { Filter, matches } from "../components/Filter";
+import { Notice } from "../components/Notice";
 import { send } from "../http";
-import { Action } from "../parts/Action";
-import { Filter, matches } from "../parts/Filter";
-import { Notice } from "../parts/Notice";
 import { refresh, useResource } from "../resource";
 import { useView } from "../view";
 import css from "./configuration/Configuration.module.css";
 
 const PATH = "/settings";
-/** What the node shows instead of a secret. */
+/** The placeholder that the node returns for secret values. */
 const HIDDEN = "(hidden)";
 
 export default function Configuration() {
@@ -30,7 +30,7 @@ export default function Configuration() {
           ))}
         </section>
       ))}
-      {data && shown.length === 0 && <p className="dim">No setting matches the filter.</p>}
+      {data && shown.length === 0 && <p className="dim">No settings match the filter.</p>}
     </>
   );
 }
@@ -53,7 +53,7 @@ function SettingRow({ setting }: { setting: Setting }) {
             <Action
               needs="admin"
               run={() => setDraft(value === HIDDEN ? "" : value)}
-              refusal={changeable ? null : "Only a restart changes this setting."}
+              disabledReason={changeable ? null : "Changing this setting requires a restart."}
               label={`Change ${name}`}
             >
               Change
@@ -63,7 +63,7 @@ function SettingRow({ setting }: { setting: Setting }) {
           <form className={css.value} onSubmit={(event) => event.preventDefault()}>
             <input
               aria-label={name}
-              // biome-ignore lint/a11y/noAutofocus: the user just asked to type here.
+              // biome-ignore lint/a11y/noAutofocus: the user has just clicked Change.
               autoFocus
               value={draft}
               onChange={(event) => setDraft(event.target.value)}

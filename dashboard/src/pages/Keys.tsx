@@ -1,6 +1,6 @@
+import { Choice } from "../components/Choice";
+import { SearchBox } from "../components/SearchBox";
 import { count } from "../format";
-import { Choice } from "../parts/Choice";
-import { SearchBox } from "../parts/SearchBox";
 import { useNode } from "../shell/node";
 import { nameOf, unescaped } from "./keys/bytes";
 import { FolderBar } from "./keys/FolderBar";
@@ -8,23 +8,23 @@ import { KeyDetails } from "./keys/KeyDetails";
 import css from "./keys/Keys.module.css";
 import { MemoryMap } from "./keys/MemoryMap";
 import { patternOf } from "./keys/pattern";
-import { usePlace } from "./keys/place";
-import { BigKeys, BigKeysBelow, HotKeys } from "./keys/Rankings";
+import { BigKeys, BigKeysWithPrefix, HotKeys } from "./keys/Rankings";
 import { Results } from "./keys/Results";
 import { Tree } from "./keys/Tree";
+import { useKeysView } from "./keys/view";
 
-const TABS = { tree: "Tree", hot: "Hot", big: "Big", memory: "Memory map" };
+const TABS = { tree: "Tree", hot: "Hot keys", big: "Big keys", memory: "Memory map" };
 type Tab = keyof typeof TABS;
 
 export default function Keys() {
-  const [view, setView] = usePlace();
+  const [view, setView] = useKeysView();
   const tab = (view.tab ?? "tree") in TABS ? ((view.tab ?? "tree") as Tab) : "tree";
   return (
     <div className={css.page} data-selected={!!view.key}>
       <div className={css.list}>
         <div className={css.head}>
           <SearchBox
-            label="Part of a key, or a pattern such as user:*"
+            label="Substring or pattern, such as user:*"
             hint="* any characters, ? one character, [ab] one of these, \xff a byte"
             className={css.search}
             value={view.pattern}
@@ -50,7 +50,7 @@ export default function Keys() {
         ) : tab === "hot" ? (
           <HotKeys />
         ) : tab === "big" && view.below ? (
-          <BigKeysBelow prefix={nameOf(view.below)} />
+          <BigKeysWithPrefix prefix={nameOf(view.below)} />
         ) : tab === "big" ? (
           <BigKeys />
         ) : (
@@ -63,7 +63,7 @@ export default function Keys() {
 }
 
 function Database() {
-  const [{ db = "0" }, setView] = usePlace();
+  const [{ db = "0" }, setView] = useKeysView();
   const node = useNode().data;
   const choose = (chosen: string) =>
     setView({ db: chosen === "0" ? undefined : chosen, key: undefined, folder: undefined, below: undefined });
@@ -72,7 +72,8 @@ function Database() {
       {node?.databaseItems.map((items, number) => (
         <option key={number} value={number}>
           Database {number}
-          {items > 0 && `, ${count(items)} ${items === 1 ? "key" : "keys"}${node.clustered ? " here" : ""}`}
+          {items > 0 &&
+            `, ${count(items)} ${items === 1 ? "key" : "keys"}${node.clustered ? " on this node" : ""}`}
         </option>
       ))}
     </select>

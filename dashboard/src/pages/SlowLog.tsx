@@ -1,13 +1,13 @@
 import type { CommandResult, SlowEntry } from "../api";
+import { Action } from "../components/Action";
+import { Filter, matches } from "../components/Filter";
+import { Notice } from "../components/Notice";
+import { Table } from "../components/Table";
 import { micros } from "../format";
 import { send } from "../http";
-import { Action } from "../parts/Action";
-import { Filter, matches } from "../parts/Filter";
-import { Notice } from "../parts/Notice";
-import { Table } from "../parts/Table";
 import { refresh, useResource } from "../resource";
 import { useView } from "../view";
-import { lineOf } from "./test/words";
+import { joinArgs } from "./console/args";
 
 const PATH = "/slow-log";
 
@@ -15,7 +15,7 @@ export default function SlowLog() {
   const [view] = useView();
   const { data, error } = useResource<{ entries: SlowEntry[] }>(PATH, 3000);
   const all = data?.entries;
-  const rows = all?.filter((entry) => matches(view.filter, [lineOf(entry.args), entry.client]));
+  const rows = all?.filter((entry) => matches(view.filter, [joinArgs(entry.args), entry.client]));
   const clear = async () => {
     await send<CommandResult>("POST", "/command", { args: ["SLOWLOG", "RESET"] });
     await refresh(PATH);
@@ -31,8 +31,8 @@ export default function SlowLog() {
         sort="-time"
         empty={
           all?.length
-            ? "No command matches the filter."
-            : "No command was slow. The setting slowlog-log-slower-than says what counts as slow."
+            ? "No commands match the filter."
+            : "The slow log is empty. slowlog-log-slower-than sets the threshold."
         }
         columns={[
           {
@@ -40,12 +40,12 @@ export default function SlowLog() {
             value: (e) => e.atMs,
             show: (e) => new Date(e.atMs).toLocaleString("sv-SE"),
           },
-          { name: "took", value: (e) => e.tookUs, show: (e) => micros(e.tookUs) },
+          { name: "took", heading: "duration", value: (e) => e.tookUs, show: (e) => micros(e.tookUs) },
           {
             name: "command",
             wide: true,
-            value: (e) => lineOf(e.args),
-            show: (e) => <code title={lineOf(e.args)}>{lineOf(e.args)}</code>,
+            value: (e) => joinArgs(e.args),
+            show: (e) => <code title={joinArgs(e.args)}>{joinArgs(e.args)}</code>,
           },
           { name: "client", value: (e) => e.client, show: (e) => <code>{e.client}</code>, minor: true },
         ]}
@@ -53,7 +53,7 @@ export default function SlowLog() {
       {!!all?.length && (
         <p style={{ paddingTop: 12 }}>
           <Action needs="admin" run={clear}>
-            Clear the log
+            Reset slow log
           </Action>
         </p>
       )}

@@ -1,33 +1,33 @@
 import type { ReactNode } from "react";
 import { create } from "zustand";
-import { Dialog } from "../parts/Dialog";
-import css from "../parts/Dialog.module.css";
+import { Dialog } from "../components/Dialog";
+import css from "../components/Dialog.module.css";
 
-type Question = { title: string; text: ReactNode; action: string };
+type Prompt = { title: string; text: ReactNode; action: string };
 
-const useQuestion = create<{ question?: Question; answer?: (yes: boolean) => void }>(() => ({}));
+const usePrompt = create<{ prompt?: Prompt; resolve?: (confirmed: boolean) => void }>(() => ({}));
 
-/** Asks before something that cannot be undone. `text` says what will happen, `action` names the button. */
-export function confirm(question: Question): Promise<boolean> {
-  return new Promise((answer) => useQuestion.setState({ question, answer }));
+/** Asks the user to confirm an irreversible action. `text` describes the effect; `action` labels the button. */
+export function confirm(prompt: Prompt): Promise<boolean> {
+  return new Promise((resolve) => usePrompt.setState({ prompt, resolve }));
 }
 
 export function Confirmation() {
-  const { question, answer } = useQuestion();
-  if (!question) return null;
-  const close = (yes: boolean) => {
-    useQuestion.setState({ question: undefined, answer: undefined });
-    answer?.(yes);
+  const { prompt, resolve } = usePrompt();
+  if (!prompt) return null;
+  const close = (confirmed: boolean) => {
+    usePrompt.setState({ prompt: undefined, resolve: undefined });
+    resolve?.(confirmed);
   };
   return (
-    <Dialog title={question.title} close={() => close(false)}>
-      <div>{question.text}</div>
+    <Dialog title={prompt.title} close={() => close(false)}>
+      <div>{prompt.text}</div>
       <div className={css.actions}>
         <button type="button" onClick={() => close(false)}>
           Cancel
         </button>
         <button type="button" className="danger" onClick={() => close(true)}>
-          {question.action}
+          {prompt.action}
         </button>
       </div>
     </Dialog>

@@ -1,11 +1,11 @@
-import { Dialog } from "../parts/Dialog";
-import dialogCss from "../parts/Dialog.module.css";
+import { Dialog } from "../components/Dialog";
+import dialogCss from "../components/Dialog.module.css";
 import css from "./Help.module.css";
 import { PAGES } from "./pages";
 
 export function Help({ close }: { close: () => void }) {
   return (
-    <Dialog title="Keyboard" close={close}>
+    <Dialog title="Keyboard shortcuts" close={close}>
       <table className={css.keys}>
         <tbody>
           {PAGES.map((page, i) => (
@@ -23,13 +23,13 @@ export function Help({ close }: { close: () => void }) {
             </td>
           </tr>
           <tr>
-            <th scope="row">Read a chart at any time</th>
+            <th scope="row">Move a chart's cursor</th>
             <td>
               focus it, then <kbd>←</kbd> <kbd>→</kbd>
             </td>
           </tr>
           <tr>
-            <th scope="row">Keep that moment, back to now</th>
+            <th scope="row">Pin that time, return to live</th>
             <td>
               <kbd>Enter</kbd>, <kbd>Esc</kbd>
             </td>
@@ -43,8 +43,8 @@ export function Help({ close }: { close: () => void }) {
         </tbody>
       </table>
       <p className="dim">
-        The address of the page keeps filters, the selected key, the time range and the moment that you click
-        in a chart. Copy it to show somebody what you see.
+        The URL stores filters, the selected key, the time range and the pinned time. Copy it to share this
+        view.
       </p>
       <div className={dialogCss.actions}>
         <button type="button" onClick={close}>

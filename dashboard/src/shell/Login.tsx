@@ -1,29 +1,29 @@
 import { useState } from "react";
-import { problemText, send } from "../http";
-import { Dialog } from "../parts/Dialog";
-import css from "../parts/Dialog.module.css";
+import { Dialog } from "../components/Dialog";
+import css from "../components/Dialog.module.css";
+import { errorMessage, send } from "../http";
 import { refresh, refreshAll } from "../resource";
 import { useNode } from "./node";
 
-/** Asks for an API key when the node wants one. What is already on the page stays behind it. */
+/** Prompts for an API key when the node returns 401. The page stays mounted behind the dialog. */
 export function Login() {
   const { error } = useNode();
   const [key, setKey] = useState("");
-  const [refusal, setRefusal] = useState("");
+  const [loginError, setLoginError] = useState("");
   if (error?.status !== 401) return null;
 
   const submit = async () => {
     try {
       await send("POST", "/session", { key: key.trim() });
       setKey("");
-      setRefusal("");
+      setLoginError("");
       await refreshAll("/");
-    } catch (problem) {
-      setRefusal(problemText(problem));
+    } catch (failure) {
+      setLoginError(errorMessage(failure));
     }
   };
   return (
-    <Dialog title="This node asks for an API key">
+    <Dialog title="This node requires an API key">
       <form
         className={css.body}
         onSubmit={(event) => {
@@ -35,16 +35,14 @@ export function Login() {
           type="password"
           autoComplete="current-password"
           aria-label="API key"
-          aria-describedby="login-refusal"
+          aria-describedby="login-error"
           value={key}
           onChange={(event) => setKey(event.target.value)}
         />
-        <p id="login-refusal" role="alert" className="bad">
-          {refusal}
+        <p id="login-error" role="alert" className="bad">
+          {loginError}
         </p>
-        <p className="dim">
-          The page does not keep the key. The node answers with a cookie that scripts cannot read.
-        </p>
+        <p className="dim">The browser does not store the key. The node sets an HttpOnly session cookie.</p>
         <div className={css.actions}>
           <button type="submit" className="main" disabled={!key.trim()}>
             Log in

@@ -3,20 +3,20 @@ import { useEffect, useRef, useState } from "react";
 import { switchTheme, useTheme } from "../theme";
 import { timeOf, type View } from "../view";
 import { Confirmation } from "./Confirmation";
-import { Gone } from "./Gone";
 import { Help } from "./Help";
 import { Login, logOut } from "./Login";
 import { useNode } from "./node";
 import { PAGES } from "./pages";
 import css from "./Shell.module.css";
 import { StatusBar } from "./StatusBar";
+import { UnreachableBanner } from "./UnreachableBanner";
 
-const THEMES = { system: "as the system", light: "light", dark: "dark" };
+const THEMES = { system: "system", light: "light", dark: "dark" };
 
-/** The pages with a history keep the range and the moment of one another. */
-const carriedTo = (path: string) => (view: View) => (["/", "/cores"].includes(path) ? timeOf(view) : {});
+/** The time range and the pinned time carry over between pages that have charts. */
+const searchFor = (path: string) => (view: View) => (["/", "/cores"].includes(path) ? timeOf(view) : {});
 
-/** What surrounds every page. */
+/** The layout around every page. */
 export function Shell() {
   const [helpOpen, setHelpOpen] = useState(false);
   const { data: node } = useNode();
@@ -26,12 +26,12 @@ export function Shell() {
   useEffect(() => {
     document.title = name ? `${name} – Velodrome` : "Velodrome";
   }, [name]);
-  useKeys(() => setHelpOpen(true));
+  useShortcuts(() => setHelpOpen(true));
 
   return (
     <div className={css.shell}>
       <header className={css.header}>
-        <Link to="/" className={css.brand} aria-label="Velodrome, dashboard">
+        <Link to="/" className={css.brand} aria-label="Velodrome, overview">
           <svg width="22" height="14" viewBox="0 0 22 14" aria-hidden="true">
             <rect x="1.5" y="1.5" width="19" height="11" rx="5.5" />
           </svg>
@@ -42,7 +42,7 @@ export function Shell() {
             <Link
               key={page.path}
               to={page.path}
-              search={carriedTo(page.path)}
+              search={searchFor(page.path)}
               activeOptions={{ exact: true, includeSearch: false }}
             >
               {page.name}
@@ -58,23 +58,23 @@ export function Shell() {
           type="button"
           className="plain"
           onClick={switchTheme}
-          aria-label={`Colours: ${THEMES[theme]}`}
-          title={`Colours: ${THEMES[theme]}. Click to change.`}
+          aria-label={`Theme: ${THEMES[theme]}`}
+          title={`Theme: ${THEMES[theme]}. Click to change.`}
         >
           <svg width="13" height="13" viewBox="0 0 14 14" aria-hidden="true">
             <circle cx="7" cy="7" r="6" fill="none" stroke="currentColor" strokeWidth="1.5" />
             <path d="M7 1a6 6 0 0 1 0 12z" fill="currentColor" />
           </svg>
         </button>
-        <button type="button" className="plain" onClick={() => setHelpOpen(true)} title="Keyboard and help">
+        <button type="button" className="plain" onClick={() => setHelpOpen(true)} title="Keyboard shortcuts">
           ?
         </button>
       </header>
       <main className={css.main}>
-        <h1 className="unseen">{name ?? "Not found"}</h1>
+        <h1 className="visually-hidden">{name ?? "Not found"}</h1>
         <Outlet />
       </main>
-      <Gone />
+      <UnreachableBanner />
       <StatusBar />
       {helpOpen && <Help close={() => setHelpOpen(false)} />}
       <Confirmation />
@@ -83,25 +83,25 @@ export function Shell() {
   );
 }
 
-/** Number keys and `g` with a letter open pages, `/` goes to the page's search, `?` opens the help. */
-function useKeys(openHelp: () => void) {
+/** Number keys and `g` plus a letter open pages, `/` focuses the search field, `?` opens the help. */
+function useShortcuts(openHelp: () => void) {
   const navigate = useNavigate();
-  const afterG = useRef(Number.NEGATIVE_INFINITY);
+  const gPressedMs = useRef(Number.NEGATIVE_INFINITY);
   useEffect(() => {
-    const press = (event: KeyboardEvent) => {
+    const onKeyDown = (event: KeyboardEvent) => {
       const target = event.target as HTMLElement;
       const typing = target.closest("input:not([type=radio]), textarea, select, dialog");
       if (typing || event.ctrlKey || event.metaKey || event.altKey) return;
-      const follows = event.timeStamp - afterG.current < 1000;
-      const page = follows ? PAGES.find(({ letter }) => letter === event.key) : PAGES[Number(event.key) - 1];
-      afterG.current = event.key === "g" ? event.timeStamp : Number.NEGATIVE_INFINITY;
-      if (page) navigate({ to: page.path, search: carriedTo(page.path) });
+      const followsG = event.timeStamp - gPressedMs.current < 1000;
+      const page = followsG ? PAGES.find(({ letter }) => letter === event.key) : PAGES[Number(event.key) - 1];
+      gPressedMs.current = event.key === "g" ? event.timeStamp : Number.NEGATIVE_INFINITY;
+      if (page) navigate({ to: page.path, search: searchFor(page.path) });
       else if (event.key === "?") openHelp();
       else if (event.key === "/") document.querySelector<HTMLInputElement>("[data-search]")?.focus();
       else return;
       event.preventDefault();
     };
-    document.addEventListener("keydown", press);
-    return () => document.removeEventListener("keydown", press);
+    document.addEventListener("keydown", onKeyDown);
+    return () => document.removeEventListener("keydown", onKeyDown);
   }, [navigate, openHelp]);
 }

@@ -1,19 +1,19 @@
 import { Link } from "@tanstack/react-router";
-import { bytes, micros, percent, rate, span } from "../format";
+import { bytes, duration, micros, percent, rate } from "../format";
 import { useLatest, useLive } from "../live";
 import { downText, useNode } from "./node";
 import css from "./StatusBar.module.css";
 
-const STATES = { connecting: "connecting", live: "live", lost: "no connection" };
+const STATES = { connecting: "connecting", live: "live", lost: "disconnected" };
 
-/** How the node is, on every page. */
+/** The node's status, shown on every page. */
 export function StatusBar() {
   const { data: node } = useNode();
   const state = useLive((live) => live.state);
   const alerts = useLive((live) => live.alerts);
-  const now = useLatest();
+  const sample = useLatest();
   const down = downText(node?.nodesDown ?? []);
-  const reads = now ? now.hits + now.misses : 0;
+  const reads = sample ? sample.hits + sample.misses : 0;
   return (
     <footer className={css.bar}>
       <span className={css.state} data-state={state}>
@@ -26,19 +26,21 @@ export function StatusBar() {
           <span className={css.more} title={node.driverNote ?? undefined}>
             {node.driver}
           </span>
-          <span className={css.more}>up {span(node.uptimeMs)}</span>
+          <span className={css.more}>up {duration(node.uptimeMs)}</span>
         </>
       )}
       <span className={css.gap} />
-      {now && (
+      {sample && (
         <>
-          <span className={css.figure}>{rate(now.ops)}</span>
-          <span className={`${css.figure} ${css.more}`}>
-            {reads ? `${percent(now.hits / reads)} hits` : "no reads"}
+          <span className={css.metric}>{rate(sample.ops)}</span>
+          <span className={`${css.metric} ${css.more}`}>
+            {reads ? `${percent(sample.hits / reads)} hits` : "no reads"}
           </span>
-          <span className={`${css.figure} ${css.more}`}>p99 {now.total ? micros(now.total.p99Us) : "–"}</span>
+          <span className={`${css.metric} ${css.more}`}>
+            p99 {sample.total ? micros(sample.total.p99Us) : "–"}
+          </span>
           <span className={css.memory}>
-            {bytes(now.memoryBytes)} of {bytes(now.memoryMaxBytes)}
+            {bytes(sample.memoryBytes)} of {bytes(sample.memoryMaxBytes)}
           </span>
         </>
       )}

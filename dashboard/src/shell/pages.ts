@@ -1,12 +1,12 @@
-/** The pages in the order of their number keys, and the letter that follows `g`. */
+/** The pages in number-key order, each with its `g` shortcut letter. */
 export const PAGES = [
-  { path: "/", name: "Dashboard", letter: "d" },
-  { path: "/cores", name: "Cores", letter: "o" },
+  { path: "/", name: "Overview", letter: "d" },
+  { path: "/cores", name: "Shards", letter: "o" },
   { path: "/keys", name: "Keys", letter: "k" },
   { path: "/cluster", name: "Cluster", letter: "c" },
-  { path: "/test", name: "Test", letter: "t" },
+  { path: "/test", name: "Console", letter: "t" },
   { path: "/clients", name: "Clients", letter: "l" },
   { path: "/slow-log", name: "Slow log", letter: "s" },
   { path: "/configuration", name: "Configuration", letter: "f" },
-  { path: "/sizes", name: "Sizes", letter: "z" },
+  { path: "/sizes", name: "Sizing", letter: "z" },
 ] as const;

@@ -1,13 +1,13 @@
 import { Fragment, useState } from "react";
 import type { Client } from "../../api";
-import { byteRate, bytes, percent, rate, shortened, span } from "../../format";
+import { Action } from "../../components/Action";
+import { Dialog } from "../../components/Dialog";
+import { byteRate, bytes, duration, percent, rate, trimZeros } from "../../format";
 import { send } from "../../http";
-import { Action } from "../../parts/Action";
-import { Dialog } from "../../parts/Dialog";
 import { refresh } from "../../resource";
 import css from "./Details.module.css";
 
-/** All about one connection, and what can be done about it. */
+/** Details of one connection, with actions to throttle or disconnect it. */
 export function Details({ client, close }: { client: Client; close: () => void }) {
   const [limit, setLimit] = useState("100");
   const change = async (method: "PATCH" | "DELETE", body?: object) => {
@@ -15,51 +15,52 @@ export function Details({ client, close }: { client: Client; close: () => void }
     await refresh("/clients");
   };
   const throttle = (commandsPerSMax: number) => change("PATCH", { commandsPerSMax });
-  const facts = {
+  const properties = {
     name: client.name || "–",
     user: client.user || "–",
     library: client.library || "–",
-    connected: `for ${span(client.ageMs)}, to core ${client.core} and database ${client.db}`,
+    connected: `for ${duration(client.ageMs)}, to shard ${client.core} and database ${client.db}`,
     memory: bytes(client.memoryBytes),
     traffic: `${byteRate(client.inputBytesPerS)} in, ${byteRate(client.outputBytesPerS)} out`,
-    commands: `${rate(client.commandsPerS)}, the last one ${client.command}`,
-    mostly: <Favourites list={client.topCommands} />,
-    "hottest keys": <Favourites list={client.topKeys} />,
+    commands: `${rate(client.commandsPerS)}, last command ${client.command}`,
+    "top commands": <TopList list={client.topCommands} />,
+    "top keys": <TopList list={client.topKeys} />,
   };
   return (
     <Dialog title={client.address} close={close}>
-      <dl className={css.facts}>
-        {Object.entries(facts).map(([name, fact]) => (
+      <dl className={css.properties}>
+        {Object.entries(properties).map(([name, value]) => (
           <Fragment key={name}>
             <dt className="dim">{name}</dt>
-            <dd>{fact}</dd>
+            <dd>{value}</dd>
           </Fragment>
         ))}
       </dl>
       {client.commandsPerSMax > 0 ? (
         <p className={css.row}>
-          <span className="warn">Slowed down to {rate(client.commandsPerSMax)}.</span>
+          <span className="warn">Throttled to {rate(client.commandsPerSMax)}.</span>
           <Action needs="admin" run={() => throttle(0)}>
-            Lift the limit
+            Remove limit
           </Action>
         </p>
       ) : (
         <p className={css.row}>
           <label>
             <input inputMode="numeric" size={7} value={limit} onChange={(e) => setLimit(e.target.value)} />{" "}
-            commands a second
+            commands per second
           </label>
           <Action
             needs="admin"
-            refusal={/^\s*[1-9]\d*\s*$/.test(limit) ? null : "Give a whole number above 0."}
+            disabledReason={/^\s*[1-9]\d*\s*$/.test(limit) ? null : "Enter a positive integer."}
             run={() => throttle(Number(limit))}
           >
-            Slow down
+            Throttle
           </Action>
         </p>
       )}
       <p className="dim">
-        That ends with this connection. For all of its user: <code>ACL SETUSER {client.user} rate=1000</code>
+        The limit applies to this connection only. To rate-limit its user:{" "}
+        <code>ACL SETUSER {client.user} rate=1000</code>
       </p>
       <p className={css.row}>
         <Action needs="admin" kind="danger" run={() => change("DELETE")}>
@@ -73,12 +74,12 @@ export function Details({ client, close }: { client: Client; close: () => void }
   );
 }
 
-export function Favourites({ list }: { list: Client["topKeys"] }) {
+export function TopList({ list }: { list: Client["topKeys"] }) {
   if (list.length === 0) return <span className="dim">–</span>;
-  return list.map(({ name, share }, at) => (
+  return list.map(({ name, share }, index) => (
     <Fragment key={name}>
-      {at > 0 && ", "}
-      <code>{name}</code> <span className="dim">{shortened(percent(share))}</span>
+      {index > 0 && ", "}
+      <code>{name}</code> <span className="dim">{trimZeros(percent(share))}</span>
     </Fragment>
   ));
 }

@@ -2,15 +2,15 @@ import { useState } from "react";
 import { type Bytes, escaped, textOf } from "./bytes";
 import css from "./KeyDetails.module.css";
 
-const CONFIRMED_MS = 1500;
+const FEEDBACK_MS = 1500;
 
-/** A button that copies text as it is, and other bytes with escapes. */
+/** Copies to the clipboard: text verbatim, binary data escaped. */
 export function CopyBytes({ what, bytes }: { what: string; bytes: Bytes }) {
   const [outcome, setOutcome] = useState<string>();
   const click = async () => {
     const text = bytes.includes("\0") ? null : textOf(bytes);
-    setOutcome((await copy(text ?? escaped(bytes))) ? "Copied" : "Refused");
-    setTimeout(() => setOutcome(undefined), CONFIRMED_MS);
+    setOutcome((await copy(text ?? escaped(bytes))) ? "Copied" : "Failed");
+    setTimeout(() => setOutcome(undefined), FEEDBACK_MS);
   };
   return (
     <button type="button" className={css.copy} aria-label={`Copy ${what}`} onClick={click}>
@@ -24,7 +24,7 @@ async function copy(text: string): Promise<boolean> {
     await navigator.clipboard.writeText(text);
     return true;
   } catch {
-    // Without TLS, only pages from localhost have `navigator.clipboard`.
+    // `navigator.clipboard` exists only in secure contexts (HTTPS or localhost).
     const fill = (event: ClipboardEvent) => {
       event.clipboardData?.setData("text/plain", text);
       event.preventDefault();

@@ -1,45 +1,51 @@
 import { useCallback, useEffect, useRef, useState } from "react";
 import type { KeysDeleted } from "../../api";
+import { Dialog } from "../../components/Dialog";
+import dialogCss from "../../components/Dialog.module.css";
 import { bytes, exact } from "../../format";
-import { problemText, send } from "../../http";
-import { Dialog } from "../../parts/Dialog";
-import dialogCss from "../../parts/Dialog.module.css";
+import { errorMessage, send } from "../../http";
 import { refreshAll } from "../../resource";
 import { useView } from "../../view";
 import type { Bytes } from "./bytes";
 import { route } from "./database";
 
 type Step = "counting" | "ready" | "deleting" | "done" | "failed";
-type Sum = { keys: number; bytes: number };
+type Totals = { keys: number; bytes: number };
 
-/** Deletes all keys of a pattern: first a dry run that counts them, then in parts that can be stopped. */
+/** Deletes all keys that match a pattern: a dry run counts them, then cancellable batches delete them. */
 export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: string; close: () => void }) {
   const [{ db }] = useView();
   const [step, setStep] = useState<Step>("counting");
-  const [found, setFound] = useState<Sum>({ keys: 0, bytes: 0 });
-  const [deleted, setDeleted] = useState<Sum>({ keys: 0, bytes: 0 });
-  const [problem, setProblem] = useState("");
-  const stop = useRef<AbortController>(null);
+  const [found, setFound] = useState<Totals>({ keys: 0, bytes: 0 });
+  const [deleted, setDeleted] = useState<Totals>({ keys: 0, bytes: 0 });
+  const [failure, setFailure] = useState("");
+  const activeRequest = useRef<AbortController>(null);
 
   const run = useCallback(
-    async (dryRun: boolean, report: (sum: Sum) => void, next: Step) => {
-      const control = new AbortController();
-      stop.current = control;
-      const sum = { keys: 0, bytes: 0 };
+    async (dryRun: boolean, report: (totals: Totals) => void, next: Step) => {
+      const controller = new AbortController();
+      activeRequest.current = controller;
+      const totals = { keys: 0, bytes: 0 };
       let cursor: string | null | undefined;
       try {
         do {
           const body = { pattern: btoa(pattern), dryRun, ...(cursor && { cursor }) };
-          const part = await send<KeysDeleted>("POST", route("/keys/delete", db), body, {}, control.signal);
-          sum.keys += dryRun ? part.matched : part.deleted;
-          sum.bytes += part.bytes;
-          report({ ...sum });
-          cursor = part.cursor;
-        } while (cursor && !control.signal.aborted);
-        if (!control.signal.aborted) setStep(next);
+          const batch = await send<KeysDeleted>(
+            "POST",
+            route("/keys/delete", db),
+            body,
+            {},
+            controller.signal,
+          );
+          totals.keys += dryRun ? batch.matched : batch.deleted;
+          totals.bytes += batch.bytes;
+          report({ ...totals });
+          cursor = batch.cursor;
+        } while (cursor && !controller.signal.aborted);
+        if (!controller.signal.aborted) setStep(next);
       } catch (error) {
-        if (control.signal.aborted) return;
-        setProblem(problemText(error));
+        if (controller.signal.aborted) return;
+        setFailure(errorMessage(error));
         setStep("failed");
       }
     },
@@ -47,25 +53,25 @@ export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: str
   );
   useEffect(() => {
     run(true, setFound, "ready");
-    return () => stop.current?.abort();
+    return () => activeRequest.current?.abort();
   }, [run]);
 
-  const leave = () => {
-    stop.current?.abort();
+  const abortAndClose = () => {
+    activeRequest.current?.abort();
     if (deleted.keys > 0) refreshAll("/keys/tree");
     close();
   };
-  const sumOf = ({ keys, bytes: size }: Sum) => `${exact(keys)} keys, ${bytes(size)}`;
+  const formatTotals = ({ keys, bytes: size }: Totals) => `${exact(keys)} keys, ${bytes(size)}`;
   return (
-    <Dialog title={`Delete ${what}`} close={leave}>
+    <Dialog title={`Delete ${what}`} close={abortAndClose}>
       <p aria-live="polite">
-        {step === "counting" && `Counting: ${sumOf(found)} so far. Nothing is deleted yet.`}
+        {step === "counting" && `Counting: ${formatTotals(found)} so far. Nothing has been deleted yet.`}
         {step === "ready" &&
-          (found.keys ? `This deletes ${sumOf(found)}. It cannot be undone.` : "No key matches.")}
-        {step === "deleting" && `Deleted ${sumOf(deleted)} of ${exact(found.keys)} keys.`}
-        {step === "done" && `Deleted ${sumOf(deleted)}.`}
+          (found.keys ? `This deletes ${formatTotals(found)}. It cannot be undone.` : "No keys match.")}
+        {step === "deleting" && `Deleted ${formatTotals(deleted)} of ${exact(found.keys)} keys.`}
+        {step === "done" && `Deleted ${formatTotals(deleted)}.`}
         {step === "failed" &&
-          `${problem} ${deleted.keys ? `${sumOf(deleted)} are gone.` : "Nothing was deleted."}`}
+          `${failure} ${deleted.keys ? `${formatTotals(deleted)} were deleted.` : "Nothing was deleted."}`}
       </p>
       <progress
         aria-label="Progress"
@@ -74,7 +80,7 @@ export function DeleteKeys({ pattern, what, close }: { pattern: Bytes; what: str
         style={{ width: "100%", visibility: step === "deleting" || step === "done" ? "visible" : "hidden" }}
       />
       <div className={dialogCss.actions}>
-        <button type="button" onClick={leave}>
+        <button type="button" onClick={abortAndClose}>
           {step === "deleting" ? "Stop" : step === "done" || step === "failed" ? "Close" : "Cancel"}
         </button>
         {(step === "counting" || step === "ready") && (

@@ -1,8 +1,8 @@
 import { useState } from "react";
-import { problemText } from "../../http";
-import { Action } from "../../parts/Action";
-import { Dialog } from "../../parts/Dialog";
-import dialogCss from "../../parts/Dialog.module.css";
+import { Action } from "../../components/Action";
+import { Dialog } from "../../components/Dialog";
+import dialogCss from "../../components/Dialog.module.css";
+import { errorMessage } from "../../http";
 import { confirm } from "../../shell/Confirmation";
 import { labelOf, nameOf, unescaped } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
@@ -12,23 +12,23 @@ import css from "./KeyDetails.module.css";
 
 type Props = { item: Key; collection: Collection; old?: Element; close: () => void };
 
-/** One element in full, to copy, change or delete. Without `old`, a new one. */
+/** A dialog to view, copy, edit or delete one element. Without `old`, it adds one. */
 export function ElementForm({ item, collection, old, close }: Props) {
   const [name, setName] = useState(old ? labelOf(old.name) : "");
   const [value, setValue] = useState(old?.value ?? "");
-  const [problem, setProblem] = useState("");
+  const [failure, setFailure] = useState("");
   const [noun] = collection.noun;
-  const isFixed = !!old && !collection.change;
+  const isImmutable = !!old && !collection.change;
   const isScore = collection.value === "Score";
 
   const attempt = async (change: () => unknown) => {
     try {
       if ((await change()) !== 0) close();
       else if (old)
-        setProblem(`Somebody else changed or removed this ${noun}. Cancel to see what is there now.`);
-      else setProblem(`This ${noun} is already there. Open it to change it.`);
+        setFailure(`Another client changed or removed this ${noun}. Cancel to see the current value.`);
+      else setFailure(`This ${noun} already exists. Open it to edit it.`);
     } catch (error) {
-      setProblem(problemText(error));
+      setFailure(errorMessage(error));
     }
   };
   const save = () =>
@@ -36,11 +36,11 @@ export function ElementForm({ item, collection, old, close }: Props) {
       old ? collection.change?.(item, old, value) : collection.add(item, { name: nameOf(name), value }),
     );
   const remove = async (element: Element) => {
-    const question = { title: `Delete this ${noun}?`, text: "This cannot be undone.", action: "Delete" };
-    if (await confirm(question)) await attempt(() => collection.remove(item, element));
+    const prompt = { title: `Delete this ${noun}?`, text: "This cannot be undone.", action: "Delete" };
+    if (await confirm(prompt)) await attempt(() => collection.remove(item, element));
   };
   return (
-    <Dialog title={`${isFixed ? "Stream" : old ? "Edit" : "Add"} ${noun}`} close={close}>
+    <Dialog title={`${isImmutable ? "Stream" : old ? "Edit" : "Add"} ${noun}`} close={close}>
       {collection.name && (old || collection.isNamed) && (
         <div className={css.field}>
           <label>
@@ -62,7 +62,7 @@ export function ElementForm({ item, collection, old, close }: Props) {
           <textarea
             rows={isScore ? 1 : 8}
             spellCheck={false}
-            readOnly={isFixed}
+            readOnly={isImmutable}
             value={value}
             onChange={(event) => setValue(event.target.value)}
           />
@@ -71,11 +71,11 @@ export function ElementForm({ item, collection, old, close }: Props) {
       </div>
       <p className="dim">
         {!old && collection.hint}{" "}
-        {isFixed ? "The entries of a stream never change." : "Write any byte as \\x00 to \\xff."}
+        {isImmutable ? "Stream entries are immutable." : "Escape bytes as \\x00 to \\xff."}
       </p>
-      {problem && (
+      {failure && (
         <p role="alert" className="bad">
-          {problem}
+          {failure}
         </p>
       )}
       <div className={dialogCss.actions}>
@@ -87,7 +87,7 @@ export function ElementForm({ item, collection, old, close }: Props) {
         <button type="button" onClick={close}>
           Cancel
         </button>
-        {!isFixed && (
+        {!isImmutable && (
           <Action needs="write" kind="main" run={save}>
             Save
           </Action>

@@ -1,38 +1,38 @@
 import { useEffect, useRef, useState } from "react";
-import type { KeyAbout } from "../../api";
+import type { KeyInfo } from "../../api";
+import { Action } from "../../components/Action";
 import { exact } from "../../format";
-import { problemText } from "../../http";
-import { Action } from "../../parts/Action";
+import { errorMessage } from "../../http";
 import { refresh } from "../../resource";
 import { labelOf } from "./bytes";
 import type { Collection, Element, Page } from "./collections";
-import { aboutRoute, ask, type Key } from "./database";
+import { type Key, keyInfoRoute, runOnKey } from "./database";
 import { ElementForm } from "./ElementForm";
 import css from "./KeyDetails.module.css";
-import { counted } from "./words";
+import { pluralise } from "./plural";
 
-/** A page has this many elements, or fewer if they are long. */
+/** Maximum elements per page; fewer if they would exceed `PAGE_BYTES`. */
 const PAGE_ELEMENTS = 100;
 const PAGE_BYTES = 1 << 20;
-/** A row shows the beginning of what is longer. */
-const ROW_LETTERS = 200;
+/** Longer names and values are truncated in the table. */
+const ROW_CHARS_MAX = 200;
 
-type Props = { item: Key; about: KeyAbout; collection: Collection };
-/** What is searched, and where each page after the first began, up to the one in sight. */
+type Props = { item: Key; info: KeyInfo; collection: Collection };
+/** The search text, and the start cursors of the second to the current page. */
 type Position = { search: string; starts: string[] };
 
-/** The elements of a collection, a page at a time. */
-export function Elements({ item, about, collection }: Props) {
+/** A paginated view of a collection's elements. */
+export function Elements({ item, info, collection }: Props) {
   const [position, setPosition] = useState<Position>({ search: "", starts: [] });
   const [opened, setOpened] = useState<Element | "new">();
-  const { page, problem, isReading } = usePage({ item, about, collection }, position);
+  const { page, failure, isLoading } = usePage({ item, info, collection }, position);
   const { search, starts } = position;
   const [one, many] = collection.noun;
 
   const close = () => {
     setOpened(undefined);
     setPosition({ ...position });
-    refresh(aboutRoute(item));
+    refresh(keyInfoRoute(item));
   };
   return (
     <div className={css.value}>
@@ -48,13 +48,13 @@ export function Elements({ item, about, collection }: Props) {
           Add {one}…
         </Action>
       </div>
-      {problem && (
+      {failure && (
         <p role="alert" className="bad">
-          {problem}
+          {failure}
         </p>
       )}
       <div className={css.elements} key={starts.length}>
-        <table aria-label="Elements" aria-busy={isReading}>
+        <table aria-label="Elements" aria-busy={isLoading}>
           <thead>
             <tr>
               {collection.name && <th>{collection.name}</th>}
@@ -66,10 +66,10 @@ export function Elements({ item, about, collection }: Props) {
               <tr key={element.name}>
                 <td>
                   <button type="button" onClick={() => setOpened(element)}>
-                    {labelOf(element.name.slice(0, ROW_LETTERS))}
+                    {labelOf(element.name.slice(0, ROW_CHARS_MAX))}
                   </button>
                 </td>
-                {collection.name && <td>{element.value.slice(0, ROW_LETTERS)}</td>}
+                {collection.name && <td>{element.value.slice(0, ROW_CHARS_MAX)}</td>}
               </tr>
             ))}
           </tbody>
@@ -77,9 +77,9 @@ export function Elements({ item, about, collection }: Props) {
       </div>
       <div className={css.bar}>
         <span className="dim">
-          {isReading
-            ? "Reading"
-            : page && `${exact(page.elements.length)} of ${counted(page.length, one, many)}`}
+          {isLoading
+            ? "Loading…"
+            : page && `${exact(page.elements.length)} of ${pluralise(page.length, one, many)}`}
           {starts.length > 0 && `, page ${starts.length + 1}`}
         </span>
         {(starts.length > 0 || page?.next) && (
@@ -93,9 +93,9 @@ export function Elements({ item, about, collection }: Props) {
             </button>{" "}
             <button
               type="button"
-              aria-disabled={isReading || !page?.next}
+              aria-disabled={isLoading || !page?.next}
               onClick={() =>
-                !isReading && page?.next && setPosition({ search, starts: [...starts, page.next] })
+                !isLoading && page?.next && setPosition({ search, starts: [...starts, page.next] })
               }
             >
               Next
@@ -115,32 +115,32 @@ export function Elements({ item, about, collection }: Props) {
   );
 }
 
-/** Reads the page at a position, and again when the key changes. */
-function usePage({ item, about, collection }: Props, position: Position) {
+/** Loads the page at `position`, and reloads it when the key changes. */
+function usePage({ item, info, collection }: Props, position: Position) {
   const [last, setLast] = useState<{
     position?: Position;
     page?: Page & { length: number };
-    problem?: string;
+    failure?: string;
   }>({});
   const bytes = useRef(0);
-  bytes.current = about.bytes;
-  // A search may look at every element. It would never end if each change of a busy key began it anew.
-  const version = position.search ? "" : about.version;
+  bytes.current = info.bytes;
+  // A search may scan every element, and would never finish if each write to a busy key restarted it.
+  const version = position.search ? "" : info.version;
 
   useEffect(() => {
-    const control = new AbortController();
-    const { signal } = control;
+    const controller = new AbortController();
+    const { signal } = controller;
     const read = async () => {
-      const length = await ask<number>(item, collection.length);
+      const length = await runOnKey<number>(item, collection.length);
       const count = Math.min(PAGE_ELEMENTS, Math.floor((PAGE_BYTES * length) / bytes.current) + 1);
-      const wanted = { from: position.starts.at(-1), search: position.search, count, length, signal };
-      return { ...(await collection.read(item, wanted)), length };
+      const request = { from: position.starts.at(-1), search: position.search, count, length, signal };
+      return { ...(await collection.read(item, request)), length };
     };
     read().then(
       (page) => signal.aborted || setLast({ position, page }),
-      (error) => signal.aborted || setLast(({ page }) => ({ position, page, problem: problemText(error) })),
+      (error) => signal.aborted || setLast(({ page }) => ({ position, page, failure: errorMessage(error) })),
     );
-    return () => control.abort();
+    return () => controller.abort();
   }, [item, collection, position, version]);
-  return { ...last, isReading: last.position !== position };
+  return { ...last, isLoading: last.position !== position };
 }

@@ -1,19 +1,19 @@
 import { useState } from "react";
+import { Dialog } from "../../components/Dialog";
+import css from "../../components/Dialog.module.css";
 import { bytes } from "../../format";
-import { Dialog } from "../../parts/Dialog";
-import css from "../../parts/Dialog.module.css";
-import { usePlace } from "./place";
-import { Tally, useTally } from "./Tally";
+import { TransferProgress, useTransferProgress } from "./TransferProgress";
 import { exportKeys, type Selection } from "./transfer";
+import { useKeysView } from "./view";
 
-/** The default of --http-body-max, less what Base64 adds. */
+/** The default of --http-body-max, minus the Base64 overhead. */
 const IMPORTED_BYTES_MAX = 7.4 * 2 ** 20;
-/** Time for the browser to begin a download. */
+/** How long the object URL stays valid, so that the browser can start the download. */
 const DOWNLOAD_MS = 60_000;
 
 type Props = { selection: Selection; what: string };
 
-/** A button that saves some keys as a file. */
+/** A button that exports the selected keys to a file. */
 export function Export(props: Props) {
   const [isOpen, setOpen] = useState(false);
   return (
@@ -27,21 +27,21 @@ export function Export(props: Props) {
 }
 
 function ExportDialog({ selection, what, close }: Props & { close: () => void }) {
-  const [{ db }] = usePlace();
-  const [counts, follow] = useTally();
+  const [{ db }] = useKeysView();
+  const [counts, track] = useTransferProgress();
   const [longest, setLongest] = useState(0);
 
   const start = async () => {
-    const parts: Blob[] = [];
-    const sum = await follow(exportKeys(db, selection, (part) => parts.push(part)));
-    if (!sum?.done) return;
-    setLongest(parts.reduce((most, { size }) => Math.max(most, size), 0));
-    download(new Blob(parts), `keys-db${db ?? 0}-${new Date().toISOString().slice(0, 10)}.jsonl`);
+    const chunks: Blob[] = [];
+    const totals = await track(exportKeys(db, selection, (chunk) => chunks.push(chunk)));
+    if (!totals?.done) return;
+    setLongest(chunks.reduce((max, { size }) => Math.max(max, size), 0));
+    download(new Blob(chunks), `keys-db${db ?? 0}-${new Date().toISOString().slice(0, 10)}.jsonl`);
   };
   return (
     <Dialog title={`Export ${what}`} close={close}>
-      <p>The file has the name, value and time to live of each key. You can import it into any database.</p>
-      {counts && <Tally counts={counts} verb="Exported" why="vanished meanwhile" />}
+      <p>The file contains each key's name, value and TTL. You can import it into any database.</p>
+      {counts && <TransferProgress counts={counts} verb="Exported" skipReason="no longer existed" />}
       {longest > IMPORTED_BYTES_MAX && (
         <p className="warn">
           One key takes {bytes(longest)}. To import it, a node may need a larger <code>--http-body-max</code>.
@@ -51,7 +51,7 @@ function ExportDialog({ selection, what, close }: Props & { close: () => void })
         <button type="button" onClick={close}>
           {counts && !counts.isRunning ? "Close" : "Cancel"}
         </button>
-        {(!counts || counts.problem) && (
+        {(!counts || counts.failure) && (
           <button type="button" className="main" onClick={start}>
             Download
           </button>

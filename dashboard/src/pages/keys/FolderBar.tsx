@@ -4,25 +4,28 @@ import { Export } from "./Export";
 import { Import } from "./Import";
 import css from "./Keys.module.css";
 import { patternOfFolder } from "./pattern";
-import { usePlace } from "./place";
+import { useKeysView } from "./view";
 
-/** Stands above the tree: what divides names into folders, and what can be done with the folder opened last. */
+/** The toolbar above the key tree: the separator, and actions on the last opened folder. */
 export function FolderBar() {
-  const [{ db = "0", folder, separator = "" }, setPlace] = usePlace();
-  // The address follows with a delay.
+  const [{ db = "0", folder, separator = "" }, setView] = useKeysView();
+  // Local state, because the URL updates asynchronously.
   const [typed, setTyped] = useState<string>();
   return (
     <div className={css.found}>
       <span>
         {folder ? (
           <>
-            Below <code>{folder}</code>
+            Prefix <code>{folder}</code>
           </>
         ) : (
           "All keys"
         )}
       </span>
-      <label className={css.separator} title="What ends the name of a folder, such as / or :: or \x00">
+      <label
+        className={css.separator}
+        title="The delimiter that splits key names into folders, such as / or :: or \x00"
+      >
         Separator{" "}
         <input
           className="mono"
@@ -31,17 +34,17 @@ export function FolderBar() {
           onBlur={() => setTyped(undefined)}
           onChange={({ target }) => {
             setTyped(target.value);
-            setPlace({ separator: target.value, folder: undefined });
+            setView({ separator: target.value, folder: undefined });
           }}
         />
       </label>
       <div className={css.buttons}>
-        <button type="button" onClick={() => setPlace({ tab: "big", below: folder ?? labelOf("") })}>
+        <button type="button" onClick={() => setView({ tab: "big", below: folder ?? labelOf("") })}>
           Largest keys
         </button>
         <Export
           selection={{ pattern: patternOfFolder(nameOf(folder ?? "")) }}
-          what={folder ? `all keys below ${folder}` : `all keys of database ${db}`}
+          what={folder ? `all keys with prefix ${folder}` : `all keys in database ${db}`}
         />
         <Import />
       </div>

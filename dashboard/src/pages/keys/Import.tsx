@@ -1,14 +1,14 @@
 import { useState } from "react";
-import { Action } from "../../parts/Action";
-import { Dialog } from "../../parts/Dialog";
-import css from "../../parts/Dialog.module.css";
+import { Action } from "../../components/Action";
+import { Dialog } from "../../components/Dialog";
+import css from "../../components/Dialog.module.css";
 import { refreshAll } from "../../resource";
-import { useRefusal } from "../../shell/node";
-import { usePlace } from "./place";
-import { Tally, useTally } from "./Tally";
+import { usePermissionError } from "../../shell/node";
+import { TransferProgress, useTransferProgress } from "./TransferProgress";
 import { importKeys } from "./transfer";
+import { useKeysView } from "./view";
 
-/** A button that stores the keys of an exported file in the open database. */
+/** A button that imports an export file into the selected database. */
 export function Import() {
   const [isOpen, setOpen] = useState(false);
   return (
@@ -22,33 +22,35 @@ export function Import() {
 }
 
 function ImportDialog({ close }: { close: () => void }) {
-  const [{ db }] = usePlace();
+  const [{ db }] = useKeysView();
   const [file, setFile] = useState<File>();
-  const [replaces, setReplaces] = useState(false);
-  const [counts, follow] = useTally();
-  const isAdmin = !useRefusal("admin");
+  const [overwrite, setOverwrite] = useState(false);
+  const [counts, track] = useTransferProgress();
+  const isAdmin = !usePermissionError("admin");
 
   const start = async () => {
-    if (file) await follow(importKeys(db, file, replaces));
+    if (file) await track(importKeys(db, file, overwrite));
     refreshAll("/keys/tree");
   };
   return (
     <Dialog title={`Import keys into database ${db ?? 0}`} close={close}>
-      <p>Each key gets the time to live that it had left when it was exported.</p>
+      <p>Each key gets the TTL that remained when it was exported.</p>
       {!isAdmin && (
-        <p className="warn">All types but strings need the right to RESTORE, which the role “admin” has.</p>
+        <p className="warn">
+          Types other than string require permission to run RESTORE, which the “admin” role has.
+        </p>
       )}
       <input type="file" aria-label="Exported file" onChange={(event) => setFile(event.target.files?.[0])} />
       <label>
-        <input type="checkbox" checked={replaces} onChange={(event) => setReplaces(event.target.checked)} />{" "}
-        Replace keys that exist
+        <input type="checkbox" checked={overwrite} onChange={(event) => setOverwrite(event.target.checked)} />{" "}
+        Overwrite existing keys
       </label>
-      {counts && <Tally counts={counts} verb="Imported" why="already existed" />}
+      {counts && <TransferProgress counts={counts} verb="Imported" skipReason="already existed" />}
       <div className={css.actions}>
         <button type="button" onClick={close}>
           {counts?.isRunning ? "Stop" : counts ? "Close" : "Cancel"}
         </button>
-        <Action needs="write" kind="main" run={start} refusal={file ? null : "Choose a file first."}>
+        <Action needs="write" kind="main" run={start} disabledReason={file ? null : "Choose a file first."}>
           Import
         </Action>
       </div>

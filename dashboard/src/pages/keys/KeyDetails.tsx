@@ -1,42 +1,42 @@
 import { type ReactNode, useMemo, useState } from "react";
-import type { KeyAbout } from "../../api";
-import { bytes, span, spanMs } from "../../format";
-import { Action } from "../../parts/Action";
-import { Notice } from "../../parts/Notice";
+import type { KeyInfo } from "../../api";
+import { Action } from "../../components/Action";
+import { Notice } from "../../components/Notice";
+import { bytes, duration, parseDuration } from "../../format";
 import { refresh, refreshAll, useResource } from "../../resource";
 import { confirm } from "../../shell/Confirmation";
 import { useView } from "../../view";
 import { type Bytes, labelOf } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
 import { COLLECTIONS } from "./collections";
-import { aboutRoute, ask, type Key } from "./database";
+import { type Key, keyInfoRoute, runOnKey } from "./database";
 import { Elements } from "./Elements";
 import { Export } from "./Export";
 import css from "./KeyDetails.module.css";
 import { Value } from "./Value";
 
-/** One key: what is known about it, its value, and what can be done to it. */
+/** The selected key's metadata, value and actions. */
 export function KeyDetails({ name }: { name: Bytes }) {
   const [{ db }, setView] = useView();
   const item = useMemo(() => ({ db, name }), [db, name]);
-  const { data: about, error } = useResource<KeyAbout>(aboutRoute(item), 2000);
-  const collection = about && COLLECTIONS[about.type];
-  const gone = error?.status === 404;
+  const { data: info, error } = useResource<KeyInfo>(keyInfoRoute(item), 2000);
+  const collection = info && COLLECTIONS[info.type];
+  const isMissing = error?.status === 404;
   const close = () => setView({ key: undefined });
 
   const remove = async () => {
-    const sure = await confirm({
+    const confirmed = await confirm({
       title: "Delete this key?",
       text: (
         <>
-          <code>{labelOf(name)}</code> and its value of {about ? bytes(about.valueBytes) : "unknown size"}{" "}
-          will be gone. This cannot be undone.
+          <code>{labelOf(name)}</code> and its value of {info ? bytes(info.valueBytes) : "unknown size"} will
+          be deleted. This cannot be undone.
         </>
       ),
       action: "Delete",
     });
-    if (!sure) return;
-    await ask(item, "UNLINK");
+    if (!confirmed) return;
+    await runOnKey(item, "UNLINK");
     close();
     await refreshAll("/keys/tree");
   };
@@ -49,33 +49,31 @@ export function KeyDetails({ name }: { name: Bytes }) {
           ✕
         </button>
       </header>
-      {gone ? (
+      {isMissing ? (
         <p className="warn">
-          {about
-            ? "This key is gone: deleted, expired or evicted. What you see is from before."
-            : "There is no such key."}
+          {info ? "This key was deleted, expired or evicted. Showing its last known state." : "No such key."}
         </p>
       ) : error?.status === 414 || error?.status === 431 ? (
-        <p className="warn">This name is too long for a web address. Use a Redis client for this key.</p>
+        <p className="warn">This key name is too long for a URL. Use a Redis client for this key.</p>
       ) : (
-        <Notice error={error} stale={!!about} />
+        <Notice error={error} stale={!!info} />
       )}
-      {about && (
+      {info && (
         <>
-          <dl className={css.facts}>
-            <Fact name="type">{about.type}</Fact>
-            {!collection && <Fact name="value">{bytes(about.valueBytes)}</Fact>}
-            <Fact name="in memory">{bytes(about.bytes)}</Fact>
-            <Fact name="encoding">{about.encoding}</Fact>
-            {typeof about.idleMs === "number" && <Fact name="unused for">{span(about.idleMs)}</Fact>}
-            <Fact name="slot">{about.slot}</Fact>
-            <Fact name="version">{about.version}</Fact>
+          <dl className={css.properties}>
+            <Property name="type">{info.type}</Property>
+            {!collection && <Property name="value">{bytes(info.valueBytes)}</Property>}
+            <Property name="memory usage">{bytes(info.bytes)}</Property>
+            <Property name="encoding">{info.encoding}</Property>
+            {typeof info.idleMs === "number" && <Property name="idle time">{duration(info.idleMs)}</Property>}
+            <Property name="slot">{info.slot}</Property>
+            <Property name="version">{info.version}</Property>
           </dl>
-          <Expiry key={String(about.ttlMs < 0)} item={item} ttlMs={about.ttlMs} />
+          <Expiry key={String(info.ttlMs < 0)} item={item} ttlMs={info.ttlMs} />
           {collection ? (
-            <Elements key={about.type} item={item} about={about} collection={collection} />
+            <Elements key={info.type} item={item} info={info} collection={collection} />
           ) : (
-            <Value item={item} about={about} />
+            <Value item={item} info={info} />
           )}
           <footer>
             <Export selection={{ name }} what="this key" />{" "}
@@ -89,7 +87,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
   );
 }
 
-function Fact({ name, children }: { name: string; children: ReactNode }) {
+function Property({ name, children }: { name: string; children: ReactNode }) {
   return (
     <div>
       <dt>{name}</dt>
@@ -100,31 +98,31 @@ function Fact({ name, children }: { name: string; children: ReactNode }) {
 
 function Expiry({ item, ttlMs }: { item: Key; ttlMs: number }) {
   const [text, setText] = useState("");
-  const wanted = spanMs(text);
+  const enteredMs = parseDuration(text);
   const change = async (newTtlMs: number) => {
-    await (newTtlMs < 0 ? ask(item, "PERSIST") : ask(item, "PEXPIRE", newTtlMs));
+    await (newTtlMs < 0 ? runOnKey(item, "PERSIST") : runOnKey(item, "PEXPIRE", newTtlMs));
     setText("");
-    await refresh(aboutRoute(item));
+    await refresh(keyInfoRoute(item));
   };
   return (
     <form className={css.expiry} onSubmit={(event) => event.preventDefault()}>
-      <span>{ttlMs < 0 ? "Never expires" : `Expires in ${span(ttlMs)}`}</span>
+      <span>{ttlMs < 0 ? "Never expires" : `Expires in ${duration(ttlMs)}`}</span>
       <input
-        aria-label="New time to live"
+        aria-label="New TTL"
         placeholder="such as 90 s or 2 h"
         value={text}
         onChange={(event) => setText(event.target.value)}
       />
       <Action
         needs="write"
-        run={() => change(wanted ?? 0)}
-        refusal={wanted ? null : "Enter a time first, such as 2 h."}
+        run={() => change(enteredMs ?? 0)}
+        disabledReason={enteredMs ? null : "Enter a duration first, such as 2 h."}
       >
         Set
       </Action>
       {ttlMs >= 0 && (
         <Action needs="write" run={() => change(-1)}>
-          Keep forever
+          Remove TTL
         </Action>
       )}
     </form>

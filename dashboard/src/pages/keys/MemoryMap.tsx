@@ -1,43 +1,43 @@
 import { useEffect, useRef, useState } from "react";
 import type { MemoryMap as Memory, Segment } from "../../api";
-import { bytes, percent, span } from "../../format";
-import { prepare, useWidth } from "../../parts/canvas";
-import { Notice } from "../../parts/Notice";
+import { prepareCanvas, useWidth } from "../../components/canvas";
+import { Notice } from "../../components/Notice";
+import { bytes, duration, percent } from "../../format";
 import { useResource } from "../../resource";
-import { ink, useTheme } from "../../theme";
+import { themeColour, useTheme } from "../../theme";
 import css from "./Keys.module.css";
 
 const TILE = 14;
 const TILE_MIN = 4;
-/** Above this many tiles they get smaller. */
+/** With more segments than this, tiles shrink. */
 const LARGE_TILES_MAX = 3000;
 
-/** The memory of each core: a tile a segment, filled as far as its bytes live, fainter the older it is. */
+/** Each shard's memory, one tile per segment. Fill shows live bytes; older segments are fainter. */
 export function MemoryMap() {
   const { data, error } = useResource<Memory>("/memory/map", 3000);
-  const [pointed, setPointed] = useState<{ core: number; segment: Segment }>();
-  const cores = data?.cores ?? [];
-  const segments = cores.flatMap((core) => core.segments);
+  const [hovered, setHovered] = useState<{ shard: number; segment: Segment }>();
+  const shards = data?.cores ?? [];
+  const segments = shards.flatMap((shard) => shard.segments);
   const oldestMs = segments.reduce((oldest, { ageMs }) => Math.max(oldest, ageMs), 1000);
   const tile = segments.length > LARGE_TILES_MAX ? Math.max(TILE_MIN, TILE / 2) : TILE;
   return (
     <section className={css.map} aria-label="Memory map" tabIndex={0}>
-      <p className={css.window}>
-        Items lie in segments of up to 1 MiB. Each tile is one: filled as far as its bytes are in use, strong
-        if it is new, faint if it is old.
+      <p className={css.caption}>
+        Items are stored in segments of up to 1 MiB. Each tile is a segment: its fill shows the live bytes,
+        and older segments are fainter.
       </p>
       <Notice error={error} stale={!!data} />
       <output className={css.legend}>
-        {pointed
-          ? `${pointed.segment.kind} segment of core ${pointed.core}: ${bytes(pointed.segment.liveBytes)} of ${bytes(pointed.segment.bytes)} in use (${percent(pointed.segment.liveBytes / pointed.segment.bytes)}), ${bytes(pointed.segment.deadBytes)} to reclaim, ${span(pointed.segment.ageMs)} old`
-          : `${segments.length} segments, the oldest ${span(oldestMs)} old. Point at one to read it.`}
+        {hovered
+          ? `${hovered.segment.kind} segment of shard ${hovered.shard}: ${bytes(hovered.segment.liveBytes)} of ${bytes(hovered.segment.bytes)} in use (${percent(hovered.segment.liveBytes / hovered.segment.bytes)}), ${bytes(hovered.segment.deadBytes)} reclaimable, ${duration(hovered.segment.ageMs)} old`
+          : `${segments.length} segments, the oldest ${duration(oldestMs)} old. Hover over one for details.`}
       </output>
-      {cores.map(({ segments, largeBytes, indexBytes }, core) => (
-        <section key={core}>
+      {shards.map(({ segments, largeBytes, indexBytes }, shard) => (
+        <section key={shard}>
           <h3>
-            Core {core}{" "}
+            Shard {shard}{" "}
             <span className="dim">
-              {percent(liveShare(segments))} of {bytes(segments.reduce((sum, s) => sum + s.bytes, 0))} in use,
+              {percent(liveRatio(segments))} of {bytes(segments.reduce((sum, s) => sum + s.bytes, 0))} in use,
               large values {bytes(largeBytes)}, index {bytes(indexBytes)}
             </span>
           </h3>
@@ -45,7 +45,7 @@ export function MemoryMap() {
             segments={segments}
             oldestMs={oldestMs}
             tile={tile}
-            point={(segment) => setPointed(segment && { core, segment })}
+            onHover={(segment) => setHovered(segment && { shard, segment })}
           />
         </section>
       ))}
@@ -57,21 +57,21 @@ type TilesProps = {
   segments: Segment[];
   oldestMs: number;
   tile: number;
-  point: (segment: Segment | undefined) => void;
+  onHover: (segment: Segment | undefined) => void;
 };
 
-function Tiles({ segments, oldestMs, tile, point }: TilesProps) {
+function Tiles({ segments, oldestMs, tile, onHover }: TilesProps) {
   const canvas = useRef<HTMLCanvasElement>(null);
   const width = useWidth(canvas);
   const dark = useTheme((theme) => theme.dark);
   const perRow = Math.max(1, Math.floor(width / tile));
   const height = Math.ceil(segments.length / perRow) * tile;
 
-  // `dark` changes the colours.
+  // themeColour() depends on `dark`.
   useEffect(() => {
     if (!canvas.current || width === 0) return;
-    const context = prepare(canvas.current, width, height);
-    const [empty, full] = [ink("rule"), ink("accent")];
+    const context = prepareCanvas(canvas.current, width, height);
+    const [empty, full] = [themeColour("rule"), themeColour("accent")];
     segments.forEach((segment, i) => {
       const x = (i % perRow) * tile;
       const y = Math.floor(i / perRow) * tile;
@@ -90,20 +90,20 @@ function Tiles({ segments, oldestMs, tile, point }: TilesProps) {
     <canvas
       ref={canvas}
       role="img"
-      aria-label={`${segments.length} segments, ${percent(liveShare(segments))} in use`}
+      aria-label={`${segments.length} segments, ${percent(liveRatio(segments))} in use`}
       style={{ height }}
       onPointerMove={(event) => {
         const box = event.currentTarget.getBoundingClientRect();
         const column = Math.floor((event.clientX - box.left) / tile);
         const row = Math.floor((event.clientY - box.top) / tile);
-        point(column < perRow ? segments[row * perRow + column] : undefined);
+        onHover(column < perRow ? segments[row * perRow + column] : undefined);
       }}
-      onPointerLeave={() => point(undefined)}
+      onPointerLeave={() => onHover(undefined)}
     />
   );
 }
 
-function liveShare(segments: Segment[]): number {
+function liveRatio(segments: Segment[]): number {
   let live = 0;
   let all = 0;
   for (const segment of segments) {

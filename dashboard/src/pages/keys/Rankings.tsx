@@ -1,17 +1,17 @@
 import type { BigKeys as BigKeyList, HotKeys as HotKeyList, KeyTree } from "../../api";
-import { bytes, exact, percent, span } from "../../format";
-import { Notice } from "../../parts/Notice";
-import { type Column, Table } from "../../parts/Table";
+import { Notice } from "../../components/Notice";
+import { type Column, Table } from "../../components/Table";
+import { bytes, duration, exact, percent } from "../../format";
 import { useResource } from "../../resource";
 import { useView } from "../../view";
 import { type Bytes, labelOf } from "./bytes";
 import { route } from "./database";
 import css from "./Keys.module.css";
 
-/** The name is in Base64. */
-type Ranked = { key: string; db: number };
+/** `key` is Base64-encoded. */
+type RankedKey = { key: string; db: number };
 
-function useKeyColumns<T extends Ranked>(): Column<T>[] {
+function useKeyColumns<T extends RankedKey>(): Column<T>[] {
   const [, setView] = useView();
   return [
     {
@@ -32,15 +32,15 @@ function useKeyColumns<T extends Ranked>(): Column<T>[] {
   ];
 }
 
-/** The keys that get most requests. */
+/** The most frequently accessed keys. */
 export function HotKeys() {
   const { data, error } = useResource<HotKeyList>("/hot-keys?base64=true", 3000);
   const columns = useKeyColumns<HotKeyList["keys"][number]>();
   return (
     <>
-      <p className={css.window}>
+      <p className={css.caption}>
         {data
-          ? `Of ${data.accesses ? exact(data.accesses) : "all"} accesses in the last ${span(data.windowMs)}`
+          ? `Based on ${data.accesses ? exact(data.accesses) : "all"} accesses in the last ${duration(data.windowMs)}`
           : "Counting"}
       </p>
       <Notice error={error} stale={!!data} />
@@ -49,7 +49,7 @@ export function HotKeys() {
         rows={data?.keys}
         id={({ key, db }) => `${db} ${key}`}
         sort="-share"
-        empty="No key stands out. A key is listed when it gets more than 1 % of the accesses."
+        empty="No hot keys. A key is listed when it receives more than 1 % of all accesses."
         columns={[
           ...columns,
           { name: "accesses", value: (k) => k.accesses, show: (k) => exact(k.accesses) },
@@ -60,20 +60,20 @@ export function HotKeys() {
   );
 }
 
-/** The keys that take most memory. */
+/** The largest keys by memory usage. */
 export function BigKeys() {
   const { data, error } = useResource<BigKeyList>("/big-keys?count=100&base64=true", 10_000);
   return (
     <>
-      <p className={css.window}>The 100 keys that take most memory now</p>
+      <p className={css.caption}>The 100 largest keys by memory usage</p>
       <Notice error={error} stale={!!data} />
-      <Sizes keys={data?.keys} />
+      <BigKeyTable keys={data?.keys} />
     </>
   );
 }
 
-/** The same for one folder, with all folders in it. */
-export function BigKeysBelow({ prefix }: { prefix: Bytes }) {
+/** The largest keys with a prefix, including those in subfolders. */
+export function BigKeysWithPrefix({ prefix }: { prefix: Bytes }) {
   const [{ db = "0" }] = useView();
   const path = route("/keys/tree", db, { prefix: btoa(prefix), flat: "true" });
   const { data, error } = useResource<KeyTree>(path, 10_000);
@@ -82,23 +82,23 @@ export function BigKeysBelow({ prefix }: { prefix: Bytes }) {
     .map(({ name, bytes }) => ({ key: btoa(prefix + atob(name)), db: Number(db), bytes }));
   return (
     <>
-      <p className={css.window}>
+      <p className={css.caption}>
         The largest keys{" "}
         {prefix ? (
           <>
-            below <code>{labelOf(prefix)}</code>
+            with prefix <code>{labelOf(prefix)}</code>
           </>
         ) : (
-          `of database ${db}`
+          `in database ${db}`
         )}
       </p>
       <Notice error={error} stale={!!data} />
-      <Sizes keys={keys} />
+      <BigKeyTable keys={keys} />
     </>
   );
 }
 
-function Sizes({ keys }: { keys?: BigKeyList["keys"] }) {
+function BigKeyTable({ keys }: { keys?: BigKeyList["keys"] }) {
   const columns = useKeyColumns<BigKeyList["keys"][number]>();
   return (
     <Table

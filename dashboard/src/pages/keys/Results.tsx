@@ -1,10 +1,10 @@
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { useCallback, useEffect, useRef, useState } from "react";
 import type { KeyList } from "../../api";
+import { Action } from "../../components/Action";
+import { Notice } from "../../components/Notice";
 import { exact } from "../../format";
-import { get, Problem } from "../../http";
-import { Action } from "../../parts/Action";
-import { Notice } from "../../parts/Notice";
+import { get, HttpError } from "../../http";
 import { useView } from "../../view";
 import { type Bytes, labelOf } from "./bytes";
 import { DeleteKeys } from "./DeleteKeys";
@@ -12,48 +12,48 @@ import { route } from "./database";
 import { Export } from "./Export";
 import css from "./Keys.module.css";
 
-const PAGE = 500;
+const PAGE_KEYS = 500;
 const ROW_HEIGHT = 24;
-/** Wait for the user to stop typing. */
-const PAUSE_MS = 200;
+/** Debounce delay for the search field. */
+const DEBOUNCE_MS = 200;
 
-type Found = { pattern: Bytes; keys: string[]; total: number; cursor: string | null };
+type SearchResult = { pattern: Bytes; keys: string[]; total: number; cursor: string | null };
 
-/** The keys that match a pattern. More are read as the user scrolls; earlier results stay until there are new ones. */
+/** The keys that match a pattern, loaded on scroll. Previous results stay visible until new ones arrive. */
 export function Results({ pattern }: { pattern: Bytes }) {
   const [view, setView] = useView();
-  const [found, setFound] = useState<Found>();
-  const [error, setError] = useState<Problem>();
+  const [found, setFound] = useState<SearchResult>();
+  const [error, setError] = useState<HttpError>();
   const [deleting, setDeleting] = useState(false);
-  /** What is being read. An answer to anything else comes too late. */
-  const reading = useRef("");
+  /** The query in flight. Responses to any other query are stale. */
+  const inFlight = useRef("");
 
   const read = useCallback(
     async (cursor: string) => {
-      const query = route("/keys", view.db, { pattern: btoa(pattern), cursor, limit: String(PAGE) });
-      if (reading.current === query) return;
-      reading.current = query;
+      const query = route("/keys", view.db, { pattern: btoa(pattern), cursor, limit: String(PAGE_KEYS) });
+      if (inFlight.current === query) return;
+      inFlight.current = query;
       try {
-        const part = await get<KeyList>(query);
-        if (reading.current !== query) return;
-        const labels = part.keys.map((key) => labelOf(atob(key)));
-        setFound((before) => ({
+        const page = await get<KeyList>(query);
+        if (inFlight.current !== query) return;
+        const labels = page.keys.map((key) => labelOf(atob(key)));
+        setFound((previous) => ({
           pattern,
-          keys: cursor && before ? [...before.keys, ...labels] : labels,
-          total: part.totalCount,
-          cursor: part.cursor ?? null,
+          keys: cursor && previous ? [...previous.keys, ...labels] : labels,
+          total: page.totalCount,
+          cursor: page.cursor ?? null,
         }));
         setError(undefined);
-      } catch (problem) {
-        if (reading.current !== query) return;
-        setError(problem instanceof Problem ? problem : new Problem(0, String(problem)));
+      } catch (failure) {
+        if (inFlight.current !== query) return;
+        setError(failure instanceof HttpError ? failure : new HttpError(0, String(failure)));
       }
-      reading.current = "";
+      inFlight.current = "";
     },
     [pattern, view.db],
   );
   useEffect(() => {
-    const timer = setTimeout(() => read(""), PAUSE_MS);
+    const timer = setTimeout(() => read(""), DEBOUNCE_MS);
     return () => clearTimeout(timer);
   }, [read]);
 
@@ -120,8 +120,8 @@ export function Results({ pattern }: { pattern: Bytes }) {
   );
 }
 
-/** The node knows how many keys there are, but not how many match a pattern. */
-function summaryOf({ pattern, keys, total, cursor }: Found): string {
+/** The node reports the total key count, but not the number of matches for a pattern. */
+function summaryOf({ pattern, keys, total, cursor }: SearchResult): string {
   const count = pattern === "*" ? total : keys.length;
   const bound = cursor && pattern !== "*" ? "At least " : "";
   return `${bound}${exact(count)} ${count === 1 ? "key matches" : "keys match"} `;

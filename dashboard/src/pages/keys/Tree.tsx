@@ -1,10 +1,10 @@
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { useRef, useState } from "react";
 import type { KeyTree } from "../../api";
-import { bytes, count, exact, span } from "../../format";
-import { Action } from "../../parts/Action";
-import { Notice } from "../../parts/Notice";
-import { RedisCli } from "../../parts/RedisCli";
+import { Action } from "../../components/Action";
+import { Notice } from "../../components/Notice";
+import { RedisCli } from "../../components/RedisCli";
+import { bytes, count, duration, exact } from "../../format";
 import { useResources } from "../../resource";
 import { useView } from "../../view";
 import { type Bytes, labelOf, nameOf } from "./bytes";
@@ -23,12 +23,12 @@ type Row = {
   kind: "folder" | "key" | "omitted";
   keys: number;
   bytes: number;
-  /** Share of the bytes of its folder. */
+  /** Fraction of the parent folder's bytes. */
   share: number;
   expiry: string;
 };
 
-/** All keys as folders, each with the sums of what is in it. The largest stand first. */
+/** The keyspace as a folder tree with per-folder totals, largest first. */
 export function Tree({ separator }: { separator: Bytes }) {
   const [view, setView] = useView();
   const [open, setOpen] = useState(() => new Set(foldersTo(nameOf(view.folder ?? ""), separator)));
@@ -40,8 +40,8 @@ export function Tree({ separator }: { separator: Bytes }) {
     ),
     5000,
   );
-  const known = new Map(prefixes.map((prefix, i) => [prefix, listings[i].data]));
-  const rows = rowsBelow("", 0, separator, known);
+  const loaded = new Map(prefixes.map((prefix, i) => [prefix, listings[i].data]));
+  const rows = rowsBelow("", 0, separator, loaded);
   const selected = view.key ? nameOf(view.key) : undefined;
 
   const frame = useRef<HTMLDivElement>(null);
@@ -60,8 +60,8 @@ export function Tree({ separator }: { separator: Bytes }) {
     setOpen(next);
     setView({ folder: next.has(row.path) ? labelOf(row.path) : undefined });
   };
-  /** Arrow keys walk through the rows, left and right close and open folders. */
-  const press = (event: React.KeyboardEvent, row: Row, index: number) => {
+  /** Up and Down move between rows; Left and Right collapse and expand folders. */
+  const onKeyDown = (event: React.KeyboardEvent, row: Row, index: number) => {
     const isOpen = open.has(row.path);
     const step = event.key === "ArrowDown" ? 1 : event.key === "ArrowUp" ? -1 : 0;
     if (step) {
@@ -115,7 +115,7 @@ export function Tree({ separator }: { separator: Bytes }) {
                     aria-current={isCurrent || undefined}
                     title={labelOf(row.path)}
                     onClick={() => activate(row)}
-                    onKeyDown={(event) => press(event, row, index)}
+                    onKeyDown={(event) => onKeyDown(event, row, index)}
                   >
                     {row.name}
                   </button>
@@ -145,7 +145,7 @@ export function Tree({ separator }: { separator: Bytes }) {
       {deleting && (
         <DeleteKeys
           pattern={patternOfFolder(deleting)}
-          what={`all keys below ${labelOf(deleting)}`}
+          what={`all keys with prefix ${labelOf(deleting)}`}
           close={() => setDeleting(undefined)}
         />
       )}
@@ -153,14 +153,14 @@ export function Tree({ separator }: { separator: Bytes }) {
   );
 }
 
-/** The visible rows below `prefix`: its folders, each followed by its own rows if it is open, then its keys. */
+/** The visible rows under `prefix`: its folders, each followed by its children if expanded, then its keys. */
 function rowsBelow(
   prefix: Bytes,
   depth: number,
   separator: Bytes,
-  known: Map<Bytes, KeyTree | undefined>,
+  loaded: Map<Bytes, KeyTree | undefined>,
 ): Row[] {
-  const tree = known.get(prefix);
+  const tree = loaded.get(prefix);
   if (!tree) return [];
   const total = [...tree.folders, ...tree.keys].reduce((sum, entry) => sum + entry.bytes, 0);
   const rows: Row[] = [];
@@ -176,7 +176,7 @@ function rowsBelow(
       share: folder.bytes / total,
       expiry: expiryOf(folder),
     });
-    if (known.has(path)) rows.push(...rowsBelow(path, depth + 1, separator, known));
+    if (loaded.has(path)) rows.push(...rowsBelow(path, depth + 1, separator, loaded));
   }
   for (const key of tree.keys.map(decoded).toSorted(largestFirst))
     rows.push({
@@ -187,12 +187,12 @@ function rowsBelow(
       keys: 1,
       bytes: key.bytes,
       share: key.bytes / total,
-      expiry: key.ttlMs == null ? "" : `in ${span(key.ttlMs)}`,
+      expiry: key.ttlMs == null ? "" : `in ${duration(key.ttlMs)}`,
     });
   if (tree.omitted > 0)
     rows.push({
       path: prefix,
-      name: `${exact(tree.omitted)} smaller ones; search to find them`,
+      name: `${exact(tree.omitted)} smaller entries omitted; search to find them`,
       depth,
       kind: "omitted",
       keys: 0,
@@ -211,5 +211,5 @@ const largestFirst = (a: Sized, b: Sized) =>
 function expiryOf({ keys, expiring, nextExpiryMs }: KeyTree["folders"][number]): string {
   if (!expiring) return "";
   const which = expiring === keys ? "all" : count(expiring);
-  return nextExpiryMs == null ? which : `${which}, next in ${span(nextExpiryMs)}`;
+  return nextExpiryMs == null ? which : `${which}, next in ${duration(nextExpiryMs)}`;
 }

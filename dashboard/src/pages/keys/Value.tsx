@@ -1,44 +1,44 @@
 import { useCallback, useEffect, useState } from "react";
-import type { KeyAbout } from "../../api";
+import type { KeyInfo } from "../../api";
+import { Action } from "../../components/Action";
+import { Choice } from "../../components/Choice";
 import { bytes as size } from "../../format";
-import { problemText } from "../../http";
-import { Action } from "../../parts/Action";
-import { Choice } from "../../parts/Choice";
+import { errorMessage } from "../../http";
 import { refresh } from "../../resource";
 import { arrayOf, type Bytes, bytesOf, escaped, textOf, unescaped } from "./bytes";
 import { CopyBytes } from "./CopyBytes";
-import { aboutRoute, ask, type Item, type Key } from "./database";
+import { type Item, type Key, keyInfoRoute, runOnKey } from "./database";
 import css from "./KeyDetails.module.css";
-import { hexOf, layJson } from "./value";
+import { formatJson, hexDump } from "./value";
 
-/** Longer values are read only when the user asks for them. */
+/** Larger values are loaded only on request. */
 const READ_BYTES_MAX = 1 << 20;
-/** More than this is not put on the page: browsers get slow. */
+/** Rendering more than this makes browsers slow. */
 const SHOWN_BYTES_MAX = 128 << 10;
 
-type Form = "json" | "text" | "hex";
-type Read = { bytes: Bytes; version: string; flags: number };
+type Format = "json" | "text" | "hex";
+type VersionedValue = { bytes: Bytes; version: string; flags: number };
 
-/** Null if the key is gone. */
-async function read(item: Key): Promise<Read | null> {
-  const found = await ask<Item | null>(item, "GETITEM");
+/** Null if the key does not exist. */
+async function read(item: Key): Promise<VersionedValue | null> {
+  const found = await runOnKey<Item | null>(item, "GETITEM");
   if (!found) return null;
   const [version, , flags, bytes] = found;
-  if (typeof bytes !== "string") throw new Error("This key no longer holds a string.");
+  if (typeof bytes !== "string") throw new Error("This key is no longer a string.");
   return { bytes, version, flags };
 }
 
-const FORMS: Record<Form, string> = { json: "JSON", text: "Text", hex: "Hex" };
+const FORMAT_LABELS: Record<Format, string> = { json: "JSON", text: "Text", hex: "Hex" };
 
-/** A string, which follows changes unless it is being edited. */
-export function Value({ item, about }: { item: Key; about: KeyAbout }) {
-  const [value, setValue] = useState<Read>();
-  const [problem, setProblem] = useState("");
-  const [chosen, setChosen] = useState<Form>();
+/** Shows and edits a string value. Refreshes when the key changes, except while editing. */
+export function Value({ item, info }: { item: Key; info: KeyInfo }) {
+  const [value, setValue] = useState<VersionedValue>();
+  const [failure, setFailure] = useState("");
+  const [chosen, setChosen] = useState<Format>();
   const [draft, setDraft] = useState<string>();
-  /** What the key holds if it changed while the user edited it; null if it is gone. */
-  const [theirs, setTheirs] = useState<Read | null>();
-  const [wanted, setWanted] = useState(about.valueBytes <= READ_BYTES_MAX);
+  /** The server's value after a conflicting write during editing; null if the key no longer exists. */
+  const [theirs, setTheirs] = useState<VersionedValue | null>();
+  const [shouldLoad, setShouldLoad] = useState(info.valueBytes <= READ_BYTES_MAX);
   const editing = draft !== undefined;
 
   const reload = useCallback(
@@ -46,77 +46,78 @@ export function Value({ item, about }: { item: Key; about: KeyAbout }) {
       read(item).then(
         (fresh) => {
           if (fresh) setValue(fresh);
-          setProblem("");
+          setFailure("");
         },
-        (error) => setProblem(problemText(error)),
+        (error) => setFailure(errorMessage(error)),
       ),
     [item],
   );
-  // A new version is a new value.
+  // Reload whenever the key's version changes.
   useEffect(() => {
-    if (wanted && !editing) reload();
-  }, [wanted, editing, about.version, reload]);
+    if (shouldLoad && !editing) reload();
+  }, [shouldLoad, editing, info.version, reload]);
 
-  if (!wanted)
+  if (!shouldLoad)
     return (
       <p>
-        <button type="button" onClick={() => setWanted(true)}>
-          Read the value of {size(about.valueBytes)}
+        <button type="button" onClick={() => setShouldLoad(true)}>
+          Load value ({size(info.valueBytes)})
         </button>
       </p>
     );
-  if (!value) return <p className={problem ? "bad" : "dim"}>{problem || "Reading the value"}</p>;
+  if (!value) return <p className={failure ? "bad" : "dim"}>{failure || "Loading value…"}</p>;
 
   const text = textOf(value.bytes);
-  const json = text === null ? null : layJson(text, 2);
-  const forms = [json !== null && "json", text !== null && "text", "hex"].filter(
-    (form) => form !== false,
-  ) as Form[];
-  const form = forms.find((possible) => possible === chosen) ?? forms[0];
+  const json = text === null ? null : formatJson(text, 2);
+  const formats = [json !== null && "json", text !== null && "text", "hex"].filter(
+    (format) => format !== false,
+  ) as Format[];
+  const format = formats.find((candidate) => candidate === chosen) ?? formats[0];
   // A text area would drop carriage returns.
-  const hasEscapes = form === "hex" || (form === "text" && value.bytes.includes("\r"));
+  const hasEscapes = format === "hex" || (format === "text" && value.bytes.includes("\r"));
 
-  /** Writes the draft, unless the key holds anything but `over`. */
-  const save = async (over: Read | null) => {
+  /** Writes the draft with compare-and-set against `expected`; null expects the key to be absent. */
+  const save = async (expected: VersionedValue | null) => {
     let written = draft ?? "";
-    if (form === "json") {
-      const compact = layJson(written, 0);
+    if (format === "json") {
+      const compact = formatJson(written, 0);
       if (compact === null) throw new Error("This is not valid JSON. Correct it, or edit it as text.");
-      // A value that had no white space gets none.
-      if (text !== null && layJson(text, 0) === text) written = compact;
+      // Minified JSON stays minified.
+      if (text !== null && formatJson(text, 0) === text) written = compact;
     }
     const bytes = hasEscapes ? unescaped(written) : bytesOf(written);
-    const expiry = about.ttlMs < 0 ? ["NOTTL"] : ["PX", Math.max(1, about.ttlMs)];
-    const condition = over ? ["IFVERSION", over.version, "KEEPTTL"] : ["NX", ...expiry];
-    if (!(await ask(item, "SET", bytes, "FLAGS", value.flags, ...condition)))
+    const expiry = info.ttlMs < 0 ? ["NOTTL"] : ["PX", Math.max(1, info.ttlMs)];
+    const condition = expected ? ["IFVERSION", expected.version, "KEEPTTL"] : ["NX", ...expiry];
+    if (!(await runOnKey(item, "SET", bytes, "FLAGS", value.flags, ...condition)))
       return setTheirs(await read(item));
     setDraft(undefined);
     setTheirs(undefined);
-    await Promise.all([reload(), refresh(aboutRoute(item))]);
+    await Promise.all([reload(), refresh(keyInfoRoute(item))]);
   };
   const cancel = () => {
     setDraft(undefined);
     setTheirs(undefined);
   };
 
-  const shown = (bytes: Bytes) => {
-    const part = arrayOf(bytes.slice(0, form === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX));
-    if (form === "hex") return hexOf(part);
-    const whole = form === "json" && part.length === bytes.length ? layJson(textOf(bytes) ?? "", 2) : null;
-    return whole ?? new TextDecoder().decode(part);
+  const render = (bytes: Bytes) => {
+    const head = arrayOf(bytes.slice(0, format === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX));
+    if (format === "hex") return hexDump(head);
+    const whole =
+      format === "json" && head.length === bytes.length ? formatJson(textOf(bytes) ?? "", 2) : null;
+    return whole ?? new TextDecoder().decode(head);
   };
-  const cut = value.bytes.length > (form === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX);
+  const isTruncated = value.bytes.length > (format === "hex" ? SHOWN_BYTES_MAX / 4 : SHOWN_BYTES_MAX);
 
   return (
     <div className={css.value}>
       <div className={css.bar}>
         {editing ? (
-          <span>{hasEscapes ? "Write any byte as \\x00 to \\xff" : `Editing as ${FORMS[form]}`}</span>
+          <span>{hasEscapes ? "Escape bytes as \\x00 to \\xff" : `Editing as ${FORMAT_LABELS[format]}`}</span>
         ) : (
           <Choice
             label="Show the value as"
-            value={form}
-            choices={forms.map((possible) => [possible, FORMS[possible]])}
+            value={format}
+            choices={formats.map((candidate) => [candidate, FORMAT_LABELS[candidate]])}
             choose={setChosen}
           />
         )}
@@ -137,7 +138,7 @@ export function Value({ item, about }: { item: Key; about: KeyAbout }) {
             <Action
               needs="write"
               run={() =>
-                setDraft(hasEscapes ? escaped(value.bytes) : (form === "json" && json) || (text ?? ""))
+                setDraft(hasEscapes ? escaped(value.bytes) : (format === "json" && json) || (text ?? ""))
               }
             >
               Edit
@@ -145,26 +146,26 @@ export function Value({ item, about }: { item: Key; about: KeyAbout }) {
           </span>
         )}
       </div>
-      {problem && <p className="bad">{problem} What you see is from before.</p>}
+      {failure && <p className="bad">{failure} Showing stale data.</p>}
       {theirs !== undefined && (
         <div role="alert" className={css.conflict}>
           {theirs ? (
             <>
-              <p>Somebody else changed this value while you edited it. It is now:</p>
-              <pre>{shown(theirs.bytes)}</pre>
+              <p>Another client changed this value while you were editing. Current value:</p>
+              <pre>{render(theirs.bytes)}</pre>
             </>
           ) : (
-            <p>This key was deleted or expired while you edited it.</p>
+            <p>This key was deleted or expired while you were editing.</p>
           )}
           <p>
             <button type="button" onClick={cancel}>
-              {theirs ? "Keep theirs" : "Leave it so"}
+              {theirs ? "Keep theirs" : "Discard my edit"}
             </button>{" "}
             <Action needs="write" kind="danger" run={() => save(theirs)}>
-              {theirs ? "Replace it with mine" : "Write mine again"}
+              {theirs ? "Overwrite with mine" : "Recreate the key"}
             </Action>
           </p>
-          <p>Yours:</p>
+          <p>Your edit:</p>
         </div>
       )}
       {editing ? (
@@ -176,11 +177,13 @@ export function Value({ item, about }: { item: Key; about: KeyAbout }) {
           onChange={(event) => setDraft(event.target.value)}
         />
       ) : (
-        <pre tabIndex={0} data-form={form}>
-          {shown(value.bytes)}
+        <pre tabIndex={0} data-format={format}>
+          {render(value.bytes)}
         </pre>
       )}
-      {cut && !editing && <p className="dim">This is the beginning of {size(value.bytes.length)}.</p>}
+      {isTruncated && !editing && (
+        <p className="dim">Truncated; the full value is {size(value.bytes.length)}.</p>
+      )}
     </div>
   );
 }

@@ -1,9 +1,9 @@
-// Asks one database about keys whose names and values may be any bytes.
+// Runs commands against one database, with binary-safe keys and values.
 import { send } from "../../http";
 import { inDatabase } from "../../view";
 import type { Bytes } from "./bytes";
 
-/** The number of a database as links have it. */
+/** A database index as it appears in the URL. */
 export type Db = string | undefined;
 export type Key = { db: Db; name: Bytes };
 export type Command = (Bytes | number)[];
@@ -13,23 +13,23 @@ export type Item = [version: string, ttlMs: number, flags: number, value: Bytes]
 
 type Encoded = string | number | null | { error: string } | Encoded[];
 
-/** A route that takes and answers names in Base64. */
+/** The URL of a route with Base64-encoded key names in the request and response. */
 export function route(path: string, db: Db, query: Record<string, string> = {}): string {
   return inDatabase(`${path}?${new URLSearchParams({ ...query, base64: "true" })}`, db);
 }
 
-export const aboutRoute = ({ db, name }: Key) => route("/keys/about", db, { key: btoa(name) });
+export const keyInfoRoute = ({ db, name }: Key) => route("/keys/about", db, { key: btoa(name) });
 
-/** Runs commands one after the other. Errors are among the replies. */
+/** Runs commands in order. Errors are returned as replies, not thrown. */
 export async function runAll(db: Db, commands: Command[]): Promise<Reply[]> {
-  // Looking at a key must not save it from eviction.
+  // Inspecting a key must not affect its eviction order.
   const all = [["CLIENT", "NO-TOUCH", "ON"], ...commands];
-  const body = { commands: all.map((words) => words.map((word) => btoa(String(word)))) };
+  const body = { commands: all.map((args) => args.map((arg) => btoa(String(arg)))) };
   const { replies } = await send<{ replies: Encoded[] }>("POST", inDatabase("/commands/base64", db), body);
   return replies.slice(1).map(decoded);
 }
 
-/** Runs a command, and throws if it is refused. */
+/** Runs a command, and throws on an error reply. */
 export async function run<T extends Reply>(db: Db, ...command: Command): Promise<T> {
   const [reply] = await runAll(db, [command]);
   if (reply instanceof Error) throw reply;
@@ -37,7 +37,7 @@ export async function run<T extends Reply>(db: Db, ...command: Command): Promise
 }
 
 /** Runs a command whose first argument is the key. */
-export const ask = <T extends Reply>({ db, name }: Key, command: string, ...rest: Command) =>
+export const runOnKey = <T extends Reply>({ db, name }: Key, command: string, ...rest: Command) =>
   run<T>(db, command, name, ...rest);
 
 function decoded(reply: Encoded): Reply {

@@ -3,9 +3,9 @@ import { bytesOf, escaped, labelOf, nameOf, textOf, unescaped } from "./bytes";
 import { fieldsOf, linesOf } from "./collections";
 import { type Entry, entriesOf, lineOf } from "./file";
 import { foldersTo, patternOf, patternOfFolder } from "./pattern";
-import { hexOf, layJson } from "./value";
+import { formatJson, hexDump } from "./value";
 
-test("text without wildcards finds what contains it", () => {
+test("text without wildcards is a substring search", () => {
   expect(["user", "user:*", "a?c"].map(patternOf)).toEqual(["*user*", "user:*", "a?c"]);
 });
 
@@ -13,29 +13,29 @@ test("deleting a folder never matches other keys", () => {
   expect(patternOfFolder("a*b:[1]:")).toBe("a\\*b:\\[1\\]:*");
 });
 
-test("a folder is opened with all that are around it", () => {
+test("opening a folder opens its ancestors", () => {
   expect(foldersTo("a:b:", ":")).toEqual(["a:", "a:b:"]);
   expect(foldersTo("", ":")).toEqual([]);
 });
 
-test("JSON is laid out without touching its values", () => {
+test("JSON is formatted without changing its values", () => {
   const compact = '{"id":12345678901234567890,"a":[],"b":[1,{"c":"x, y: {z}"}]}';
-  const pretty = layJson(compact, 2);
+  const pretty = formatJson(compact, 2);
   expect(pretty).toBe(
     '{\n  "id": 12345678901234567890,\n  "a": [],\n  "b": [\n    1,\n    {\n      "c": "x, y: {z}"\n    }\n  ]\n}',
   );
-  expect(layJson(pretty ?? "", 0)).toBe(compact);
-  expect(layJson("{broken", 2)).toBeNull();
-  expect(layJson("42", 2)).toBeNull();
+  expect(formatJson(pretty ?? "", 0)).toBe(compact);
+  expect(formatJson("{broken", 2)).toBeNull();
+  expect(formatJson("42", 2)).toBeNull();
 });
 
-test("bytes that are no text are shown in hex", () => {
+test("invalid UTF-8 is shown in hex", () => {
   const bytes = new Uint8Array([0xff, 0x00, 0x41]);
   expect(textOf("\xff\0A")).toBeNull();
-  expect(hexOf(bytes)).toMatch(/^000000 {2}ff 00 41 +··A$/);
+  expect(hexDump(bytes)).toMatch(/^000000 {2}ff 00 41 +··A$/);
 });
 
-const PIECES = [
+const FRAGMENTS = [
   "",
   "\\",
   "x41",
@@ -52,15 +52,15 @@ const PIECES = [
   "\xed\xa0\x80",
   "\xef\xbb\xbf",
 ];
-const ODD = PIECES.flatMap((a) => PIECES.flatMap((b) => PIECES.map((c) => a + b + c)));
+const EDGE_CASES = FRAGMENTS.flatMap((a) => FRAGMENTS.flatMap((b) => FRAGMENTS.map((c) => a + b + c)));
 
-test("any bytes come back from what the page shows", () => {
-  expect(ODD.map((bytes) => nameOf(labelOf(bytes)))).toEqual(ODD);
-  expect(ODD.map((bytes) => unescaped(escaped(bytes)))).toEqual(ODD);
-  expect(fieldsOf(linesOf([...ODD, ...ODD]))).toEqual([...ODD, ...ODD]);
+test("arbitrary bytes round-trip through escaping", () => {
+  expect(EDGE_CASES.map((bytes) => nameOf(labelOf(bytes)))).toEqual(EDGE_CASES);
+  expect(EDGE_CASES.map((bytes) => unescaped(escaped(bytes)))).toEqual(EDGE_CASES);
+  expect(fieldsOf(linesOf([...EDGE_CASES, ...EDGE_CASES]))).toEqual([...EDGE_CASES, ...EDGE_CASES]);
 });
 
-test("only what does not print is escaped", () => {
+test("only non-printable bytes are escaped", () => {
   const names = [bytesOf("größe:🚲"), "App\\User", "a\xff\n", ""];
   expect(names.map(labelOf)).toEqual(["größe:🚲", "App\\User", "a\\xff\\x0a", '""']);
 });
@@ -69,14 +69,14 @@ test("an escaped byte is never a wildcard", () => {
   expect(patternOf("\\xff\\x2a")).toBe("*\xff\\**");
 });
 
-async function read(...pieces: string[]) {
+async function read(...chunks: string[]) {
   const entries = [];
-  for await (const entry of entriesOf(new Blob(pieces))) entries.push(entry);
+  for await (const entry of entriesOf(new Blob(chunks))) entries.push(entry);
   return entries;
 }
 
-test("any key comes back from a file, wherever its pieces end", async () => {
-  const entries = ODD.map(
+test("entries round-trip through a file across chunk boundaries", async () => {
+  const entries = EDGE_CASES.map(
     (key, i): Entry => (i % 2 ? { key, value: key, flags: i } : { key, ttlMs: 5, dump: key }),
   );
   const text = entries.map(lineOf).join("");
@@ -90,6 +90,6 @@ test.each([
   '{"key":"a"}',
   '{"key":1,"value":""}',
   '{"key":"a","value":"","ttlMs":0}',
-])("the line %s is refused with its number", (line) =>
+])("the line %s is rejected with its line number", (line) =>
   expect(read('{"key":"a","value":""}\r\n\n', line)).rejects.toThrow("Line 3 "),
 );

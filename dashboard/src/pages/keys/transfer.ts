@@ -1,6 +1,6 @@
-// Carries keys from a database to a file and back. Both ways go in batches, and yield what became of each key.
+// Export and import of keys. Both work in batches and yield an outcome per key.
 import type { KeyList } from "../../api";
-import { get, Problem } from "../../http";
+import { get, HttpError } from "../../http";
 import type { Bytes } from "./bytes";
 import { type Command, type Db, type Item, type Reply, route, runAll } from "./database";
 import { type Entry, entriesOf, lineOf } from "./file";
@@ -11,13 +11,13 @@ export type Outcome = { key: Bytes; result: "done" | "skipped" | Error };
 
 const BATCH_KEYS = 500;
 const BATCH_BYTES = 512 << 10;
-/** The node's answers to a request that is too long, and to one whose reply would be. */
-const TOO_LONG = [413, 507];
+/** HTTP statuses for an oversized request and an oversized response. */
+const TOO_LARGE_STATUSES = [413, 507];
 
-/** Hands the file to `write`, part by part. Keys that vanish meanwhile are skipped. */
-export async function* exportKeys(db: Db, selection: Selection, write: (part: Blob) => void) {
+/** Passes the file to `write` in chunks. Keys that disappear during the export are skipped. */
+export async function* exportKeys(db: Db, selection: Selection, write: (chunk: Blob) => void) {
   for await (const batch of batches(selected(db, selection), ({ bytes }) => bytes)) {
-    // The time to live comes first: a key that expired between the two must not seem to live forever.
+    // Read the TTL first: a key that expires between the two commands must not be exported as persistent.
     const commands = batch.flatMap(({ key, isString }) => [
       ["PTTL", key],
       [isString ? "GETITEM" : "DUMP", key],
@@ -35,15 +35,15 @@ export async function* exportKeys(db: Db, selection: Selection, write: (part: Bl
   }
 }
 
-/** Keys that exist are skipped, unless `replaces`. */
-export async function* importKeys(db: Db, file: Blob, replaces: boolean) {
-  // A damaged file fails here, before anything is written.
+/** Existing keys are skipped unless `overwrite` is set. */
+export async function* importKeys(db: Db, file: Blob, overwrite: boolean) {
+  // Validate the whole file before writing anything.
   for await (const _ of entriesOf(file));
   const bytesOf = (entry: Entry) => entry.key.length + ("dump" in entry ? entry.dump : entry.value).length;
   for await (const batch of batches(entriesOf(file), bytesOf)) {
     const replies = await runBatch(
       db,
-      batch.map((entry) => commandOf(entry, replaces)),
+      batch.map((entry) => commandOf(entry, overwrite)),
     );
     yield batch.map(({ key }, i): Outcome => {
       const reply = replies[i];
@@ -55,7 +55,7 @@ export async function* importKeys(db: Db, file: Blob, replaces: boolean) {
 
 async function* selected(db: Db, selection: Selection) {
   for await (const keys of "name" in selection ? [[selection.name]] : matching(db, selection.pattern)) {
-    const facts = await runAll(
+    const sizes = await runAll(
       db,
       keys.flatMap((key) => [
         ["STRLEN", key],
@@ -63,9 +63,9 @@ async function* selected(db: Db, selection: Selection) {
       ]),
     );
     yield* keys.map((key, i) => {
-      // STRLEN refuses collections. A string may be compressed, so its memory says too little.
-      const isString = typeof facts[2 * i] === "number";
-      return { key, isString, bytes: Number(facts[isString ? 2 * i : 2 * i + 1]) || 0 };
+      // STRLEN fails on collections. MEMORY USAGE understates the length of a compressed string.
+      const isString = typeof sizes[2 * i] === "number";
+      return { key, isString, bytes: Number(sizes[isString ? 2 * i : 2 * i + 1]) || 0 };
     });
   }
 }
@@ -73,13 +73,13 @@ async function* selected(db: Db, selection: Selection) {
 async function* matching(db: Db, pattern: Bytes) {
   let cursor = "";
   do {
-    const part = await get<KeyList>(route("/keys", db, { pattern: btoa(pattern), cursor }));
-    yield part.keys.map((key) => atob(key));
-    cursor = part.cursor ?? "";
+    const chunk = await get<KeyList>(route("/keys", db, { pattern: btoa(pattern), cursor }));
+    yield chunk.keys.map((key) => atob(key));
+    cursor = chunk.cursor ?? "";
   } while (cursor);
 }
 
-/** A long key has a batch to itself, so no other fails with it. */
+/** A large key gets its own batch, so that its failure affects no other key. */
 async function* batches<T>(items: AsyncIterable<T>, bytesOf: (item: T) => number) {
   let batch: T[] = [];
   let bytes = 0;
@@ -98,24 +98,25 @@ async function runBatch(db: Db, commands: Command[]): Promise<Reply[]> {
   try {
     return await runAll(db, commands);
   } catch (error) {
-    if (error instanceof Problem && TOO_LONG.includes(error.status)) return commands.map(() => error);
+    if (error instanceof HttpError && TOO_LARGE_STATUSES.includes(error.status))
+      return commands.map(() => error);
     throw error;
   }
 }
 
-function entryOf(key: Bytes, leftMs: Reply, content: Reply): Entry | Error | null {
+function entryOf(key: Bytes, pttl: Reply, content: Reply): Entry | Error | null {
   if (content instanceof Error) return content;
-  if (leftMs instanceof Error) return leftMs;
-  if (content === null || leftMs === -2) return null;
-  const ttlMs = leftMs === -1 ? undefined : Math.max(1, Number(leftMs));
+  if (pttl instanceof Error) return pttl;
+  if (content === null || pttl === -2) return null;
+  const ttlMs = pttl === -1 ? undefined : Math.max(1, Number(pttl));
   if (typeof content === "string") return { key, ttlMs, dump: content };
   const [, , flags, value] = content as Item;
   return typeof value === "string" ? { key, ttlMs, flags, value } : null;
 }
 
-function commandOf(entry: Entry, replaces: boolean): Command {
+function commandOf(entry: Entry, overwrite: boolean): Command {
   const { key, ttlMs } = entry;
-  if ("dump" in entry) return ["RESTORE", key, ttlMs ?? 0, entry.dump, ...(replaces ? ["REPLACE"] : [])];
+  if ("dump" in entry) return ["RESTORE", key, ttlMs ?? 0, entry.dump, ...(overwrite ? ["REPLACE"] : [])];
   const expiry = ttlMs ? ["PX", ttlMs] : ["NOTTL"];
-  return ["SET", key, entry.value, "FLAGS", entry.flags ?? 0, ...expiry, ...(replaces ? [] : ["NX"])];
+  return ["SET", key, entry.value, "FLAGS", entry.flags ?? 0, ...expiry, ...(overwrite ? [] : ["NX"])];
 }

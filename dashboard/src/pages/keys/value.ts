@@ -1,8 +1,8 @@
 /**
- * JSON with line breaks and `indent` spaces a level, or without any white space if `indent` is 0. Null if it is no
- * JSON document. Numbers and strings stay as they are written: parsing would round long numbers.
+ * Pretty-prints JSON with `indent` spaces per level, or minifies it if `indent` is 0. Null if it is not a JSON
+ * document. Tokens are kept verbatim, because parsing would round large numbers.
  */
-export function layJson(text: string, indent: number): string | null {
+export function formatJson(text: string, indent: number): string | null {
   try {
     const parsed = JSON.parse(text);
     if (indent > 0 && (typeof parsed !== "object" || parsed === null)) return null;
@@ -26,13 +26,13 @@ export function layJson(text: string, indent: number): string | null {
   return result;
 }
 
-/** Bytes as a hex dump: offset, 16 bytes, and what of them is ASCII. */
-export function hexOf(bytes: Uint8Array): string {
+/** A hex dump: offset, 16 bytes, and their printable ASCII characters. */
+export function hexDump(bytes: Uint8Array): string {
   const lines: string[] = [];
   for (let offset = 0; offset < bytes.length; offset += 16) {
-    const part = [...bytes.subarray(offset, offset + 16)];
-    const hex = part.map((byte) => byte.toString(16).padStart(2, "0"));
-    const ascii = part.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "·"));
+    const row = [...bytes.subarray(offset, offset + 16)];
+    const hex = row.map((byte) => byte.toString(16).padStart(2, "0"));
+    const ascii = row.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "·"));
     const halves = `${hex.slice(0, 8).join(" ").padEnd(23)}  ${hex.slice(8).join(" ").padEnd(23)}`;
     lines.push(`${offset.toString(16).padStart(6, "0")}  ${halves}  ${ascii.join("")}`);
   }

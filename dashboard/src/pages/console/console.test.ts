@@ -1,0 +1,52 @@
+import { expect, test } from "vitest";
+import type { Sample } from "../../api";
+import { joinArgs, splitArgs } from "./args";
+import { replyText } from "./reply";
+import { warningFor } from "./warnings";
+
+test("a line is split like in redis-cli", () => {
+  expect(splitArgs(`SET "a key" 'it\\'s' "x\\ny\\x41" plain`)).toEqual([
+    "SET",
+    "a key",
+    "it's",
+    "x\nyA",
+    "plain",
+  ]);
+  expect(splitArgs('SET key ""')).toEqual(["SET", "key", ""]);
+  expect(splitArgs('SET {"a":1}')).toEqual(["SET", '{"a":1}']);
+  expect(splitArgs("")).toEqual([]);
+  expect(splitArgs('GET "open')).toBeNull();
+  expect(splitArgs('GET "a"b')).toBeNull();
+});
+
+test("joinArgs and splitArgs round-trip", () => {
+  const args = ["SET", "a key", "", 'quo"te\\', "two\nlines"];
+  expect(splitArgs(joinArgs(args))).toEqual(args);
+});
+
+test("replies are formatted like in redis-cli", () => {
+  const bytes = (text: string) => ({ type: "bytes", base64: btoa(text) }) as const;
+  expect(replyText(bytes("hello"))).toBe('"hello"');
+  expect(replyText(bytes("\xff\x00a"))).toBe('"\\xff\\x00a"');
+  expect(
+    replyText({
+      type: "list",
+      items: [
+        { type: "integer", value: 3 },
+        { type: "list", items: [bytes("a"), bytes("b")] },
+      ],
+    }),
+  ).toBe('1) (integer) 3\n2) 1) "a"\n   2) "b"');
+  expect(replyText({ type: "text", value: "# Memory\r\nused:1\r\n" })).toBe("# Memory\nused:1");
+  expect(replyText({ type: "map", entries: [] })).toBe("(empty map)");
+});
+
+test("only dangerous commands require confirmation", () => {
+  const sample = { items: 5_000_000, memoryBytes: 1 << 30 } as Sample;
+  expect(warningFor(["flushall"], 0, sample)).toContain("every key");
+  expect(warningFor(["config", "set", "maxmemory", "1gb"], 0, sample)).toContain("maxmemory 1gb");
+  expect(warningFor(["config", "get", "maxmemory"], 0, sample)).toBeNull();
+  expect(warningFor(["KEYS", "*"], 0, sample)).toContain("SCAN");
+  expect(warningFor(["KEYS", "*"], 0, { ...sample, items: 10 })).toBeNull();
+  expect(warningFor(["GET", "a"], 0, sample)).toBeNull();
+});
