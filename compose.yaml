@@ -1,22 +1,22 @@
-# Three nodes on this machine, which only this machine can reach: docker compose up
+# A three-node cluster on this machine, published on loopback only: docker compose up
 # docs/getting-started/containers.md shows how to set a password, and how to add Prometheus and Grafana.
 name: velodrome
 
 x-node: &node
   image: velodrome
-  # The first node builds it.
+  # Service `one` builds the image.
   pull_policy: never
   restart: unless-stopped
-  # Other nodes take over first.
+  # Time for a graceful failover to the other nodes.
   stop_grace_period: 30s
-  # Faster, as it allows io_uring:
+  # Allows io_uring, which is faster:
   # security_opt: ["seccomp=deploy/container/seccomp.json"]
 
 x-environment: &environment
   VELODROME_REQUIREPASS: ${VELODROME_REQUIREPASS:-}
-  # Without a password: the ports below are open to this machine alone.
+  # Permit running without a password, because the ports below are published on loopback only.
   VELODROME_INSECURE: "yes"
-  # It only has to keep apart what shares this network, which nobody else does.
+  # A fixed default is acceptable, because only these services share the Compose network.
   VELODROME_CLUSTER_SECRET: ${VELODROME_CLUSTER_SECRET:-three nodes on one machine}
   VELODROME_PEERS: one,two,three
   VELODROME_MAX_MEMORY: ${VELODROME_MAX_MEMORY:-512mb}
@@ -34,7 +34,7 @@ services:
     ports:
       - 127.0.0.1:6379:6379
       - 127.0.0.1:11211:11211
-      # HTTP and the dashboard. Other caches have used the ports from 3000 on, so their clients find these nodes.
+      # HTTP API and dashboard. Ports from 3000 are for clients of the HTTP caches that Velodrome replaces.
       - 127.0.0.1:8080:8080
       - 127.0.0.1:3000:8080
       - 127.0.0.1:3001:8080

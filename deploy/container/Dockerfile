@@ -1,8 +1,8 @@
-# A small image without a shell, whose node does not run as root. docs/getting-started/containers.md shows how to use it.
+# A distroless, non-root image. See docs/getting-started/containers.md.
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /velodrome
 COPY . .
-# glommio's build calls git, though a released version has nothing to fetch.
+# glommio's build script calls git, although a released version has nothing to fetch.
 RUN ln -s /bin/true /usr/local/bin/git
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/velodrome/target \
@@ -15,7 +15,7 @@ COPY --from=build /usr/local/bin/velodrome /usr/local/bin/velodrome
 COPY --from=build --chown=nonroot:nonroot /data /data
 ENV VELODROME_BIND=* VELODROME_DATA_DIR=/data
 VOLUME /data
-# Redis and memcached clients, HTTP, cluster clients, the other nodes.
+# Redis, memcached, HTTP, Redis Cluster clients, node-to-node traffic, gossip.
 EXPOSE 6379 11211 8080 16379 7946/tcp 7946/udp
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["velodrome", "ready"]
 ENTRYPOINT ["velodrome"]

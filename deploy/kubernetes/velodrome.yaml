@@ -1,4 +1,5 @@
-# Three nodes that survive the loss of any one. docs/getting-started/containers.md shows how to start, update, grow and shrink them.
+# A three-node cluster that survives the loss of any one node. See docs/getting-started/containers.md for deployment,
+# rolling upgrades and scaling.
 
 apiVersion: v1
 kind: Service
@@ -12,7 +13,7 @@ spec:
     - {name: memcached, port: 11211, targetPort: memcached}
     - {name: http, port: 8080, targetPort: http}
 ---
-# Gives each node a name of its own.
+# Headless service: gives each node a stable DNS name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,7 +21,7 @@ metadata:
   labels: {app: velodrome}
 spec:
   clusterIP: None
-  # Nodes have to find each other before any of them is ready.
+  # Nodes must discover each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app: velodrome}
   ports:
@@ -45,7 +46,7 @@ metadata:
 spec:
   serviceName: velodrome-nodes
   replicas: 3
-  # No node is ready before the others are there.
+  # No node becomes ready until its peers have started.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: velodrome}
@@ -53,17 +54,17 @@ spec:
     metadata:
       labels: {app: velodrome}
     spec:
-      # Nodes tell each other their full names, which outlast their addresses. A name has at most 64 characters,
-      # so that of the namespace may have 18.
+      # Nodes advertise their FQDNs, which are stable when pod IPs change. A hostname is limited to 64 characters,
+      # which leaves 18 for the namespace.
       setHostnameAsFQDN: true
-      # After SIGTERM a node hands its keys over first. The pause before that counts, too.
+      # On SIGTERM, a node fails over its slots before it exits. The preStop delay counts towards this period.
       terminationGracePeriodSeconds: 65
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         fsGroup: 65532
-        # This refuses io_uring, so the node uses epoll and says so in its log. With container/seccomp.json on each
-        # machine it is faster: {type: Localhost, localhostProfile: velodrome.json}
+        # The default profile blocks io_uring, so the node falls back to epoll and logs that. To enable io_uring,
+        # install container/seccomp.json on each host and use {type: Localhost, localhostProfile: velodrome.json}.
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -90,7 +91,7 @@ spec:
             - {name: cluster, containerPort: 16379}
             - {name: peers, containerPort: 7946}
             - {name: gossip, containerPort: 7946, protocol: UDP}
-          # Three quarters of the memory are for data. Whole CPUs keep the cores' loops from being throttled.
+          # max-memory defaults to 75 % of the limit. Whole CPUs and no CPU limit avoid throttling the event loops.
           resources:
             requests: {cpu: "2", memory: 2Gi}
             limits: {memory: 2Gi}
@@ -98,17 +99,17 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          # Clients are still sent here until all machines know that this pod ends. It takes new connections meanwhile.
+          # Keep accepting connections until the pod's removal from the Service has propagated to all hosts.
           lifecycle:
             preStop:
               sleep: {seconds: 5}
-          # Whether its cores answer, whatever other nodes do.
+          # Checks that the node's shards respond, regardless of other nodes.
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Whether it has joined and has its copies.
+          # Checks that the node has joined the cluster and its replicas are in sync.
           readinessProbe:
             httpGet: {path: /ready, port: http}
             periodSeconds: 2

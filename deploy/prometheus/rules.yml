@@ -1,6 +1,6 @@
-# Alerts for Prometheus, with the thresholds of a node's own alerts (--alert-*).
+# Prometheus alerting rules, with the same thresholds as the node's built-in alerts (--alert-*).
 #
-# Prometheus needs a job that reads the nodes' HTTP port:
+# Prometheus needs a job that scrapes the nodes' HTTP port:
 #   scrape_configs:
 #     - job_name: velodrome
 #       static_configs: [{targets: ['localhost:8080']}]
@@ -23,7 +23,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Low cache hit ratio: {{ $value | humanizePercentage }}'
-          description: '{{ $labels.instance }} finds fewer than 90 % of the keys that are read. More memory keeps more of them.'
+          description: 'The hit ratio of {{ $labels.instance }} is below 90 %. If it is evicting keys, raise max-memory.'
 
       - alert: HighLatency
         expr: |
@@ -35,9 +35,9 @@ groups:
           severity: warning
         annotations:
           summary: 'High p99 latency: {{ printf "%.1f" $value }} ms'
-          description: 'One command in a hundred takes longer on {{ $labels.instance }}, waiting included.'
+          description: 'Server-side p99 latency, including queue time, is above 5 ms on {{ $labels.instance }}. Check the slow log and hot keys.'
 
-      # A cache that may evict every item is meant to be full.
+      # With an allkeys-* eviction policy, full memory is normal.
       - alert: HighMemory
         expr: |
           sum by (job, instance) (velodrome_memory_bytes)
@@ -48,7 +48,7 @@ groups:
           severity: warning
         annotations:
           summary: 'High memory usage: {{ $value | humanizePercentage }}'
-          description: '{{ $labels.instance }} is near its memory limit. Beyond it, writes may be refused.'
+          description: '{{ $labels.instance }} is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
 
       - alert: NodeDown
         expr: up{job="velodrome"} == 0
@@ -57,7 +57,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Node down for 30 s: {{ $labels.instance }}'
-          description: 'Prometheus cannot reach the node.'
+          description: 'Prometheus cannot scrape the node. Check its process and the network.'
 
       - alert: NodeDownInCluster
         expr: max by (job) (velodrome_nodes_down) > 0
@@ -66,15 +66,15 @@ groups:
           severity: critical
         annotations:
           summary: 'Nodes down for 30 s: {{ $value }}'
-          description: 'The cluster does not hear from some of its nodes. `velodrome cluster status` names them.'
+          description: 'Some nodes are unreachable from the rest of the cluster. `velodrome cluster status` lists them.'
 
       - alert: CertificateEnds
         expr: min by (job, instance) (velodrome_certificate_expires_timestamp_seconds) - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: 'The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}'
-          description: 'Clients refuse TLS from then on. Replace the files: the node reads them again by itself.'
+          summary: 'The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
+          description: 'Clients will reject the expired certificate. Replace the files; the node reloads them automatically.'
 
       - alert: SlowRebalance
         expr: max by (job) (velodrome_groups_misplaced) > 0
@@ -82,5 +82,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Rebalance has taken 300 s: {{ $value }} groups of slots are still to move'
-          description: 'Keys have been moving between nodes for 5 minutes.'
+          summary: 'Rebalance has taken 300 s: {{ $value }} slot groups remain to be migrated'
+          description: 'Slot migration has been running for 5 minutes. `velodrome cluster status` shows its progress.'

@@ -5,7 +5,7 @@ rule_files:
 evaluation_interval: 15s
 
 tests:
-  - name: a node in trouble
+  - name: an unhealthy node
     interval: 15s
     input_series:
       - series: 'velodrome_hits_total{job="velodrome", instance="a", core="0"}'
@@ -34,7 +34,7 @@ tests:
         values: '3x60'
       - series: 'up{job="velodrome", instance="b"}'
         values: '0x60'
-      # The test's clock begins in 1970.
+      # The test's clock starts at the Unix epoch.
       - series: 'velodrome_certificate_expires_timestamp_seconds{job="velodrome", instance="a"}'
         values: '172920x60'
       - series: 'velodrome_certificate_expires_timestamp_seconds{job="velodrome", instance="b"}'
@@ -45,29 +45,29 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: velodrome, instance: a}
             exp_annotations:
-              summary: 'The certificate of a ends in 2d 0h 0m 0s'
-              description: 'Clients refuse TLS from then on. Replace the files: the node reads them again by itself.'
+              summary: 'The TLS certificate of a expires in 2d 0h 0m 0s'
+              description: 'Clients will reject the expired certificate. Replace the files; the node reloads them automatically.'
       - eval_time: 12m
         alertname: LowHitRatio
         exp_alerts:
           - exp_labels: {severity: warning, job: velodrome, instance: a}
             exp_annotations:
               summary: 'Low cache hit ratio: 80%'
-              description: 'a finds fewer than 90 % of the keys that are read. More memory keeps more of them.'
+              description: 'The hit ratio of a is below 90 %. If it is evicting keys, raise max-memory.'
       - eval_time: 12m
         alertname: HighLatency
         exp_alerts:
           - exp_labels: {severity: warning, job: velodrome, instance: a}
             exp_annotations:
               summary: 'High p99 latency: 7.8 ms'
-              description: 'One command in a hundred takes longer on a, waiting included.'
+              description: 'Server-side p99 latency, including queue time, is above 5 ms on a. Check the slow log and hot keys.'
       - eval_time: 12m
         alertname: HighMemory
         exp_alerts:
           - exp_labels: {severity: warning, job: velodrome, instance: a}
             exp_annotations:
               summary: 'High memory usage: 95%'
-              description: 'a is near its memory limit. Beyond it, writes may be refused.'
+              description: 'a is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
       - eval_time: 15s
         alertname: NodeDown
         exp_alerts: []
@@ -77,14 +77,14 @@ tests:
           - exp_labels: {severity: critical, job: velodrome, instance: b}
             exp_annotations:
               summary: 'Node down for 30 s: b'
-              description: 'Prometheus cannot reach the node.'
+              description: 'Prometheus cannot scrape the node. Check its process and the network.'
       - eval_time: 30s
         alertname: NodeDownInCluster
         exp_alerts:
           - exp_labels: {severity: critical, job: velodrome}
             exp_annotations:
               summary: 'Nodes down for 30 s: 1'
-              description: 'The cluster does not hear from some of its nodes. `velodrome cluster status` names them.'
+              description: 'Some nodes are unreachable from the rest of the cluster. `velodrome cluster status` lists them.'
       - eval_time: 4m
         alertname: SlowRebalance
         exp_alerts: []
@@ -93,10 +93,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: velodrome}
             exp_annotations:
-              summary: 'Rebalance has taken 300 s: 3 groups of slots are still to move'
-              description: 'Keys have been moving between nodes for 5 minutes.'
+              summary: 'Rebalance has taken 300 s: 3 slot groups remain to be migrated'
+              description: 'Slot migration has been running for 5 minutes. `velodrome cluster status` shows its progress.'
 
-  - name: a node that is well, and one that hardly anybody reads from
+  - name: a healthy node, and one with almost no reads
     interval: 15s
     input_series:
       - series: 'velodrome_hits_total{job="velodrome", instance="a", core="0"}'
