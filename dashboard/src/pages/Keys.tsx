@@ -72,8 +72,7 @@ function Database() {
       {node?.databaseItems.map((items, number) => (
         <option key={number} value={number}>
           Database {number}
-          {items > 0 &&
-            `, ${count(items)} ${items === 1 ? "key" : "keys"}${node.clustered ? " on this node" : ""}`}
+          {items > 0 && `, ${count(items)} ${node.clustered ? "local " : ""}${items === 1 ? "key" : "keys"}`}
         </option>
       ))}
     </select>

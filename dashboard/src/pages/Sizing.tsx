@@ -47,7 +47,7 @@ function HitRatioEstimate({ report }: { report: SizingReport }) {
           {targets.map(({ hitRatio, size }) => (
             <div key={hitRatio}>
               <dt>for {trimZeros(percent(hitRatio))}</dt>
-              <dd>{size ? show(size) : <span className="dim">unattainable</span>}</dd>
+              <dd>{size ? show(size) : <span className="dim">not reached</span>}</dd>
             </div>
           ))}
         </dl>

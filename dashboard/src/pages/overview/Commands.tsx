@@ -78,7 +78,6 @@ export function Commands({ node }: { node: NodeInfo }) {
           },
           {
             name: "time",
-            heading: "time share",
             hint: "Share of the total command execution time",
             value: (c) => c.totalMs,
             show: (c) => percent(sumMs ? c.totalMs / sumMs : 0),
