@@ -607,7 +607,7 @@ struct Pair {
 }
 
 /// Stores a string.
-#[utoipa::path(get, path = "/set", tag = "Legacy routes", params(Pair),
+#[utoipa::path(get, path = "/set", tag = "Older routes", params(Pair),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_query(
     State(web): State<AppState>,
@@ -634,7 +634,7 @@ struct JsonPair {
 }
 
 /// Stores a value.
-#[utoipa::path(post, path = "/set", tag = "Legacy routes", request_body = JsonPair,
+#[utoipa::path(post, path = "/set", tag = "Older routes", request_body = JsonPair,
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
     State(web): State<AppState>,
@@ -672,7 +672,7 @@ struct LegacyGetResponse {
 }
 
 /// Reads a value.
-#[utoipa::path(get, path = "/get", tag = "Legacy routes", params(KeyParameter),
+#[utoipa::path(get, path = "/get", tag = "Older routes", params(KeyParameter),
     responses((status = 200, body = LegacyGetResponse), (status = 404, body = Problem)))]
 async fn get_by_query(
     State(web): State<AppState>,

@@ -206,7 +206,7 @@ struct Tree {
 /// The keys that share a prefix.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[schema(as = DataDir)]
+#[schema(as = Folder)]
 struct PrefixGroup {
     name: String,
     keys: u64,

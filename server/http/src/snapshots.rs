@@ -157,7 +157,7 @@ struct SavedTo {
 }
 
 /// Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it.
-#[utoipa::path(method(get, post), path = "/save", tag = "Legacy routes", params(Snapshot),
+#[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
 async fn save(
     State(web): State<AppState>,
@@ -414,7 +414,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
 
 /// Loads a snapshot, in native or legacy JSON format. Its items overwrite existing keys; other keys are
 /// kept.
-#[utoipa::path(method(get, post), path = "/load", tag = "Legacy routes", params(Snapshot),
+#[utoipa::path(method(get, post), path = "/load", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
 async fn load(
@@ -525,7 +525,7 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
 }
 
 /// Starts a snapshot in the background.
-#[utoipa::path(post, path = "/snapshot", tag = "Legacy routes",
+#[utoipa::path(post, path = "/snapshot", tag = "Older routes",
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "There is no data directory")))]
 async fn snapshot(State(web): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
@@ -550,7 +550,7 @@ struct Saved {
 }
 
 /// Lists the latest snapshot and all named snapshots.
-#[utoipa::path(get, path = "/snapshots", tag = "Legacy routes",
+#[utoipa::path(get, path = "/snapshots", tag = "Older routes",
     responses((status = 200, body = [Saved])))]
 async fn snapshots(State(web): State<AppState>) -> Result<Json<Vec<Saved>>, Problem> {
     let directory = directory(&web).await?;
