@@ -400,7 +400,7 @@ pub(crate) const SAVE_RETRY: Duration = Duration::from_secs(5);
 pub(crate) const SAVES_WAITING_MAX: usize = 64;
 
 /// A snapshot replaces the append-only log once that has grown both by the size of the last
-/// snapshot and by this fraction of the disk, within bounds. A long log adds seconds to the next
+/// snapshot and by this fraction of the disk, within bounds. A long AOF adds seconds to the next
 /// start; a short one costs a busy node many snapshots.
 ///
 /// At a fixed 64 MiB, a write-only node spends a third of its time on snapshots. Replaying 512 MiB

@@ -60,8 +60,11 @@ enum Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
+    #[serde(rename = "harm")]
     harm: Severity,
+    #[serde(rename = "what")]
     what: String,
+    #[serde(rename = "cure")]
     cure: String,
 }
 

@@ -271,7 +271,7 @@ fn data_dir_error(local: &LocalNode, error: &std::io::Error) -> String {
     format!("the data directory {directory} cannot be used: {error}")
 }
 
-/// Starts Raft on this log.
+/// Starts Raft with the given Raft log.
 async fn start_raft(
     local: &Arc<LocalNode>,
     cluster: u128,

@@ -153,8 +153,7 @@ pub(crate) async fn restart(
     start(local, context).await
 }
 
-/// Raft must be stopped before its log is modified. Requests from peers fail meanwhile and are
-/// retried.
+/// Stop Raft before modifying the Raft log. Requests from peers fail meanwhile and are retried.
 async fn stop(local: &LocalNode, context: &RaftContext) {
     local.set_context(None);
     let _ = context.raft.shutdown().await;

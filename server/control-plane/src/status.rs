@@ -62,6 +62,7 @@ pub struct NodeStatus {
     /// Groups that the node is primary of.
     pub primaries: usize,
     /// Groups that it has a replica of, including primaries.
+    #[serde(rename = "copies")]
     pub copies: usize,
     /// Groups that it is synchronising as a learner.
     pub learning: usize,
@@ -79,6 +80,7 @@ pub struct Location {
     /// `None` during a failover.
     pub primary: Option<ReplicaLocation>,
     /// All replicas, including the primary.
+    #[serde(rename = "copies")]
     pub copies: Vec<ReplicaLocation>,
 }
 

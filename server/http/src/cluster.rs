@@ -109,6 +109,7 @@ async fn addresses(
 
 #[derive(Serialize, ToSchema)]
 struct Overview {
+    #[serde(rename = "copies")]
     copies: ReplicaCounts,
     nodes: Vec<NodeOverview>,
 }
@@ -119,6 +120,7 @@ struct Overview {
 #[schema(as = Copies)]
 struct ReplicaCounts {
     /// The replication factor (`--replicas`).
+    #[serde(rename = "wanted")]
     wanted: usize,
     /// The lowest replica count of any key.
     fewest: usize,
@@ -180,6 +182,7 @@ struct KeyLocation {
     /// The URLs of all nodes with a replica.
     all_nodes: Vec<String>,
     primary: Option<Replica>,
+    #[serde(rename = "copies")]
     copies: Vec<Replica>,
 }
 
@@ -340,6 +343,7 @@ struct NodeTotals {
     node_id: String,
     node_url: String,
     /// Whether the node was reachable. If not, its counters are 0.
+    #[serde(rename = "answers")]
     answers: bool,
     /// 0 to 1; `null` without reads.
     hit_rate: Option<f64>,
@@ -407,6 +411,7 @@ struct NodeState {
     /// The number of groups for which it is the primary.
     primaries: usize,
     /// The number of groups of which it has a replica, including as primary.
+    #[serde(rename = "copies")]
     copies: usize,
     /// The number of groups that it is still synchronising as a new replica.
     learning: usize,
@@ -471,6 +476,7 @@ struct Topology {
     copying: usize,
     unserved: usize,
     misplaced: usize,
+    #[serde(rename = "copies")]
     copies: ReplicaCounts,
     nodes: Vec<NodeState>,
     /// Points on the ring, 0 to 1, each with the index of its node.

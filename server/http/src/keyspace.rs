@@ -196,6 +196,7 @@ struct TreeQuery {
 struct Tree {
     prefix: String,
     separator: String,
+    #[serde(rename = "folders")]
     folders: Vec<PrefixGroup>,
     /// Keys with no further separator after the prefix.
     keys: Vec<Leaf>,

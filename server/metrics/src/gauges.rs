@@ -122,7 +122,7 @@ metrics! {
     watching,
     /// Connections that track keys.
     tracking,
-    /// Keys that these have read and that have not changed since.
+    /// Keys that tracking clients have read and that have not changed since.
     tracked_keys,
     /// Commands run.
     commands,
@@ -130,7 +130,7 @@ metrics! {
     commands_per_s,
     /// Reads that found a key.
     hits,
-    /// Reads that found none.
+    /// Reads of a missing key.
     misses,
     /// Items removed because they expired.
     expired,
@@ -138,7 +138,7 @@ metrics! {
     evicted,
     /// Effects that this shard has written as the primary of a replicated slot.
     replicated_effects,
-    /// Those that a quorum of replicas has not acknowledged yet.
+    /// Replicated effects that a quorum has not acknowledged yet.
     unconfirmed_effects,
     /// Items in all databases.
     items,

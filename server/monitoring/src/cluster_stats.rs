@@ -18,6 +18,7 @@ pub struct NodeStats {
     /// The node's ID.
     pub id: String,
     /// Whether the node was reachable. If not, its counters are omitted.
+    #[serde(rename = "answers")]
     pub answers: bool,
     /// The node's counters.
     #[serde(flatten)]

@@ -24,6 +24,7 @@ pub struct ShardCurves {
     /// The memory limit of the whole node.
     pub limit_bytes: u64,
     /// The shard's hit-ratio curves.
+    #[serde(rename = "forecast")]
     pub forecast: HitRatioCurves,
 }
 

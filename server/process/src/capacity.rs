@@ -5,7 +5,7 @@ use velodrome_config::{Config, RESERVE_BYTES};
 use velodrome_engine::limits::ADDRESS_SPACE_BYTES_MAX;
 use velodrome_tuning::{self as tuning, Host};
 
-/// File descriptors for everything but clients: listeners, rings, wake-ups and log files.
+/// File descriptors for everything but clients: listeners, rings, wake-ups and AOF files.
 const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// The memory available to the node: the machine's, or the container's limit. `None` if unknown.

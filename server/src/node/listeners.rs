@@ -173,8 +173,7 @@ fn listen_within(
     Ok(listeners)
 }
 
-/// Binds an address, and retries for a moment because a node that was just killed may still occupy
-/// it.
+/// Binds an address, and retries briefly because a node that was just killed may still occupy it.
 fn bind_with_retry(address: SocketAddr, flag: &str, retry_ms: u64) -> Result<OwnedFd, BindError> {
     for _ in 0..retry_ms / ADDRESS_RETRY_MS {
         match bind_tcp(address, LISTEN_BACKLOG, flag) {

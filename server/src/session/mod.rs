@@ -360,8 +360,8 @@ impl Session {
         self.pending.memory_bytes() + queued + self.replies.ready_bytes()
     }
 
-    /// Whether the peer owes the rest of a request or transaction, and has sent nothing for too
-    /// long although the shard reads from it.
+    /// Whether the client is in the middle of a request or transaction, and has sent nothing for
+    /// too long although the shard is reading from it.
     pub(crate) fn is_stuck_mid_request(&self, now_ms: u64) -> bool {
         let waits_for_us = self.paused || self.in_backlog || self.stalled();
         let owes = !self.pending.is_empty() || self.queued.is_some();

@@ -134,7 +134,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
         found.truncation = Some(Truncation { name, len: header.map(|_| reader.offset), later });
         break;
     }
-    // Everything up to `needed` had been synced. If that precedes the snapshot, there may be no log
+    // Everything up to `needed` had been synced. If that precedes the snapshot, there may be no AOF
     // file yet.
     let is_mixed = next <= needed && needed >= from;
     lost |= is_mixed || next <= needed && !files.is_empty();
@@ -221,7 +221,7 @@ pub fn clean<D: Disk>(disk: &D, found: &Recovered) -> io::Result<()> {
         disk.sync_dir()?;
     }
     if !found.replaced.is_empty() {
-        // Without their successors, they would look like a log that has lost its tail.
+        // Without their successors, they would look like an AOF that has lost its tail.
         found.replaced.iter().try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
     }
