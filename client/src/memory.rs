@@ -31,7 +31,7 @@ impl Memory {
         // Skip SET's value, so that it is not mistaken for an option.
         let options = if name == b"SET" { &options[1..] } else { options };
         let at = |option: &str| options.iter().position(|word| *word == option.as_bytes());
-        let text = |at: usize| str::from_utf8(options[at + 1]).expect("text");
+        let text = |at: usize| str::from_utf8(options[at + 1]).expect("options are UTF-8");
         let mut items = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let expires_at = items.get(key).and_then(|item| item.expires_at);
         if expires_at.is_some_and(|expires_at| expires_at <= Instant::now()) {
@@ -46,7 +46,7 @@ impl Memory {
             b"GET" => returned(old),
             b"SET" => {
                 if condition_holds {
-                    let ttl_ms = at("PX").map(|at| text(at).parse().expect("milliseconds"));
+                    let ttl_ms = at("PX").map(|at| text(at).parse().expect("PX is a number"));
                     let expires_at =
                         ttl_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
                     items.insert(key.to_vec(), Item { value: words[2].to_vec(), expires_at });

@@ -152,7 +152,7 @@ impl Connections {
 
     /// Frees the slot after the last event was taken. The id is then invalid.
     pub(crate) fn release(&mut self, conn: ConnId) {
-        let slot = self.get_mut(conn).expect("released once");
+        let slot = self.get_mut(conn).expect("a connection is released only once");
         assert!(slot.phase == Phase::Closed && slot.requests == 0);
         let generation = slot.generation.wrapping_add(1);
         *slot = Connection { generation, ..Connection::default() };

@@ -370,7 +370,7 @@ impl Hub {
     }
 
     fn close_socket(&mut self, conn: ConnId, phase: Phase) {
-        let connection = self.connections.get_mut(conn).expect("given up once");
+        let connection = self.connections.get_mut(conn).expect("a socket is closed only once");
         assert!(connection.phase == phase && connection.requests == 0);
         connection.phase = Phase::Closed;
         connection.socket = None;

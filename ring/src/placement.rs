@@ -178,7 +178,7 @@ impl<'a> Draft<'a> {
 
     fn assign(&mut self, group: u16, node: NodeId) {
         self.owners[usize::from(group)].push(node);
-        *self.loads.get_mut(&node).expect("a member") += 1;
+        *self.loads.get_mut(&node).expect("the node is a member") += 1;
     }
 }
 

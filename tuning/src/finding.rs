@@ -34,7 +34,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// The current setting at `path`, which should be `wanted`.
+    /// The current setting at `path`, which should be `recommended`.
     pub(crate) fn new(tree: &Tree, path: &str, wanted: &str) -> Setting {
         Setting {
             path: path.to_owned(),
@@ -44,7 +44,7 @@ impl Setting {
         }
     }
 
-    /// Whether the setting exists and has a different value than wanted.
+    /// Whether the setting exists and differs from the recommended value.
     #[must_use]
     pub fn needs_change(&self) -> bool {
         self.found.as_ref().is_some_and(|found| *found != self.wanted)
@@ -62,7 +62,7 @@ pub struct Finding {
     pub verdict: Verdict,
     /// The current state.
     pub found: String,
-    /// The wanted state.
+    /// The recommended state.
     pub wanted: String,
     /// Why it matters.
     pub why: &'static str,
@@ -114,7 +114,7 @@ impl Assessment {
         Assessment::new(Verdict::Unknown, "not reported by this host")
     }
 
-    /// Replaces the wanted state from the table.
+    /// Replaces the recommended state from the table.
     pub(crate) fn wanted(mut self, wanted: impl Into<String>) -> Assessment {
         self.wanted = Some(wanted.into());
         self

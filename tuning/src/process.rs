@@ -7,7 +7,7 @@ use rustix::thread::{CpuSet as Mask, disable_transparent_huge_pages, sched_setaf
 
 use crate::limits::CPUS_MAX;
 
-/// Raises the file descriptor limit to `wanted`, or as far as the host permits. Returns the new
+/// Raises the file descriptor limit to `target`, or as far as the host permits. Returns the new
 /// limit. Fails if the kernel rejects even the process's own hard limit.
 pub fn raise_nofile(wanted: u64) -> io::Result<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -120,8 +120,8 @@ impl Record {
         self.boot_id != Record::empty(tree).boot_id
     }
 
-    /// Records that the setting at `path` is about to change from `current` to `wanted`. Fails if
-    /// the record is full.
+    /// Records that the setting at `path` is about to change from `current` to `recommended`. Fails
+    /// if the record is full.
     pub(crate) fn add_change(
         &mut self,
         path: &str,

@@ -129,7 +129,7 @@ impl<E: Effects> Engine<E> {
         })
     }
 
-    /// The sort key of a queue: the lowest is due first.
+    /// The sort key of a queue: the lowest is evicted from first.
     fn due(&self, queue: Queue) -> (bool, u64) {
         let Some(head) = self.segments.oldest_of(queue) else { return (true, u64::MAX) };
         let segment = self.segments.segment(head);

@@ -2,8 +2,8 @@
 //!
 //! A removal shrinks its table only if the table is far too large. So when many items are removed
 //! at once, for example when half of them expire, few tables are rebuilt. Tables that are only a
-//! little too large are *loose*. Once many removals have left loose tables, a pass through all
-//! tables shrinks them.
+//! little too large are *underfilled*. Once many removals have left underfilled tables, a pass
+//! through all tables shrinks them.
 //!
 //! Tables that grow or shrink leave gaps in the arena. When these waste too much, the last tables
 //! of a size class move into its gaps. The owner of such a table is found through the key of any of
@@ -19,8 +19,8 @@ use crate::limits::{
 };
 use crate::stats::Work;
 
-/// A trimming pass begins when removals from loose tables exceed 1/N of all items plus the number
-/// of tables.
+/// A trimming pass begins when removals from underfilled tables exceed 1/N of all items plus the
+/// number of tables.
 const LOOSENED_SHARE: u64 = 32;
 /// Bits of a position below the store: those of the slot and the fragment.
 const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
@@ -56,7 +56,7 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-/// Progress of the pass that shrinks loose tables.
+/// Progress of the pass that shrinks underfilled tables.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     /// Where the pass continues, `store | slot 14 | fragment 28`; 0 if none is under way.
@@ -118,7 +118,7 @@ mod tests {
     }
 
     /// Databases 0 and 15, each with a slot of one table and a slot of many. Two thirds of the
-    /// items are removed again, so that some tables are loose.
+    /// items are removed again, so that some tables are underfilled.
     fn loosened(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
         let mut dbs = [const { None }; DATABASES_MAX];
         for db in [0, DATABASES_MAX - 1] {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_leaves_no_loose_table() {
+    fn a_pass_leaves_no_underfilled_table() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
         let mut dbs = loosened(&mut footprint);
         let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
@@ -160,7 +160,10 @@ mod tests {
         let trimmed = footprint.arena.allocated_bytes();
         assert!(trimmed < before * 9 / 10 && steps > 100, "{before} bytes, {trimmed}, {steps}");
         assert!(!trimming.is_due(footprint.loosened, 0), "nothing was removed since");
-        assert!(pass(&mut trimming, &mut dbs, &mut footprint) < 20, "no loose table was left");
+        assert!(
+            pass(&mut trimming, &mut dbs, &mut footprint) < 20,
+            "no underfilled table was left"
+        );
         assert_eq!(footprint.arena.allocated_bytes(), trimmed);
     }
 }

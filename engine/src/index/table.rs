@@ -19,10 +19,10 @@ pub(crate) const TABLE_BYTES_MAX: usize = TABLE_BUCKETS_MAX * size_of::<Bucket>(
 ///
 /// 28 would cost 0.3 bytes more per item; 30 would lengthen probe sequences.
 const FULL_LOAD: usize = 29;
-/// A table is loose if its entries would fit the next smaller size and still leave 1/N of the cells
-/// free.
+/// A table is underfilled if its entries would fit the next smaller size and still leave 1/N of the
+/// cells free.
 ///
-/// Shrinking loose tables keeps the index at 10.5 bytes per item instead of 11.6.
+/// Shrinking underfilled tables keeps the index at 10.5 bytes per item instead of 11.6.
 const TRIM_SLACK: usize = 16;
 /// A removal shrinks a table of more than `SHRINKS_AT_ONCE_BUCKETS_MAX` buckets only if the smaller
 /// size would leave 1/N of the cells free. Removing half of all items then costs about one rebuild
@@ -75,7 +75,7 @@ pub(crate) enum Capacity {
 /// The state of a table after a removal.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Removed {
-    /// Its size is right.
+    /// It is not worth shrinking.
     Plain,
     /// It can be trimmed.
     Loose,
@@ -261,7 +261,7 @@ impl Table {
         Some(Removed::Shrunk)
     }
 
-    /// Shrinks the table if it is loose. Returns whether it was.
+    /// Shrinks the table if it is underfilled. Returns whether it was.
     pub(crate) fn trim(&mut self, arena: &mut Arena) -> bool {
         let is_loose = self.fits_smaller(TRIM_SLACK);
         if is_loose {
@@ -294,7 +294,7 @@ impl Table {
                 return;
             }
             let Some(next) = self.overflowed(bucket) else { return };
-            let entry = self.buckets[next.0].get(next.1).expect("was just seen");
+            let entry = self.buckets[next.0].get(next.1).expect("the cell is occupied");
             self.buckets[bucket].push(entry);
             (bucket, cell) = next;
         }
@@ -499,7 +499,8 @@ mod tests {
         }
     }
 
-    /// Compares a table with a set over random changes around `wanted` entries, with fragments from
+    /// Compares a table with a set over random changes around `target_len` entries, with fragments
+    /// from
     /// `draw`.
     fn agrees(seed: u64, wanted: usize, draw: impl Fn(&mut SmallRng) -> u32) {
         println!("seed {seed}, {wanted} entries");

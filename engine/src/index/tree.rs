@@ -32,7 +32,7 @@ pub(crate) struct Footprint {
     pub(crate) growth_max: u64,
     /// The most work done by one split, merge or rebuild.
     pub(crate) longest: Work,
-    /// Removals from loose tables since the last trimming pass began.
+    /// Removals from underfilled tables since the last trimming pass began.
     pub(super) loosened: u64,
 }
 
@@ -189,7 +189,7 @@ impl Tree {
         true
     }
 
-    /// Shrinks the leaf for `fragment` if it is loose. Returns whether it was.
+    /// Shrinks the leaf for `fragment` if it is underfilled. Returns whether it was.
     pub(crate) fn trim(&mut self, fragment: u32, footprint: &mut Footprint) -> bool {
         let is_loose = self.leaf_mut(fragment).trim(&mut footprint.arena);
         if is_loose {

@@ -333,7 +333,8 @@ impl LargeValues {
         self.count() - self.collections
     }
 
-    /// Stores a value and returns its number. The caller writes the record and then calls `moved`.
+    /// Stores a value and returns its number. The caller writes the record and then calls
+    /// `set_record_address`.
     pub(crate) fn insert(&mut self, value: OutOfLine) -> u32 {
         self.bytes += value.memory();
         if let OutOfLine::Collection(collection) = &value {

@@ -557,8 +557,8 @@ impl Segments {
         self.mark_dead(at, self.locate(at).0, self.record(at).shape().len());
     }
 
-    /// Like `abandon`, for a caller that knows the record's length and segment. The segment may be
-    /// freed.
+    /// Like `abandon_record`, for a caller that knows the record's length and segment. The segment
+    /// may be freed.
     #[inline(always)]
     pub(crate) fn mark_dead(&mut self, at: Address, number: u32, len: usize) {
         debug_assert!(!self.record(at).shape().is_dead());

@@ -122,7 +122,7 @@ impl<E: Effects> Engine<E> {
                 if edit.adds && len > max {
                     return Err(EngineError::CollectionTooLong { len, max });
                 }
-                let at = found.expect("it has a record");
+                let at = found.expect("the item has a record");
                 self.mark_used(at);
                 return self.edit_out_of_line(key, at, edit, now_ms);
             }
@@ -158,8 +158,8 @@ impl<E: Effects> Engine<E> {
         stored
     }
 
-    /// Writes an item that has shrunk. The old record is about to die, so the new one may use the
-    /// reserve. This lets clients remove elements while memory is full.
+    /// Writes an item that has shrunk. The old record is about to be freed, so the new one may use
+    /// the reserve. This lets clients remove elements while memory is full.
     fn store_shorter(
         &mut self,
         mut item: NewItem<'_>,

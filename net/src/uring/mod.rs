@@ -163,7 +163,7 @@ impl UringDriver {
         if !wanted || connection.receiving || connection.peer_closed {
             return;
         }
-        let fd = raw_fd(connection).expect("open");
+        let fd = raw_fd(connection).expect("the socket is open");
         connection.receiving = true;
         connection.requests += 1;
         if connection.throttled {
@@ -464,7 +464,7 @@ impl UringDriver {
         if result < 0 {
             return hub.connect_failed(conn, io::Error::from_raw_os_error(-result));
         }
-        let socket = connection.socket.as_ref().expect("open");
+        let socket = connection.socket.as_ref().expect("the socket is open");
         // Ignore errors: a socket without these options still works.
         let _ = sockets::prepare(socket);
         connection.phase = Phase::Open;

@@ -16,7 +16,7 @@ use crate::tree::Tree;
 /// One check.
 pub(crate) struct Check {
     name: &'static str,
-    /// The wanted state, if it does not depend on the host.
+    /// The recommended state, if it does not depend on the host.
     wanted: &'static str,
     why: &'static str,
     assess: fn(&Context) -> Assessment,
@@ -94,12 +94,12 @@ impl Context {
         value.trim().parse().ok()
     }
 
-    /// The setting at `path`, which should be `wanted`.
+    /// The setting at `path`, which should be `recommended`.
     fn setting(&self, path: &str, wanted: &str) -> Setting {
         Setting::new(&self.tree, path, wanted)
     }
 
-    /// The setting at `path`, with its current value as the wanted one.
+    /// The setting at `path`, with its current value as the recommended one.
     fn unchanged(&self, path: &str) -> Option<Setting> {
         let found = self.setting(path, "").found?;
         Some(self.setting(path, &found))
@@ -110,7 +110,7 @@ impl Context {
         self.number(path, |number| number >= least, least, on_failure)
     }
 
-    /// Checks the number at `path` with `is_ok`, and recommends `wanted` if that fails.
+    /// Checks the number at `path` with `is_ok`, and suggests `recommended` if that fails.
     fn number(
         &self,
         path: &str,

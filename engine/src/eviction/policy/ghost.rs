@@ -126,9 +126,9 @@ impl Ghost {
         &mut self.chunks[index as usize / CHUNK_BUCKETS][index as usize % CHUNK_BUCKETS]
     }
 
-    /// Adds or removes one bucket, towards `wanted`. An entry does not store the bits that selected
-    /// its bucket, so a split copies each entry to both halves. The duplicate in the wrong half is
-    /// never looked up and ages out.
+    /// Adds or removes one bucket, towards `target_buckets`. An entry does not store the bits that
+    /// selected its bucket, so a split copies each entry to both halves. The duplicate in the wrong
+    /// half is never looked up and ages out.
     fn resize(&mut self, wanted: u64) {
         if self.buckets < wanted {
             let index = self.buckets;

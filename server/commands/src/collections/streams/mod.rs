@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! 0                             last id │ entries ever added │ highest id deleted
-//! 1 │ id                        an entry: its fields and values, packed
+//! 1 │ id                        an entry: its fields and values, encoded
 //! 2 │ group                     last id delivered │ entries read, or -1
 //! 3 │ group │ id                a pending entry: delivery time │ delivery count │ consumer
 //! 4 │ group │ consumer          seen time │ active time
