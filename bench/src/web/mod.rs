@@ -142,6 +142,7 @@ impl Web {
             let spent_ns = shard_ns()? - before_ns;
             stop.store(true, Ordering::Relaxed);
             let outcome = outcome?;
+            outcome.check()?;
             Ok(Sample {
                 cpu_ns: spent_ns as f64 / outcome.completed as f64,
                 p99_us: p99_us(http)?,
