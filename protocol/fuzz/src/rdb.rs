@@ -63,7 +63,7 @@ impl Cache {
     fn new() -> Self {
         let config = Config::for_memory(16 << 20, KeyHasher::new([1, 2]), velodrome_ring::slot);
         let engine = Engine::new(config, NoEffects::default()).expect("the limits are valid");
-        let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::of_node(0, 0));
+        let (now_ms, result_limit) = (1_800_000_000_000, ResultLimit::for_node(0, 0));
         Self {
             engine,
             ctx: ExecContext { now_ms, databases: 1, result_limit, ..ExecContext::default() },
