@@ -6,8 +6,8 @@ COPY . .
 RUN ln -s /bin/true /usr/local/bin/git
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/velodrome/target \
-    cargo build --release --locked \
-    && strip --strip-debug -o /usr/local/bin/velodrome target/release/velodrome \
+    cargo build --profile dist --locked \
+    && strip --strip-debug -o /usr/local/bin/velodrome target/dist/velodrome \
     && mkdir /data
 
 FROM gcr.io/distroless/cc-debian12:nonroot
